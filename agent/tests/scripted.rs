@@ -71,6 +71,7 @@ pub struct MockMasterHandle {
     pub address: String,
     sessions: mpsc::Receiver<ScriptedSession>,
     pushes: mpsc::Receiver<Streaming<v1::PushLogsRequest>>,
+    readers: mpsc::Receiver<LogReaderStream>,
     tasks: mpsc::Receiver<VolumeTaskStream>,
     server: JoinHandle<()>,
 }
@@ -81,10 +82,16 @@ pub struct VolumeTaskStream {
     pub orders: mpsc::Sender<Result<v1::ServeVolumeTaskResponse, Status>>,
 }
 
+pub struct LogReaderStream {
+    pub batches: Streaming<v1::ServeLogsRequest>,
+    pub reads: mpsc::Sender<Result<v1::ServeLogsResponse, Status>>,
+}
+
 struct ScriptedMaster {
     keys: MockKeyRegistry,
     sessions: mpsc::Sender<ScriptedSession>,
     pushes: mpsc::Sender<Streaming<v1::PushLogsRequest>>,
+    readers: mpsc::Sender<LogReaderStream>,
     tasks: mpsc::Sender<VolumeTaskStream>,
 }
 
@@ -112,13 +119,15 @@ impl AgentService for ScriptedMaster {
         Err(Status::unimplemented("not here"))
     }
 
-    type ServeLogsStream = Streaming<v1::ServeLogsResponse>;
+    type ServeLogsStream = ReceiverStream<Result<v1::ServeLogsResponse, Status>>;
 
     async fn serve_logs(
         &self,
-        _: Request<Streaming<v1::ServeLogsRequest>>,
+        request: Request<Streaming<v1::ServeLogsRequest>>,
     ) -> Result<Response<Self::ServeLogsStream>, Status> {
-        Err(Status::unimplemented("not here"))
+        let (reads, sent) = mpsc::channel(1);
+        let _ = self.readers.send(LogReaderStream { batches: request.into_inner(), reads }).await;
+        Ok(Response::new(ReceiverStream::new(sent)))
     }
 
     type ServeLogImportStream = Streaming<v1::ServeLogImportResponse>;
@@ -191,13 +200,14 @@ impl MockMasterHandle {
     {
         let (sessions, accepted) = mpsc::channel(16);
         let (pushes, pushed) = mpsc::channel(16);
+        let (readers, reading) = mpsc::channel(16);
         let (tasks, opened) = mpsc::channel(16);
         let serve = Server::builder()
             .add_service(JoinServiceServer::new(keys.clone()))
-            .add_service(AgentServiceServer::new(ScriptedMaster { keys, sessions, pushes, tasks }))
+            .add_service(AgentServiceServer::new(ScriptedMaster { keys, sessions, pushes, readers, tasks }))
             .serve_with_incoming(connections);
         let server = tokio::spawn(async move { serve.await.unwrap() });
-        Self { address, sessions: accepted, pushes: pushed, tasks: opened, server }
+        Self { address, sessions: accepted, pushes: pushed, readers: reading, tasks: opened, server }
     }
 
     /// Accepts the next session, and returns it with its Hello.
@@ -218,6 +228,10 @@ impl MockMasterHandle {
 
     pub async fn accept_log_stream(&mut self) -> Streaming<v1::PushLogsRequest> {
         within("pushed logs", self.pushes.recv()).await.unwrap()
+    }
+
+    pub async fn accept_log_reader(&mut self) -> LogReaderStream {
+        within("a stream for a reader", self.readers.recv()).await.unwrap()
     }
 
     /// Accepts the next volume task stream.

@@ -288,6 +288,37 @@ async fn session_closes_when_the_master_misses_heartbeats() {
 }
 
 #[tokio::test]
+async fn a_restricted_reader_resumes_only_the_logs_of_its_stacks() {
+    let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
+    let folder = tempfile::tempdir().unwrap();
+    let agent = agent(&[&master], folder.path(), &engine).await;
+    let mut session = master.accept_and_welcome(1).await;
+    let mut assigned = assignment(1, DesiredState::Run);
+    assigned.stack = "shop".to_owned();
+    session.set(vec![assigned]).await;
+    session.wait_reported(id(1), 1, InstancePhase::Ready).await;
+    assert!(engine.write_log_line(id(1), "private"));
+    let start = v1::StartLogs { task: Some(v1::start_logs::Task::Serve(true)), ..Default::default() };
+    session.send(session_response::Message::StartLogs(start)).await;
+    let mut reader = master.accept_log_reader().await;
+    for (stack, lines) in [("blog", 0), ("sho*", 1)] {
+        let read = v1::LogRead {
+            instance_id: id(1).to_string(),
+            position: Some(v1::LogPosition { attempt: 1, ..Default::default() }),
+            readable_stacks: vec![stack.to_owned()],
+            ..Default::default()
+        };
+        reader.reads.send(Ok(v1::ServeLogsResponse { reads: vec![read] })).await.unwrap();
+        let mut entries = Vec::<v1::StreamLogsResponse>::new();
+        while entries.last().is_none_or(|entry| entry.mark() != v1::LogMark::End) {
+            entries.extend(within("entries", reader.batches.message()).await.unwrap().unwrap().entries);
+        }
+        assert_eq!(entries.iter().filter(|entry| entry.is_line()).count(), lines, "{stack}");
+    }
+    agent.stop().await;
+}
+
+#[tokio::test]
 async fn logs_are_pushed_and_followed_through_a_restart() {
     let (mut master, engine) = (MockMasterHandle::start().await, FakeRuntime::new());
     let folder = tempfile::tempdir().unwrap();

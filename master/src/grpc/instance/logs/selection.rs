@@ -218,3 +218,34 @@ impl Selection {
         entry
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use skein_common::{
+        InstanceId,
+        access::{Caller, Role, User},
+    };
+
+    use super::*;
+
+    #[test]
+    fn the_cursor_of_an_unknown_instance_is_limited_to_the_callers_stacks() {
+        let cursors = vec![v1::LogCursor {
+            instance_id: InstanceId::from_random(1).to_string(),
+            node_id: NodeId::from_random(2).to_string(),
+            ..Default::default()
+        }];
+        let resume = Some(v1::LogProgress { revision: 1, cursors });
+        let request = v1::StreamLogsRequest { resume, ..Default::default() };
+        let state = ClusterState::default();
+        let limits = |stacks: &[&str]| -> Vec<_> {
+            let (name, stacks) = ("ann".to_owned(), stacks.iter().copied().map(String::from).collect());
+            let user = User { name, role: Role::Viewer, stacks, privileges: [].into(), restricted: true };
+            let scope = ReadScope::of(&Caller::User(user.into()));
+            let reads = Selection::new(&state, &request, scope).unwrap().update(&state).reads;
+            reads.into_values().flatten().map(|read| read.readable_stacks).collect()
+        };
+        assert_eq!(limits(&["shop"]), [["shop"]]);
+        assert!(limits(&[]).is_empty());
+    }
+}
