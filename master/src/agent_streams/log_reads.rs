@@ -1,6 +1,6 @@
 //! The stream over which one node sends the logs of any number of instances to one reader.
 //!
-//! Invariant: only an end mark completes a log. A stream that closes, or outlives its node's session, is interrupted.
+//! Invariant: only an end mark completes a log. A stream that closes without one is interrupted.
 
 mod old_agent;
 
@@ -87,16 +87,13 @@ impl LogReads {
     pub async fn open(&self, node: NodeId, follow: bool) -> Result<NodeLogStream, LogTaskError> {
         let sessions = self.calls.sessions.clone();
         let mailbox = sessions.of(node).ok_or(StreamOpenError::NotConnected)?;
-        let NodeLogStream { reads, entries } = if mailbox.serves_logs {
-            self.request_call(node, follow).await?
-        } else {
-            let (reads, added) = mpsc::unbounded_channel();
-            let agent = OldAgent { store: self.store.clone(), pushes: self.pushes.clone(), node };
-            NodeLogStream {
-                reads,
-                entries: ReceiverStream::new(agent.serve(added, merge_delay(follow))).boxed(),
-            }
-        };
+        if mailbox.serves_logs {
+            // It outlives the session: reopening all logs would add load to an agent that is missing heartbeats.
+            return Ok(self.request_call(node, follow).await?);
+        }
+        let (reads, added) = mpsc::unbounded_channel();
+        let agent = OldAgent { store: self.store.clone(), pushes: self.pushes.clone(), node };
+        let entries = ReceiverStream::new(agent.serve(added, merge_delay(follow)));
         let session_closed = async move {
             while sessions.of(node).is_some_and(|current| current.session == mailbox.session) {
                 sleep(SESSION_CHECK_EVERY).await;

@@ -235,12 +235,16 @@ async fn an_outage_and_the_lines_that_rotation_deleted_during_it_are_reported() 
 #[tokio::test]
 async fn ten_readers_follow_a_hundred_containers_on_one_node() -> Result<()> {
     let mut site = Site::start(1, 100, Duration::ZERO).await?;
-    let mut readers = (0..10).map(|_| site.logs(&["-f"])).collect::<Result<Vec<_>>>()?;
-    for _ in 0..2 {
-        site.write(2)?;
-        for reader in &mut readers {
-            reader.catch_up(&site).await?;
-        }
+    site.write(1)?;
+    let mut readers = Vec::new();
+    for _ in 0..10 {
+        let mut reader = site.logs(&["-f"])?;
+        reader.catch_up(&site).await?;
+        readers.push(reader);
+    }
+    site.write(1)?;
+    for reader in &mut readers {
+        reader.catch_up(&site).await?;
     }
     site.logs(&["--all"])?.succeeds(&site).await?;
     site.finish(readers).await
