@@ -105,6 +105,8 @@ async fn run<T>(
                 awaited.remove(&(source.awaited_until, source.number));
                 let Some(entry) = entry else { continue };
                 if let Some(at) = time_of(&entry) {
+                    // Counted from the line's arrival, so that the waits for many quiet sources overlap.
+                    let source = Source { awaited_until: Instant::now() + delay.next, ..source };
                     heads.insert((at, source.number), (entry, source));
                 } else {
                     reader.send(entry).await.ok()?;
@@ -114,7 +116,7 @@ async fn run<T>(
             () = reach(due), if !heads.is_empty() => {
                 let (_, (line, source)) = heads.pop_first()?;
                 reader.send(line).await.ok()?;
-                idle.push(Source { awaited_until: Instant::now() + delay.next, ..source }.listen(&mut awaited));
+                idle.push(source.listen(&mut awaited));
             }
         }
     }
@@ -147,6 +149,19 @@ mod tests {
             seen.push(text);
         }
         assert_eq!(seen, "abce.d");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_waits_for_quiet_sources_do_not_add_up() {
+        let (merge, mut merged) = LogMerge::start(DELAY, |at: &u64| Some(Timestamp::from_unix_ms(*at)));
+        let (sources, began) = (merge.add(100), Instant::now());
+        for (at, source) in (0..).zip(&sources) {
+            source.send(at).await.unwrap();
+        }
+        for at in 0..100 {
+            assert_eq!(merged.recv().await, Some(at));
+        }
+        assert_eq!(began.elapsed().as_secs(), DELAY.next.as_secs());
     }
 
     #[tokio::test(start_paused = true)]

@@ -112,7 +112,8 @@ export class LogReader {
     return '';
   }
 
-  #track({ progress, position, mark, error, instanceId, instanceName, serviceName, nodeName }: StreamLogsResponse) {
+  #track(entry: StreamLogsResponse): void {
+    const { progress, position, mark, error, instanceId, instanceName, serviceName, nodeName } = entry;
     this.#revision = progress?.revision ?? this.#revision;
     progress?.cursors.forEach((added) => this.#cursors.set(added.instanceId, added));
     const cursor = this.#cursors.get(instanceId);
