@@ -157,6 +157,7 @@ lint: ## Check the formatting and run clippy (and cargo-deny where installed)
 .PHONY: audit
 audit: ## Check the dependencies for known vulnerabilities and licenses; needs cargo-deny, npm and the internet
 	$(CARGO) deny --locked check
+	vendor/audit.sh
 	npm --prefix console audit --omit dev
 
 .PHONY: proto
