@@ -271,8 +271,6 @@ fn follow_leadership(
         leadership: sender,
     };
     tasks.spawn(observer.run(stop.clone()).boxed());
-    let heartbeat = Duration::from_millis(options.timing.heartbeat_ms);
-    tasks.spawn(leadership::trigger_heartbeats(raft.clone(), heartbeat, stop.clone()).boxed());
     leadership
 }
 

@@ -12,7 +12,7 @@ use openraft::{
     EntryPayload,
     entry::RaftEntry as _,
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
     vote::{RaftLeaderId as _, RaftVote as _},
@@ -331,22 +331,22 @@ pub enum AppendReply {
     HigherVote(StoredVote),
 }
 
-impl From<StreamAppendResult<TypeConfig>> for AppendReply {
-    fn from(result: StreamAppendResult<TypeConfig>) -> Self {
+impl From<AppendResult<TypeConfig>> for AppendReply {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
         match result {
             Ok(matching) => Self::Matching(matching.map(Into::into)),
-            Err(StreamAppendError::Conflict(at)) => Self::Conflict(at.into()),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
+            Err(AppendError::Conflict { log_id, .. }) => Self::Conflict(log_id.into()),
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendReply> for StreamAppendResult<TypeConfig> {
+impl From<AppendReply> for AppendResult<TypeConfig> {
     fn from(appended: AppendReply) -> Self {
         match appended {
             AppendReply::Matching(matching) => Ok(matching.map(Into::into)),
-            AppendReply::Conflict(at) => Err(StreamAppendError::Conflict(at.into())),
-            AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote.into())),
+            AppendReply::Conflict(at) => Err(AppendError::Conflict { log_id: at.into(), hint: None }),
+            AppendReply::HigherVote(vote) => Err(AppendError::HigherVote(vote.into())),
         }
     }
 }
@@ -382,7 +382,7 @@ impl From<VoteRequest<TypeConfig>> for VoteMessage {
         Self {
             vote: request.vote.into(),
             last: request.last_log_id.map(Into::into),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
             may_be_empty: None,
         }
     }
@@ -390,9 +390,8 @@ impl From<VoteRequest<TypeConfig>> for VoteMessage {
 
 impl From<VoteMessage> for VoteRequest<TypeConfig> {
     fn from(ask: VoteMessage) -> Self {
-        let mut request = Self::new(ask.vote.into(), ask.last.map(Into::into));
-        request.leadership_transfer = ask.leadership_transfer;
-        request
+        // `screen_candidate` has already released the lease for a leadership transfer.
+        Self::new(ask.vote.into(), ask.last.map(Into::into))
     }
 }
 

@@ -9,7 +9,7 @@ use std::{fs, path::PathBuf};
 use openraft::{
     EntryPayload, RaftLogReader as _,
     entry::RaftEntry as _,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
     storage::{RaftLogStorage as _, RaftLogStorageExt as _},
 };
 use serde::Serialize;
@@ -163,7 +163,7 @@ async fn write_golden_files() {
     SnapshotDirectory::open(&folder.join("snapshots")).unwrap().write(&meta, &state).unwrap();
     fs::write(folder.join("append"), encode(FrameKind::Append, &AppendMessage::from(&append())).unwrap())
         .unwrap();
-    let answer = AppendReply::from(StreamAppendResult::<TypeConfig>::Ok(Some(log_id(2, 3))));
+    let answer = AppendReply::from(AppendResult::<TypeConfig>::Ok(Some(log_id(2, 3))));
     fs::write(folder.join("appended"), encode(FrameKind::Appended, &answer).unwrap()).unwrap();
 }
 
@@ -205,7 +205,7 @@ fn v1_messages_still_decode() {
         AppendEntriesRequest::try_from(decode::<AppendMessage>(FrameKind::Append, &bytes).unwrap()).unwrap();
     assert_eq!((request.vote, meanings(&request.entries)), (vote(), meanings(&entries())));
     let bytes = fs::read(golden().join("appended")).unwrap();
-    let answer = StreamAppendResult::from(decode::<AppendReply>(FrameKind::Appended, &bytes).unwrap());
+    let answer = AppendResult::from(decode::<AppendReply>(FrameKind::Appended, &bytes).unwrap());
     assert_eq!(answer, Ok(Some(log_id(2, 3))));
 }
 

@@ -1,8 +1,8 @@
 //! The client side of Raft: sends openraft's messages to the other masters as gRPC calls.
 //!
-//! Invariant: an unreachable peer costs one connection attempt per backoff interval, never a busy loop. openraft sleeps
-//! *inside* the request stream, so the first request is taken before anything is sent, and every transport error is
-//! reported as `Unreachable`, which triggers the backoff. All peer responses are validated, and none can cause a panic.
+//! Invariant: an unreachable peer costs one connection attempt per backoff interval, never a busy loop: every transport
+//! error is reported as `Unreachable`, which triggers the backoff. All peer responses are validated, and none can cause
+//! a panic.
 //!
 //! See `store/raft_server.rs` for the server side and `peers.rs` for connections.
 
@@ -22,8 +22,8 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption},
     raft::{
-        AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
 };
 use prost::bytes::Bytes;
@@ -34,10 +34,7 @@ use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
-use self::{
-    heartbeat_acks::{HeartbeatAcks, TermInstant},
-    peers::{CLOCK_KEY, InvalidAddress, Peer, Peers, StatusDisplay, TrafficClass},
-};
+use self::peers::{CLOCK_KEY, InvalidAddress, Peer, Peers, StatusDisplay, TrafficClass};
 use super::{
     MemberNode, TypeConfig, Vote,
     codec::{
@@ -48,7 +45,6 @@ use super::{
 };
 
 mod commit_notices;
-pub mod heartbeat_acks;
 pub mod peers;
 mod round_trip;
 
@@ -153,29 +149,24 @@ impl PeerConnection {
     }
 }
 
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Answers<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 impl NetStreamAppend<TypeConfig> for PeerConnection {
     fn stream_append<'s, S>(
         &'s mut self,
-        mut input: S,
+        input: S,
         option: RPCOption,
     ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft's backoff happens in this call, so it must come before the connection.
-            let Some(first) = input.next().await else {
-                return Ok(Box::pin(stream::empty()) as Answers<'s>);
-            };
             let peer = self.peer()?.clone();
-            let opened = TermInstant { term: first.vote.leader_id().term, at: Instant::now() };
             let sent = Arc::new(AtomicU64::new(0));
             let counter = sent.clone();
             let (lane, receiver, peers) = (self.lane, peer.clone(), self.peers.clone());
             let input = commit_notices::merged(input, |request| request.entries.len());
-            let requests = stream::once(async { first }).chain(input).filter_map(move |request| {
+            let requests = input.filter_map(move |request| {
                 counter.fetch_add(1, Ordering::Relaxed);
                 let mut append = AppendMessage::from(&request);
                 append.may_be_empty = Some(peers.may_be_empty(receiver.id));
@@ -196,8 +187,7 @@ impl NetStreamAppend<TypeConfig> for PeerConnection {
             self.peers.write_round_trip(request.metadata_mut());
             let answers =
                 self.call(option.hard_ttl().max(ANSWER_TIMEOUT), client.append_entries(request)).await?;
-            let acks = self.peers.heartbeat_acks.clone();
-            let state = Some(AppendResponseStream { answers, sent, received: 0, lane, peer, opened, acks });
+            let state = Some(AppendResponseStream { answers, sent, received: 0, lane, peer });
             Ok(Box::pin(stream::unfold(state, |state| async move {
                 let mut state = state?;
                 match state.next().await.transpose()? {
@@ -216,15 +206,17 @@ struct AppendResponseStream {
     received: u64,
     lane: TrafficClass,
     peer: Peer,
-    opened: TermInstant,
-    acks: HeartbeatAcks,
 }
 
 impl AppendResponseStream {
-    async fn next(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, Unreachable<TypeConfig>> {
-        let mut overdue = false;
+    async fn next(&mut self) -> Result<Option<AppendResult<TypeConfig>>, Unreachable<TypeConfig>> {
+        // A heartbeat is the only request of its stream, and openraft sends the next one only after it has finished.
+        let (patience, mut overdue) = match self.lane {
+            TrafficClass::Control => (ANSWER_TIMEOUT, true),
+            TrafficClass::Log | TrafficClass::Snapshot => (APPEND_TIMEOUT, false),
+        };
         let message = loop {
-            match tokio::time::timeout(APPEND_TIMEOUT, self.answers.message()).await {
+            match tokio::time::timeout(patience, self.answers.message()).await {
                 Ok(message) => break message,
                 // The latest request may have been sent late in this wait, so wait once more.
                 Err(_) if overdue => {
@@ -239,14 +231,8 @@ impl AppendResponseStream {
         };
         self.received += 1;
         let appended = decode::<AppendReply>(FrameKind::Appended, &message.payload)?;
-        match (&appended, self.lane) {
-            (AppendReply::Matching(Some(matching)), TrafficClass::Log) => {
-                self.peer.acknowledge(matching.index + 1);
-            }
-            (AppendReply::Matching(_) | AppendReply::Conflict(_), TrafficClass::Control) => {
-                self.acks.record(self.peer.id, self.opened);
-            }
-            _ => {}
+        if let (AppendReply::Matching(Some(matching)), TrafficClass::Log) = (&appended, self.lane) {
+            self.peer.acknowledge(matching.index + 1);
         }
         Ok(Some(appended.into()))
     }

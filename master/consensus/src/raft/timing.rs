@@ -71,23 +71,13 @@ impl RaftTiming {
         self.election_max_ms / 2
     }
 
-    /// How long a follower may take to respond to a heartbeat. This is the maximum round-trip time between masters.
-    #[must_use]
-    pub fn heartbeat_patience_ms(&self) -> u64 {
-        (self.election_min_ms.min(self.lease_ms()) / 2).max(self.heartbeat_ms)
-    }
-
     /// openraft's configuration. It cannot change later, so it has the longest timeouts that this timing can adapt to.
     /// `store/elections.rs` and `store/leadership.rs` apply the current ones.
-    ///
-    /// openraft times out a heartbeat when the next one is due. With the short interval used here, a leader behind a
-    /// slow link would never receive a response. openraft is therefore given the heartbeat timeout
-    /// (`heartbeat_patience_ms`) as its interval, and `store/leadership.rs` triggers additional heartbeats in between.
     pub fn config(&self, cluster_name: String) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
         let longest = self.adapted_to(Duration::MAX);
         let config = openraft::Config {
             cluster_name,
-            heartbeat_interval: longest.heartbeat_patience_ms(),
+            heartbeat_interval: self.heartbeat_ms,
             election_timeout_min: longest.shortest_campaign_delay_ms(),
             election_timeout_max: longest.lease_ms(),
             enable_elect: false,
@@ -101,7 +91,7 @@ impl RaftTiming {
             replication_lag_threshold: self.snapshot_every.saturating_add(self.keep_entries),
             // openraft's deadline for a *whole* snapshot; liveness is checked per chunk (network.rs).
             install_snapshot_timeout: 600_000,
-            backoff: "100ms 200ms 400ms ...1s".to_owned(),
+            backoff: Some("100ms 200ms 400ms ...1s".to_owned()),
             // With pre-vote, a member that is partitioned, or can receive but not send, polls the others before it
             // increments its term. It cannot depose a leader that they can still reach (fault 7, 9).
             enable_pre_vote: Some(true),
@@ -137,12 +127,12 @@ mod tests {
         let timing = RaftTiming { is_adaptive: false, ..RaftTiming::default() };
         assert_eq!(timing.adapted_to(Duration::from_secs(1)), timing);
         let config = timing.config("test".to_owned()).unwrap();
-        assert_eq!((config.heartbeat_interval, config.election_timeout_max), (300, 600));
+        assert_eq!((config.heartbeat_interval, config.election_timeout_max), (150, 600));
     }
 
     #[test]
     fn openraft_is_configured_for_the_slowest_network() {
         let config = RaftTiming::default().config("test".to_owned()).unwrap();
-        assert_eq!((config.heartbeat_interval, config.election_timeout_max), (600, ADAPTIVE_LIMIT_MS));
+        assert_eq!((config.heartbeat_interval, config.election_timeout_max), (150, ADAPTIVE_LIMIT_MS));
     }
 }

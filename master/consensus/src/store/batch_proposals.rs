@@ -131,7 +131,7 @@ async fn next_batch(
 }
 
 async fn write(raft: &Raft, proposals: Vec<Proposal>, callers: Vec<oneshot::Sender<RaftWriteResult>>) {
-    let answers = match raft.client_write_many(proposals).await {
+    let answers = match raft.client_write_many(proposals, openraft::raft::WriteOption::default()).await {
         Ok(answers) => answers,
         Err(fatal) => return refuse(callers, &fatal),
     };

@@ -105,12 +105,10 @@ impl StoreInner {
         request: &VoteMessage,
         is_pre_vote: bool,
     ) -> RaftResult<Option<VoteResponse<TypeConfig>>> {
-        if request.leadership_transfer {
-            return Ok(None);
-        }
         let ElectionState { vote, last, view, .. } = self.election_state().await?;
         let candidate = CandidatePriority::new(request.last, request.vote.member);
-        if view.protects_leader() || (is_pre_vote && view.outranks(candidate)) {
+        let withholds = view.protects_leader() || (is_pre_vote && view.outranks(candidate));
+        if withholds && !request.leadership_transfer {
             return Ok(Some(VoteResponse { vote: vote.into(), vote_granted: false, last_log_id: last }));
         }
         self.release_lease(vote).await?;

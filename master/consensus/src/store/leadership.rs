@@ -77,26 +77,6 @@ pub struct Observer {
     pub leadership: watch::Sender<Leadership>,
 }
 
-/// Triggers additional openraft heartbeats while this master is the leader. A fast follower receives them at the
-/// configured interval, and a follower behind a slow link as often as it responds.
-pub async fn trigger_heartbeats(raft: Raft, every: Duration, stop: CancellationToken) {
-    let beating = async {
-        let mut tick = tokio::time::interval(every);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            tick.tick().await;
-            let leads = raft.metrics().borrow_watched().current_leader == Some(*raft.node_id());
-            if leads && raft.trigger().heartbeat().await.is_err() {
-                break;
-            }
-        }
-    };
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = beating => {}
-    }
-}
-
 impl Observer {
     pub async fn run(self, stop: CancellationToken) {
         let mut server = self.raft.server_metrics();

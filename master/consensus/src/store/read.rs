@@ -23,13 +23,7 @@ use super::{
     Store, StoreInner,
     propose::{LEADER_PATIENCE, TRY_AGAIN},
 };
-use crate::raft::{
-    network::{
-        heartbeat_acks::TermInstant,
-        peers::{Peer, TrafficClass},
-    },
-    term_of,
-};
+use crate::raft::network::peers::{Peer, TrafficClass};
 
 #[cfg(test)]
 mod tests;
@@ -94,14 +88,8 @@ impl StoreInner {
     /// Confirms with a quorum that this master is the leader; `None` if it is not, or cannot confirm it.
     pub(crate) fn read_index_here(&self) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move {
-            let at = Instant::now();
             match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-                Ok(linearizer) => {
-                    let read = linearizer.read_log_id();
-                    self.is_confirmed_since(TermInstant { term: term_of(read.log_id()), at })
-                        .await
-                        .then(|| read.index())
-                }
+                Ok(linearizer) => Some(linearizer.read_log_id().index()),
                 Err(RaftError::APIError(
                     LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_),
                 )) => None,
@@ -111,14 +99,6 @@ impl StoreInner {
                 }
             }
         })
-    }
-
-    /// Waits for the heartbeats that openraft sends for a read.
-    async fn is_confirmed_since(&self, since: TermInstant) -> bool {
-        let members = self.raft.metrics().borrow_watched().membership_config.clone();
-        let quorum =
-            self.peers.heartbeat_acks.wait_for_quorum(self.identity.id(), members.get_joint_config(), since);
-        tokio::time::timeout(self.lease(), quorum).await.is_ok()
     }
 
     /// Waits until this master has applied an entry; `None` if it is stopping.

@@ -29,7 +29,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::{heartbeat_acks::HeartbeatAcks, round_trip::RoundTrip};
+use super::round_trip::RoundTrip;
 use crate::raft::{
     MemberNode, TypeConfig,
     codec::{self, FrameKind, VoteMessage, VoteReply},
@@ -92,7 +92,6 @@ pub struct Peers {
     clocks: Arc<Mutex<BTreeMap<u64, (Timestamp, Instant)>>>,
     /// Followers make few calls, so they rely on the leader's measurement.
     reported_round_trip: RoundTrip,
-    pub heartbeat_acks: HeartbeatAcks,
     /// Drives all connections, whichever task uses them first.
     pub runtime: Handle,
 }
@@ -180,7 +179,6 @@ impl Peers {
             metrics: Arc::default(),
             clocks: Arc::default(),
             reported_round_trip: RoundTrip::default(),
-            heartbeat_acks: HeartbeatAcks::default(),
             runtime: Handle::current(),
         }
     }
