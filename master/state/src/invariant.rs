@@ -152,7 +152,10 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantV
         forward(!old.deleting || new.deleting || old.pruned, "deleting", &old.id);
         let decided = |service: &Service| service.schedule.map(ScheduleState::decided);
         forward(new.schedule.is_none() || decided(old) <= decided(new), "schedule", &old.id);
-        let waits_again = !old.waits && new.waits && old.generation == new.generation;
+        // A start waits for the dependencies again. Version 0.4 stops a service by scaling it to zero.
+        let is_start = !new.is_stopped()
+            && (old.is_stopped() || (old.spec.replicas() == Some(0) && new.spec.replicas() > Some(0)));
+        let waits_again = !old.waits && new.waits && old.generation == new.generation && !is_start;
         forward(!waits_again, "release", &old.id);
     }
     for (old, new) in before.nodes().filter_map(|old| Some((old, after.node(old.id)?))) {

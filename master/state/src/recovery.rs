@@ -15,7 +15,7 @@ use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, ObservedState, Slot, assignment::Assignment},
     node::{Liveness, Node},
     placeholder::PlaceholderValues,
-    service::{ContainerSpec, Generation, ServiceSpec},
+    service::{ContainerSpec, Generation, RESTARTED_LABEL, ServiceSpec},
 };
 
 use crate::{
@@ -322,7 +322,7 @@ fn place(
     {
         return Err(lost(format!("the backup does not allow its address {address} on this node")));
     }
-    let generation = generation(state, service, node, slot, assignment);
+    let generation = generation(state, service, node, slot, assignment, !held.runs());
     let version = match generation {
         Some(generation) if generation == service.generation => VersionMatch::Current,
         _ if was_deployed(state, service) => VersionMatch::Outdated,
@@ -356,7 +356,14 @@ fn generation(
     node: &Node,
     slot: Slot,
     assignment: &Assignment,
+    has_ended: bool,
 ) -> Option<Generation> {
+    let comparable = |container| {
+        let mut container = without_ids(container);
+        // Every `up` gives a completed service another label, which neither the backup nor the files have.
+        container.labels.retain(|name, _| !has_ended || name != RESTARTED_LABEL);
+        container
+    };
     let runs = |generation: &Generation| {
         state.spec(service.id, *generation).is_some_and(|spec| {
             let names = PlaceholderValues {
@@ -366,7 +373,7 @@ fn generation(
                 instance: assignment.instance,
                 slot,
             };
-            without_ids(names.container()) == without_ids(assignment.container.clone())
+            comparable(names.container()) == comparable(assignment.container.clone())
                 && spec.resources == assignment.resources
                 && spec.restart == assignment.restart
         })

@@ -36,6 +36,7 @@ pub fn command(
     };
     Ok(DeployStack {
         stack: stack.to_owned(),
+        stopped: returning_stopped(state, stack, &services),
         services,
         prune: true,
         id_seed,
@@ -43,6 +44,14 @@ pub fn command(
         info,
         ..DeployStack::default()
     })
+}
+
+/// A rollback starts nothing in a stack that is stopped as a whole, not even the services that it creates again.
+fn returning_stopped(state: &ClusterState, stack: &str, services: &[Arc<ServiceSpec>]) -> BTreeSet<String> {
+    let current: Vec<_> = state.services_of_stack(stack).collect();
+    let is_stopped = !current.is_empty() && current.iter().all(|one| one.is_stopped());
+    let names = services.iter().map(|spec| &spec.name);
+    names.filter(|name| is_stopped && current.iter().all(|one| one.spec.name != **name)).cloned().collect()
 }
 
 fn target<'a>(state: &'a ClusterState, stack: &str, to: Option<u64>) -> Result<&'a Deployment, Rejection> {

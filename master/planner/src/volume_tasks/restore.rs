@@ -157,6 +157,11 @@ impl VolumePlanner {
                  set dump and load in x-skein.backup"
             ));
         }
+        if is_dump && self.state.service(restore.service).is_some_and(|one| one.is_stopped()) {
+            return Err(format!(
+                "this backup is a dump, which the container of {name} must load: start its service first"
+            ));
+        }
         if is_dump && moves && known.former_copies.contains(&task.node) {
             return Err(format!(
                 "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \

@@ -3,9 +3,13 @@
 use skein_common::{
     ClusterId,
     cluster::ClusterConfig,
-    service::{BackupMethod, Mount, MountKind, MountOptions, ServiceSpec},
+    service::{BackupMethod, Mount, MountKind, MountOptions, STACK_LABEL, ServiceSpec},
 };
-use skein_master_state::{CommandKind, FeatureLevel, volume_tasks::RestoreWork};
+use skein_master_state::{
+    CommandKind, FeatureLevel,
+    lifecycle::{StackAction, StackCommand},
+    volume_tasks::RestoreWork,
+};
 
 use super::{
     catalog::{choose, unrestored},
@@ -204,6 +208,22 @@ fn a_restore_respects_placement_constraints() {
     let db = leader.deploy(spec);
     let refused = leader.restore(db, leader.0.node("n1")).unwrap_err();
     assert!(refused.starts_with("the placement constraints of db.1 exclude n1"), "{refused}");
+}
+
+#[test]
+fn a_dump_is_not_left_waiting_for_a_stopped_service() {
+    let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data"]));
+    let method = BackupMethod::Dump { dump: vec!["dump".to_owned()], load: vec!["load".to_owned()] };
+    spec.backup = Some(Box::new(BackupPolicy { method, ..BackupPolicy::default() }));
+    spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    let service = leader.deploy(spec);
+    let node = leader.runs_on(service).unwrap();
+    leader.0.accept(CommandKind::ControlStack(Arc::new(StackCommand::new("shop", StackAction::Stop))));
+    let backup = Some(Snapshot { volumes: Vec::new(), ..snapshot() }.source());
+    let (volumes, path) = (snapshot().volumes, String::new());
+    let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None };
+    let refused = leader.submit(VolumeWork::Restore(work), node).unwrap_err();
+    assert!(refused.ends_with("start its service first"), "{refused}");
 }
 
 #[test]

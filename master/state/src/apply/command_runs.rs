@@ -30,7 +30,10 @@ const FIRST: Slot = Slot::Number(1);
 
 pub(super) fn launch_step(step: &mut ApplyContext<'_>, launch: StepLaunch) {
     let Ok(owner) = changeable(step.state, launch.service, None) else { return };
-    if owner.next_step() != Some(launch.purpose) || step.state.step_run(&owner).is_some() {
+    if owner.is_stopped()
+        || owner.next_step() != Some(launch.purpose)
+        || step.state.step_run(&owner).is_some()
+    {
         return;
     }
     let next = owner.pending_steps.and_then(|steps| owner.spec.pre_start.get(usize::from(steps.next)));

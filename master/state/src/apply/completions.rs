@@ -108,7 +108,10 @@ pub(super) fn follow_change(state: &mut ClusterState, after: &mut Service) {
     let is_replaced = before.generation != after.generation || after.pruned;
     if is_replaced && !before.deleting && may_be_one_shot(&before.spec) {
         let has_completed = state.has_completed(&before);
-        set_version(state, &before.spec, has_completed);
+        // A repetition that has failed or is unfinished does not turn a version that has completed into a server.
+        if has_completed || (before.lifecycle.failed.is_empty() && !before.has_failed(state)) {
+            set_version(state, &before.spec, has_completed);
+        }
     }
 }
 

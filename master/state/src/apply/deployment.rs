@@ -70,6 +70,10 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
         service::delete(step, service.id, None)?;
         stops::set_timeout(step, service.id, deploy.stop_timeout);
     }
+    // The next generation of a stopped service does not fall back to the current one.
+    for service in deploy.stopped.iter().filter_map(|name| before.service_by_name(name)) {
+        stops::stop(step, service.id);
+    }
     for service in deploy.services.iter().filter_map(|spec| before.service_by_name(&spec.name)) {
         step.state.unindex_frontends(service);
     }
@@ -79,6 +83,7 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
     }
     files::roll_out_secrets(step, deploy, &changed_files);
     handover::begin(step, before, &services);
+    history::supersede_unstarted(step, before, &deploy.stack);
     let pruned = pruned.iter().map(|service| (service.id, service.spec.name.clone())).collect();
     let mut deployment = history::begin(step, deploy, services, pruned);
     changed_files.extend(files::prune(step, deploy));
@@ -88,18 +93,17 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
     Ok(number)
 }
 
-/// A deployment cancels what is left of the stack's removal, but must not race with the deletion of its volumes.
+/// A deployment cancels what is left of a partial removal. It must not race with the deletion of volumes, nor with the
+/// removal of the whole stack, whose services keep their names and ports until they have stopped.
 fn end_removal(state: &mut ClusterState, stack: &str) -> Result<(), Rejection> {
-    if state
-        .removals
-        .remove(stack)
-        .is_some_and(|removal| !removal.is_finished() && !removal.volumes.is_empty())
-    {
-        let message =
-            format!("stack {stack} is being removed with its volumes: retry when that has finished");
-        return Err(precondition(Precondition::BeingDeleted, message));
+    let Some(removal) = state.removals.remove(stack).filter(|one| !one.is_finished()) else { return Ok(()) };
+    let is_stopping = removal.files && removal.services.iter().any(|id| state.service(*id).is_some());
+    if !is_stopping && removal.volumes.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    let volumes = if removal.volumes.is_empty() { "" } else { " with its volumes" };
+    let message = format!("stack {stack} is being removed{volumes}: retry when that has finished");
+    Err(precondition(Precondition::BeingDeleted, message))
 }
 
 fn start_or_stop(
@@ -110,7 +114,7 @@ fn start_or_stop(
 ) {
     let is_stopped = deploy.stopped.contains(&service.spec.name);
     let has_changed = if is_stopped {
-        stops::stop(step, service.id)
+        stops::stop(step, service.id) || before.service(service.id).is_some_and(|old| !old.is_stopped())
     } else {
         !deploy.is_rollback() && stops::resume(step, service.id)
     };

@@ -41,10 +41,11 @@ pub(super) fn begin(
     let is_job = spec.mode.is_job();
     let job = (is_job && spec.schedule.is_none()).then(|| JobRun::begin(generation, at));
     let is_new = || service.pending_steps.is_some() || !spec.is_restart_of(&service.spec);
-    let pending_steps = (!spec.pre_start.is_empty() && !is_rollback && is_new()).then(|| PendingSteps {
-        next: 0,
-        fallback: service.pending_steps.map_or((!is_job).then_some(from), |steps| steps.fallback),
-    });
+    let fallback = service.pending_steps.map_or((!is_job).then_some(from), |steps| steps.fallback);
+    // A user who stops a service for a migration must not get the old version back while that runs.
+    let fallback = fallback.filter(|_| !service.is_stopped());
+    let pending_steps = (!spec.pre_start.is_empty() && !is_rollback && is_new())
+        .then_some(PendingSteps { next: 0, fallback });
     // A rollback must not wait for dependencies.
     let waits = !spec.depends_on.is_empty() && spec.schedule.is_none() && !is_rollback;
     // If no generation has passed its steps, this is still a first deployment. A rollout could fall back to one of them.

@@ -20,13 +20,20 @@ use crate::{
 
 /// Returns whether the service was not stopped before.
 pub(super) fn stop(step: &mut ApplyContext<'_>, id: ServiceId) -> bool {
-    let Some(service) = step.state.service(id).filter(|one| !one.is_stopped()) else { return false };
+    let Some(service) = step.state.service(id) else { return false };
+    // A user may have started a run since the last stop.
+    let has_run = step.state.runs_of(id).any(|run| run.runs_now() && !run.deleting);
+    let earlier = service.lifecycle.stop;
+    if service.is_stopping() || (earlier.is_some() && !has_run) {
+        return false;
+    }
     // A service whose deletion has begun cannot resume serving.
     let phase = if step.state.is_retired(service) { StopPhase::Stopping } else { StopPhase::Queued };
     let mut service = Service::clone(service);
-    service.lifecycle.stop = Some(ServiceStop { phase, since: step.state.revision });
+    let since = earlier.map_or(step.state.revision, |stop| stop.since);
+    service.lifecycle.stop = Some(ServiceStop { phase, since });
     step.put_service(service);
-    true
+    earlier.is_none()
 }
 
 /// Returns whether the service was stopped. The time since then counts toward no deadline, and misses no scheduled run.
@@ -34,8 +41,11 @@ pub(super) fn resume(step: &mut ApplyContext<'_>, id: ServiceId) -> bool {
     let Some(service) = step.state.service(id).filter(|one| one.is_stopped()) else { return false };
     let (mut service, now) = (Service::clone(service), step.state.time);
     (service.lifecycle.stop, service.lifecycle.timeout, service.updated_at) = (None, None, now);
-    service.waits |=
-        !service.spec.depends_on.is_empty() && service.schedule.is_none() && !step.state.has_exited(&service);
+    // Waiting would keep a service that still runs from replacing its instances.
+    service.waits |= !service.spec.depends_on.is_empty()
+        && service.schedule.is_none()
+        && !step.state.has_exited(&service)
+        && !step.state.instances_of(id).any(|one| one.is_live() && one.node.is_some());
     service.schedule = service.schedule.map(|schedule| ScheduleState { since: now, ..schedule });
     if let Some(run) = service.job.as_mut().filter(|run| run.phase == JobPhase::Running) {
         run.started_at = now;

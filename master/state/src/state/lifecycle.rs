@@ -10,6 +10,7 @@ use skein_common::{
 use super::{ClusterState, Service, has_active_policy};
 use crate::{
     command_runs::RunPurpose,
+    deployments::ServiceChange,
     lifecycle::{StackAction, StackCommand, StackRemoval, StartOptions, StopPhase},
 };
 
@@ -163,10 +164,18 @@ impl ClusterState {
         Some(spec)
     }
 
-    /// The number of replicas in the last deployment that listed the service; `None` = it asked for none.
+    /// The number of replicas in the last deployment that listed the service, or else the last that the history has seen
+    /// it run with; `None` = it is meant to have none. It is found by name, because a rollback may have given it a new ID.
     fn deployed_replicas(&self, service: &Service) -> Option<u32> {
         let history = self.deployments(service.spec.stack()).iter().rev();
-        let last = history.flat_map(|one| self.origin_of(one).declared()).find(|one| one.id == service.id);
-        last.map_or(Some(DEFAULT_REPLICAS), |one| one.spec.replicas()).filter(|replicas| *replicas > 0)
+        let kept = history.filter(|one| one.rolled_back_by.is_none());
+        let records = kept.flat_map(|one| &self.origin_of(one).services);
+        let records: Vec<_> = records.filter(|one| one.spec.name == service.spec.name).collect();
+        if records.is_empty() {
+            return Some(DEFAULT_REPLICAS);
+        }
+        let listed = records.iter().find(|one| one.change != ServiceChange::Omitted);
+        let record = listed.or_else(|| records.iter().find(|one| one.spec.replicas() > Some(0)))?;
+        record.spec.replicas().filter(|replicas| *replicas > 0)
     }
 }

@@ -93,6 +93,17 @@ fn a_rollback_does_not_repeat_a_version_that_has_completed() {
 }
 
 #[test]
+fn an_unfinished_repetition_does_not_erase_a_completion() {
+    let mut test = Test::deployed(stack([seed("v1")]));
+    assert_eq!(test.complete_seeds(), 1);
+    test.control(start(true));
+    test.finish(stack([seed("v2")]));
+    assert_eq!(test.complete_seeds(), 1);
+    test.return_to(1);
+    assert_eq!(test.complete_seeds(), 0);
+}
+
+#[test]
 fn a_rollback_starts_a_server_whose_next_version_has_exited() {
     let mut test = Test::deployed(stack([seed("v1")]));
     test.finish(stack([seed("v2")]));

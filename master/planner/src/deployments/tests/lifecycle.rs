@@ -1,6 +1,11 @@
 //! Stops, starts and removals of a stack.
 
-use skein_common::{instance::assignment::AssignmentContent, node::Liveness};
+use skein_common::{
+    ServiceId,
+    instance::assignment::AssignmentContent,
+    node::Liveness,
+    service::{RestartCondition, Schedule},
+};
 use skein_master_state::{
     assignment_sync::SentAssignments,
     drain::ConnectionDrains,
@@ -18,7 +23,28 @@ fn remove() -> StackAction {
 }
 
 fn with_mode(name: &str, mode: ServiceMode) -> ServiceSpec {
-    ServiceSpec { mode, ..service(name, "v1") }
+    let mut spec = ServiceSpec { mode, ..service(name, "v1") };
+    if mode.is_job() {
+        spec.restart.condition = RestartCondition::OnFailure;
+    }
+    spec
+}
+
+fn sized(name: &str, replicas: u32) -> ServiceSpec {
+    with_mode(name, ServiceMode::Replicated { replicas })
+}
+
+fn cron() -> ServiceSpec {
+    let job = with_mode("cron", ServiceMode::Job { completions: 1, parallelism: 0 });
+    ServiceSpec { schedule: Some(Schedule::new("* * * * *")), ..job }
+}
+
+fn release(image: &str) -> DeployStack {
+    stack([with_migration(service("web", image), &format!("step-{image}"))])
+}
+
+fn unstarted(deploy: DeployStack) -> DeployStack {
+    DeployStack { stopped: deploy.services.iter().map(|spec| spec.name.clone()).collect(), ..deploy }
 }
 
 /// `web` depends on `db` only through a job that has completed.
@@ -70,9 +96,8 @@ fn a_start_and_a_restart_wait_for_dependencies() {
 
 #[test]
 fn a_stop_keeps_the_specs_and_skips_scheduled_runs() {
-    let mut cron = with_mode("cron", ServiceMode::Job { completions: 1, parallelism: 0 });
-    cron.schedule = Some(skein_common::service::Schedule::new("* * * * *"));
-    let mut test = Test::deployed(stack([service("web", "v1"), with_mode("all", ServiceMode::Global), cron]));
+    let mut test =
+        Test::deployed(stack([service("web", "v1"), with_mode("all", ServiceMode::Global), cron()]));
     test.cluster.scale(test.service("web").id, 3);
     test.run(1);
     let before = (test.running(), test.runs.len());
@@ -88,13 +113,125 @@ fn a_stop_keeps_the_specs_and_skips_scheduled_runs() {
 
 #[test]
 fn a_service_that_was_scaled_to_zero_starts_with_its_deployed_replicas() {
-    let sized = |name, replicas| with_mode(name, ServiceMode::Replicated { replicas });
     let mut test = Test::deployed(stack([sized("web", 2), sized("tool", 0)]));
     test.cluster.scale(test.service("web").id, 0);
     test.finish(DeployStack { prune: false, ..stack([sized("tool", 0)]) });
     test.control(start(true));
     test.run(1);
     assert_eq!(test.running(), ["web=v1"; 2]);
+}
+
+#[test]
+fn a_service_that_was_deployed_without_replicas_never_starts() {
+    let mut test = Test::deployed(stack([sized("web", 1), sized("tool", 0)]));
+    test.finish(stack([sized("web", 1)]));
+    test.finish(rollback::command(&test.cluster.state, STACK, None, 0).unwrap());
+    // First it has a new ID, and then its deployments leave the history.
+    for _ in 0..2 {
+        test.control(start(true));
+        assert_eq!(test.service("tool").spec.replicas(), Some(0));
+        for _ in 0..2 * KEPT_DEPLOYMENTS {
+            let image = format!("v{}", test.latest().number);
+            test.finish(DeployStack { prune: false, ..stack([service("web", &image)]) });
+        }
+    }
+}
+
+#[test]
+fn the_stopped_version_does_not_return_during_the_next_migration() {
+    for is_created in [false, true] {
+        let mut test = Test::deployed(release("v1"));
+        if is_created {
+            test.finish(unstarted(release("v2")));
+            test.control(start(true));
+        } else {
+            test.control(StackAction::Stop);
+            test.run(1);
+            test.deploy(release("v2")).unwrap();
+        }
+        test.cluster.settle();
+        assert!(matches!(&test.running()[..], [only] if only.ends_with("=step-v2")), "{:?}", test.running());
+        test.run(30);
+        assert_eq!(test.running(), ["web=v2"]);
+    }
+}
+
+#[test]
+fn a_plan_from_before_a_stop_launches_no_step() {
+    let mut test = Test::new();
+    test.deploy(release("v1")).unwrap();
+    let late = test.cluster.plan().plan;
+    assert_eq!(late.steps.len(), 1);
+    test.control(StackAction::Stop);
+    test.cluster.apply_plan(late);
+    test.run(5);
+    assert!(test.runs.is_empty());
+}
+
+#[test]
+fn another_stop_ends_a_run_that_a_user_has_started_since() {
+    let mut test = Test::deployed(stack([cron()]));
+    test.control(StackAction::Stop);
+    let (id, run) = (test.service("cron").id, ServiceId::from_random(7));
+    test.cluster.accept(CommandKind::RunJob { id, expected: None, run });
+    test.cluster.settle();
+    assert_eq!(test.running().len(), 1);
+    test.control(StackAction::Stop);
+    assert!(test.running().is_empty());
+}
+
+#[test]
+fn a_version_that_was_only_created_is_no_target_for_a_rollback() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    let mut next = stack([service("web", BROKEN)]);
+    assert_eq!(test.finish(unstarted(next.clone())), Succeeded);
+    next.info.rollback_on_failure = true;
+    test.deploy(next).unwrap();
+    test.run(300);
+    assert_eq!(test.outcomes(), [Succeeded, Superseded, Failed, Succeeded]);
+    assert_eq!(test.running(), ["web=v1"]);
+}
+
+#[test]
+fn a_rollback_starts_nothing_in_a_stopped_stack() {
+    let mut test = Test::deployed(stack([service("web", "v1"), service("worker", "v1")]));
+    test.finish(stack([service("web", "v2")]));
+    test.control(StackAction::Stop);
+    assert_eq!(test.finish(rollback::command(&test.cluster.state, STACK, None, 0).unwrap()), Succeeded);
+    assert!(test.running().is_empty());
+    test.control(start(false));
+    test.run(1);
+    assert_eq!(test.running(), ["web=v1", "worker=v1"]);
+}
+
+#[test]
+fn the_old_owner_of_a_port_neither_outlasts_a_stop_nor_is_mistaken_for_a_rival() {
+    let front =
+        |name, image| publishing(service(name, image), 80, PortPublishing::Ingress { port: Some(8080) });
+    let mut test = Test::deployed(stack([front("blue", "v1")]));
+    test.finish(stack([front("green", BROKEN)]));
+    test.control(StackAction::Stop);
+    test.run(1);
+    assert!(test.cluster.state.service_by_name("blue").is_none());
+
+    let mut test = Test::deployed(stack([front("blue", "v1")]));
+    test.control(remove());
+    let rejection = test.deploy(stack([front("green", "v2")])).unwrap_err().to_string();
+    assert!(rejection.contains("stack shop is being removed"), "{rejection}");
+    test.run(1);
+    assert_eq!(test.finish(stack([front("green", "v2")])), Succeeded);
+}
+
+#[test]
+fn a_service_that_a_stop_has_not_reached_does_not_wait_again() {
+    let mut test = Test::deployed(stack([
+        service("db", "v1"),
+        after("db", service("api", "v1")),
+        after("api", service("web", "v1")),
+    ]));
+    test.control(StackAction::Stop);
+    test.cluster.accept(CommandKind::ControlStack(Arc::new(StackCommand::new(STACK, start(false)))));
+    assert_eq!(["api", "web"].map(|name| test.service(name).waits), [false, true]);
 }
 
 #[test]

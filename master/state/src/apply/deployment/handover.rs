@@ -115,13 +115,15 @@ pub(in crate::apply) fn end_stale(step: &mut ApplyContext<'_>) {
         else {
             return true;
         };
-        // A held service gets new instances. Until then, a new service that has not failed is the better target.
+        // A held service gets new instances, unless it is stopped. Until then, a new service that has not failed is the
+        // better target.
+        let is_refilled = handover.holds && state.service(handover.from).is_none_or(|one| !one.is_stopped());
         let is_better = || {
             state.instances_of(receiver.id).any(|one| state.is_serving(one))
                 && state.deployments(receiver.spec.stack()).last().is_some_and(|one| one.is_in_progress())
         };
         !state.instances_of(handover.from).any(|one| one.is_live() && !state.is_out_of_reach(one))
-            && (!handover.holds || is_better())
+            && (!is_refilled || is_better())
     });
 }
 

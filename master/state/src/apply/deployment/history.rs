@@ -85,6 +85,29 @@ pub(super) fn begin(
     deployment
 }
 
+/// A deployment that only created stopped services has not shown that they work. When another deployment starts them, or
+/// replaces them before their jobs and steps have run, the earlier one stops being a target for rollbacks.
+pub(super) fn supersede_unstarted(step: &mut ApplyContext<'_>, before: &ClusterState, stack: &str) {
+    for earlier in before.deployments(stack) {
+        let is_unproven = |one: &&DeployedService| {
+            before.service(one.id).zip(step.state.service(one.id)).is_some_and(|(old, new)| {
+                let has_work = old.pending_steps.is_some() || old.runs_now();
+                old.lifecycle.stop.is_some_and(|stop| stop.since <= earlier.revision)
+                    && (!new.is_stopped() || (has_work && old.generation != new.generation))
+            })
+        };
+        if earlier.result.outcome == DeploymentOutcome::Succeeded
+            && earlier.info.restores.is_none()
+            && let Some(service) = earlier.declared().find(is_unproven)
+        {
+            let reason = format!("another deployment followed before {} had started", service.spec.name);
+            let result =
+                DeploymentResult { outcome: DeploymentOutcome::Superseded, reason, failures: Vec::new() };
+            finish(step, stack, earlier.number, result);
+        }
+    }
+}
+
 pub(super) fn finish(step: &mut ApplyContext<'_>, stack: &str, number: u64, result: DeploymentResult) {
     let (severity, reason, what) = match result.outcome {
         DeploymentOutcome::InProgress => return,
