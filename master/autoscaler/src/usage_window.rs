@@ -2,8 +2,8 @@
 //!
 //! Invariant: a sample is timestamped when the leader receives it, so node clocks have no effect. A sample that is not
 //! refreshed becomes unknown. A slot counts once, even while a replacement starts alongside its instance. Usage before
-//! an instance first became ready is startup cost rather than load, and is ignored. An instance that is
-//! ready as soon as it runs has started once its CPU was idle, or its warm-up is over.
+//! an instance first became ready is startup cost rather than load, and is ignored. CPU usage after that
+//! counts once it has dropped to idle or to that of the other replicas, or the warm-up is over.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,6 +27,8 @@ const WINDOW: Duration = Duration::from_secs(15);
 const SILENCE: Duration = Duration::from_secs(45);
 /// Maximum time from a measurement to the pass that uses it: a heartbeat (2 s) and the time between two passes (5 s).
 const TRANSIT: Duration = Duration::from_secs(7);
+/// How long a server may keep compiling or filling caches after it listens. Real load on a new service waits as long.
+const WARM_UP_WHILE_READY: Duration = Duration::from_secs(90);
 
 /// Recent samples by instance.
 #[derive(Debug, Default)]
@@ -40,8 +42,8 @@ struct RecentSamples {
     newest: Timestamp,
     /// Oldest first.
     seen: VecDeque<TimedUsage>,
-    /// The start of the attempt that has been idle.
-    idle_attempt: Option<Timestamp>,
+    /// The start of the attempt whose startup is known to be over.
+    settled_attempt: Option<Timestamp>,
 }
 
 /// A measurement. Both times are by the leader's clock.
@@ -57,12 +59,15 @@ struct TimedUsage {
 impl RecentSamples {
     /// Whether nothing shows yet that the instance has finished starting.
     fn may_be_starting(&self, instance: &Instance, spec: &ServiceSpec, now: Timestamp) -> bool {
-        let shows_readiness = spec.container.has_readiness_check()
-            || spec.ports.iter().any(|port| port.protocol == Protocol::Tcp);
-        !shows_readiness
+        let ready_at = first_ready(instance).filter(|_| shows_readiness(spec));
+        ready_at.is_none_or(|ready| now.since(ready) < WARM_UP_WHILE_READY)
             && spec.autoscale.as_ref().is_some_and(|policy| now.since(assigned(instance)) < policy.warm_up)
-            && self.idle_attempt != Some(assigned(instance))
+            && self.settled_attempt != Some(assigned(instance))
     }
+}
+
+fn shows_readiness(spec: &ServiceSpec) -> bool {
+    spec.container.has_readiness_check() || spec.ports.iter().any(|port| port.protocol == Protocol::Tcp)
 }
 
 impl UsageWindow {
@@ -93,20 +98,25 @@ impl UsageWindow {
         }
     }
 
-    /// Discards the samples of a startup that has just ended.
-    fn notice_idleness(
-        &mut self,
-        instance: &Instance,
-        spec: &ServiceSpec,
-        usage: &InstanceUsage,
-        now: Timestamp,
-    ) {
+    /// The most CPU that is no sign of a startup: idle usage, or about that of a server that shares the same load.
+    fn settled_cpu(&self, instances: &[&Instance], spec: &ServiceSpec, now: Timestamp) -> u64 {
         let capacity = Some(reserved(spec).0).filter(|cpu| *cpu > 0).unwrap_or(1_000);
-        if usage.cpu_millis <= capacity / 10
+        let settled =
+            instances.iter().filter(|one| one.is_ready() && shows_readiness(spec)).filter_map(|one| {
+                let recent =
+                    self.samples.get(&one.id).filter(|recent| !recent.may_be_starting(one, spec, now))?;
+                Some(recent.seen.back()?.cpu_millis)
+            });
+        settled.map(|cpu| cpu.saturating_add(cpu / 4)).fold(capacity / 10, u64::max)
+    }
+
+    /// Discards the samples of a startup that has just ended.
+    fn end_startup(&mut self, instance: &Instance, spec: &ServiceSpec, now: Timestamp) {
+        if (instance.is_ready() || !shows_readiness(spec))
             && let Some(recent) = self.samples.get_mut(&instance.id)
             && recent.may_be_starting(instance, spec, now)
         {
-            recent.idle_attempt = Some(assigned(instance));
+            recent.settled_attempt = Some(assigned(instance));
             recent.seen.drain(..recent.seen.len().saturating_sub(1));
         }
     }
@@ -135,12 +145,15 @@ impl UsageWindow {
             }
         }
         samples.extend(best);
+        let settled_cpu = self.settled_cpu(&samples, &service.spec, now);
         let sample = |instance: &Instance| {
             if !measured.is_empty()
                 && let Some(usage) = usage(instance)
             {
                 self.take(&usage, now);
-                self.notice_idleness(instance, &service.spec, &usage, now);
+                if usage.cpu_millis <= settled_cpu {
+                    self.end_startup(instance, &service.spec, now);
+                }
             }
             self.sample(instance, &service.spec, &measured, now)
         };
@@ -304,7 +317,7 @@ mod tests {
     use skein_master_planner::testing::{Cluster, Planning, publishing, replicated, reserving};
 
     use super::*;
-    use crate::{Autoscaler, Observations};
+    use crate::{Autoscaler, Observations, signal::SampleClass};
 
     const PASS: Duration = Duration::from_secs(5);
     const MEGABYTE: u64 = 1 << 20;
@@ -390,6 +403,37 @@ mod tests {
             let replicas = [worker.uses(400, 60), worker.uses(cpu_millis, seconds)].concat();
             assert_eq!(replicas.iter().max(), Some(&2));
             assert_eq!(worker.uses(400, 30).last(), Some(&6));
+        }
+    }
+
+    #[test]
+    fn cpu_of_a_new_server_counts_after_an_idle_sample_or_a_short_warm_up() {
+        for (cpu_millis, expected) in [(5, 2), (400, 6)] {
+            let mut server = StartupFixture::new(AutoscaleMetric::Cpu).reports(InstancePhase::Ready);
+            assert_eq!(server.uses(400, 60).iter().max(), Some(&2));
+            assert_eq!(server.uses(cpu_millis, 50).iter().max(), Some(&expected));
+        }
+    }
+
+    #[test]
+    fn cpu_of_an_added_server_counts_if_the_others_are_as_busy() {
+        for (others, expected) in [(100, SampleClass::Unready), (350, SampleClass::Ready)] {
+            let mut fixture = StartupFixture::new(AutoscaleMetric::Cpu).reports(InstancePhase::Ready);
+            fixture.cluster.pass(WARM_UP_WHILE_READY);
+            fixture.cluster.scale(fixture.service, 3);
+            fixture.cluster.settle();
+            let (added_at, mut window, mut samples) =
+                (fixture.cluster.now, UsageWindow::default(), Vec::new());
+            for _ in 0..10 {
+                fixture.cluster.pass(PASS);
+                let (state, now) = (&fixture.cluster.state, fixture.cluster.now);
+                let usage = |one: &Instance| {
+                    let cpu_millis = if one.created_at < added_at { others } else { 400 };
+                    Some(InstanceUsage { cpu_millis, ..InstanceUsage::idle(one.id, now) })
+                };
+                samples = window.instances(state, state.service(fixture.service).unwrap(), &usage, now);
+            }
+            assert_eq!(samples[2].class(&AutoscaleMetric::Cpu, PASS, PASS, fixture.cluster.now), expected);
         }
     }
 
