@@ -112,11 +112,13 @@ pub fn oom_score(assignment: &Assignment, used: MemoryUse) -> i32 {
 
 /// Ranks an instance as the victim of a shortage: the lowest value goes first. `None` = it is spared.
 ///
-/// `all_instances` is the memory that the node's instances use together.
+/// `all_instances` is the memory that the node's instances use together. The kernel compares processes rather than
+/// containers, so only the `largest_process` of a steady instance counts against it.
 #[must_use]
 pub fn victim_rank(
     assignment: &Assignment,
     used: MemoryUse,
+    largest_process: u64,
     all_instances: u64,
     node: &NodeMemory,
 ) -> Option<(u8, Reverse<u64>)> {
@@ -124,8 +126,9 @@ pub fn victim_rank(
     let helps = used.bytes >= node.total / 100 * NEGLIGIBLE_PERCENT;
     let foreign = node.total.saturating_sub(node.available).saturating_sub(all_instances);
     let goes_first = used.goes_first(assignment);
-    (excess > 0 && helps && assignment.container.oom_score_adj >= 0 && (goes_first || used.bytes > foreign))
-        .then(|| (priority(assignment), Reverse(excess)))
+    let size = if goes_first { used.bytes } else { used.bytes.min(largest_process) };
+    (excess > 0 && helps && assignment.container.oom_score_adj >= 0 && (goes_first || size > foreign))
+        .then(|| (priority(assignment), Reverse(excess.min(size))))
 }
 
 fn priority(assignment: &Assignment) -> u8 {

@@ -46,11 +46,10 @@ fn victims_are_ordered_by_priority_and_then_by_excess() {
         ("within", instance(0, 500, 0), 500),
         ("protected", instance(0, 0, -100), 500),
     ];
-    let mut ranked = Vec::from_iter(
-        instances
-            .iter()
-            .filter_map(|(name, one, mib)| Some((victim_rank(one, growing(*mib), 0, &EXHAUSTED)?, *name))),
-    );
+    let mut ranked =
+        Vec::from_iter(instances.iter().filter_map(|(name, one, mib)| {
+            Some((victim_rank(one, growing(*mib), 0, 0, &EXHAUSTED)?, *name))
+        }));
     ranked.sort_unstable();
     assert_eq!(
         Vec::from_iter(ranked.iter().map(|(_, name)| *name)),
@@ -67,9 +66,13 @@ fn a_steady_instance_is_not_killed_for_a_foreign_process() {
     let (plain, steady) = (instance(50, 0, 0), growing(600).followed_by(620 * MIB));
     assert_eq!([MemoryUse::default(), steady].map(|used| oom_score(&plain, used)), [0, 0]);
     assert_eq!(oom_score(&plain, steady.followed_by(800 * MIB)), 800);
-    let rank = |used, instances_mib| victim_rank(&plain, used, instances_mib * MIB, &EXHAUSTED);
-    assert_eq!(rank(steady, 700), None, "a build uses the rest");
-    assert!(rank(steady, 1_800).is_some(), "a slow leak looks steady");
+    let rank = |used, process_mib, instances_mib| {
+        victim_rank(&plain, used, process_mib * MIB, instances_mib * MIB, &EXHAUSTED)
+    };
+    assert_eq!(rank(steady, 620, 700), None, "a build uses the rest");
+    assert!(rank(steady, 620, 1_800).is_some(), "a slow leak looks steady");
+    assert_eq!(rank(steady, 80, 1_500), None, "the build is larger than each worker");
+    assert!(rank(growing(300), 300, 1_900).unwrap() < rank(steady, 200, 1_900).unwrap());
 }
 
 #[test]

@@ -110,7 +110,8 @@ impl MemoryGuard {
         }
         let total = candidates.iter().map(|(used, _)| used.bytes).sum();
         let ranked = candidates.into_iter().filter_map(|(used, one)| {
-            Some((victim_rank(one.assignment.as_ref()?, used, total, memory)?, used.bytes, one))
+            let largest = self.largest_process(&one.container);
+            Some((victim_rank(one.assignment.as_ref()?, used, largest, total, memory)?, used.bytes, one))
         });
         let Some((_, used, victim)) = ranked.min_by_key(|(rank, ..)| *rank) else { return };
         // The worker must know the cause before it sees the exit. It also stops the container if the signals fail.
@@ -119,6 +120,15 @@ impl MemoryGuard {
             let _already_gone = kill_process(pid, Signal::KILL);
         }
         tracing::warn!(instance = %victim.instance, used, "the node is out of memory; killed an instance");
+    }
+
+    /// The resident bytes of the container's largest process, by which the kernel would judge it.
+    fn largest_process(&self, container: &str) -> u64 {
+        let resident = self.runtime.processes(container).into_iter().filter_map(|pid| {
+            let [kibibytes] = fields(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, ["VmRSS"]);
+            kibibytes
+        });
+        resident.max().unwrap_or_default() << 10
     }
 
     /// Updates the scores of containers, and reports the kernel's kills.
