@@ -59,6 +59,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_script_does_not_wait_for_the_network_inside_cloud_init() {
+        for (is_in_cloud_init, expected) in [("true", "detached\n"), ("false", "")] {
+            let stubs =
+                format!("skein () {{ false; }}\nsleep () {{ :; }}\ngrep () {{ {is_in_cloud_init}; }}\n");
+            let script = include_str!("boot_script.sh").replace("systemd-run", "echo detached && :");
+            let script = header(&pool("burst", 0, 1), "n", "t") + &stubs + &script;
+            let output = Command::new("sh").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
+            assert_eq!(output.status.success(), !expected.is_empty());
+        }
+    }
+
+    #[test]
     fn values_reach_the_script_unchanged() {
         let pieces = ["'", "\"", "$(echo x)", "`echo x`", "\\", "\n", " ", "*", "&", "é", "a"];
         let mut random = SplitMix64::new(1);

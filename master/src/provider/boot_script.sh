@@ -7,11 +7,22 @@ fail() {
     exit 1
 }
 
+# cloud-init configures a network interface that is attached late only after this script has exited, so the script
+# must wait for it elsewhere. Every step is idempotent.
+leave_cloud_init() {
+    if grep -qs '/cloud-[a-z-]*\.service' /proc/self/cgroup &&
+        systemd-run --unit skein-boot-script --property StandardOutput=append:/var/log/cloud-init-output.log \
+            /bin/sh "$0"; then
+        exit 0
+    fi
+}
+
 # On a first boot, the private network can come up late, and another process can hold the package manager's lock.
 retry() {
     attempts=1
     until "$@" </dev/null; do
         [ "$attempts" -lt 60 ] || return 1
+        [ "$attempts" -ne 3 ] || leave_cloud_init
         attempts=$((attempts + 1))
         sleep 5
     done
