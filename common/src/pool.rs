@@ -161,9 +161,6 @@ pub struct Pool {
     /// What needs an operator's attention, with a description.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub obstacles: BTreeMap<PoolObstacle, String>,
-    /// The pool was restored from a backup, so a machine without a record may have been a node before.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub restored: bool,
 }
 
 /// Keeps the pool at this number of nodes until the given time.
@@ -199,6 +196,9 @@ pub struct PoolNode {
     /// The machine may have data or a master that this cluster state has no record of.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unverified: bool,
+    /// The provider has lost the machine, but its node is kept. It counts only toward the cost limit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub vanished: bool,
 }
 
 /// The lifecycle of a machine. It only moves forward, unless a removal is cancelled (Cordoned or Draining back to
@@ -276,6 +276,8 @@ pub enum PoolActionKind {
     Unusable,
     Retired,
     Blocked,
+    /// The cluster was restored from a backup, so later actions on the earlier machines are missing.
+    Restored,
 }
 
 impl PoolActionKind {
@@ -298,6 +300,7 @@ impl PoolActionKind {
             Self::Unusable => "unusable",
             Self::Retired => "retired",
             Self::Blocked => "blocked",
+            Self::Restored => "restored",
         }
     }
 }
@@ -370,14 +373,20 @@ impl Pool {
     /// Number of nodes in the phases that `phase` selects.
     #[must_use]
     pub fn count(&self, phase: impl Fn(PoolPhase) -> bool) -> u32 {
-        let count = self.nodes.values().filter(|node| phase(node.phase)).count();
+        let count = self.nodes.values().filter(|node| !node.vanished && phase(node.phase)).count();
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 
     /// Number of machines that may exist, including those that are being deleted.
     #[must_use]
     pub fn machines(&self) -> u32 {
-        u32::try_from(self.nodes.len()).unwrap_or(u32::MAX)
+        self.count(|_| true)
+    }
+
+    /// Appends to the history, which has a maximum length.
+    pub fn record(&mut self, action: PoolAction) {
+        self.history.push(action);
+        self.history.drain(..self.history.len().saturating_sub(MAX_POOL_HISTORY));
     }
 
     /// Number of actions of this kind within the last hour.
@@ -442,6 +451,7 @@ impl PoolNode {
             replaces: None,
             retirement: None,
             unverified: false,
+            vanished: false,
         }
     }
 

@@ -10,7 +10,7 @@
 //! likely that this master cannot reach them than that they all failed. The leader holds them at Unknown and does not
 //! reschedule their instances. A held node is released when it sends a heartbeat. All held nodes are released once
 //! enough have returned that the rest may really have failed; the rest are marked Down after one more grace period. An
-//! operator who knows that a node is dead can remove it (`DeleteNode` with force).
+//! operator who knows that a node is dead can remove it (`DeleteNode` with force), and a pool can mark it as Down.
 //!
 //! Nodes stop responding at slightly different times. The brake therefore counts all late nodes, not only those about
 //! to be marked Down: by the time the first of many is due, the others are already late.
@@ -257,7 +257,7 @@ impl FailureDetector {
 
     fn sync_with_state(&mut self, state: &ClusterState, now: Duration) {
         self.nodes.retain(|id, _| state.node(*id).is_some());
-        self.held.retain(|id| state.node(*id).is_some());
+        self.held.retain(|id| state.node(*id).is_some_and(|node| node.liveness != Liveness::Down));
         let joined: Vec<_> = state.nodes().map(|n| n.id).filter(|id| !self.nodes.contains_key(id)).collect();
         joined.into_iter().for_each(|id| self.record_heartbeat(id, now));
         // A Hello counts as a heartbeat, even if the node's session failed or has not started.

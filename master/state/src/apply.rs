@@ -187,6 +187,7 @@ impl ApplyContext<'_> {
         }
         generation::record_origin(self, &mut service);
         completions::follow_change(self.state, &mut service);
+        self.state.limit_established_replicas(service.id, service.spec.replicas());
         service.address = self.state.address_for(&service);
         access::owners::record(self.state, &service);
         images::forget_superseded_pulls(self.state, &service);

@@ -18,6 +18,9 @@ pub struct ServiceSizing {
     pub load: ReplicaLoad,
     pub history: Arc<UsageHistory>,
     pub raised_limit: Option<RaisedLimit>,
+    /// The most replicas that had a node when one of them was lost. It never exceeds the desired number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub established_replicas: Option<u32>,
 }
 
 /// What each replica of a service currently uses.

@@ -3,11 +3,11 @@
 use std::{borrow::Cow, time::Duration};
 
 use skein_common::{
-    instance::Instance,
+    instance::{DesiredState, Instance, InstancePhase, Slot},
     node::Availability,
     service::{DATA_GROUP_LABEL, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder},
 };
-use skein_master_state::state::Service;
+use skein_master_state::state::{ClusterState, Service, completions::may_be_one_shot};
 
 use super::{Assessment, Blocker, Obstacle, Ruling};
 use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
@@ -116,6 +116,25 @@ impl Assessment<'_> {
             }
         })
     }
+}
+
+/// Whether the instance has exited for good, and only its record, which is deleted with its node, prevents another run.
+pub(super) fn is_only_record_of_exit(state: &ClusterState, instance: &Instance) -> bool {
+    let (Some(service), Some(spec)) = (state.service(instance.service), state.spec_of(instance)) else {
+        return false;
+    };
+    let phase = instance.observed.progress.phase;
+    let is_final = match spec.restart.condition {
+        RestartCondition::None => phase.is_terminal() && phase != InstancePhase::Rejected,
+        RestartCondition::OnFailure => instance.has_completed() && may_be_one_shot(spec),
+        RestartCondition::Any => false,
+    };
+    is_final
+        && instance.desired == DesiredState::Run
+        && !instance.lost
+        && !spec.mode.is_job()
+        && matches!(instance.slot, Slot::Number(_))
+        && !service.lifecycle.has_finished(instance.slot)
 }
 
 /// Whether the service's only instance would keep a pool from deleting its machine.

@@ -7,7 +7,10 @@ use skein_common::{
 };
 use skein_master_state::state::{DataKind, DataNeed, NodeData};
 
-use super::{Assessment, Blocker, Obstacle, Ruling, instance::stops_first};
+use super::{
+    Assessment, Blocker, Obstacle, Ruling,
+    instance::{is_only_record_of_exit, stops_first},
+};
 
 const UNVERIFIED: &str = "it may have data or a master that the cluster has no record of";
 const MAX_LISTED: usize = 10;
@@ -35,6 +38,16 @@ impl Assessment<'_> {
             if let Some(Blocker { obstacle, reason }) = self.hindrance(instance) {
                 add(obstacle, &format!("{} cannot move: {reason}", state.instance_name(instance)));
             }
+        }
+        for instance in state.instances_on(node.id).filter(|instance| is_only_record_of_exit(state, instance))
+        {
+            let name = state.instance_name(instance);
+            add(
+                Obstacle::RunsOnce,
+                &format!(
+                    "{name} has exited, and would run again on another node; update or remove its service"
+                ),
+            );
         }
         found.retain(|one| self.is_blocked_by(one.obstacle));
         found

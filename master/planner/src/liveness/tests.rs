@@ -212,6 +212,15 @@ fn operator_can_remove_a_held_node() {
 }
 
 #[test]
+fn a_node_that_a_pool_marks_as_down_leaves_the_hold() {
+    let mut leader = TestLeader::new(5);
+    assert_eq!(leader.run(&["n1"], 1, 80).held.len(), 4);
+    leader.cluster.judge(leader.cluster.node("n2"), Liveness::Down);
+    assert_eq!(leader.run(&["n1"], 81, 160).held.len(), 3);
+    assert_eq!(leader.picture(), "RDUUU");
+}
+
+#[test]
 fn brake_allows_two_node_failures_per_minute() {
     let mut leader = TestLeader::new(6);
     leader.run(&["n1", "n2", "n3", "n4", "n5"], 1, 20);

@@ -2,7 +2,7 @@
 //! joined.
 //!
 //! Invariant: no conclusion is drawn from a list that predates the decision. A node whose agent sends heartbeats is
-//! never considered gone, regardless of what the provider lists. Nor is one with data or a master.
+//! never considered gone, regardless of what the provider lists. One with data or a master is only marked as down.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +27,7 @@ use super::{
 use crate::disruption::{Purpose, is_unverified};
 
 const UNLISTED: &str = "no longer listed by the provider";
+const UNLISTED_AND_SILENT: &str = "no longer listed by the provider, and its agent is not responding";
 /// Measured from the end of the backoff after a failure. If no node was requested in this time, none is needed.
 const MOOT_AFTER: Duration = Duration::from_secs(60);
 /// A node that is not marked as down must stay unresponsive for this long before its provider is believed. Otherwise a
@@ -86,12 +87,33 @@ pub(super) fn steps(
                 && is_permitted(state, pool, record, &change, now)
             {
                 add(&record.name, change, reason);
+            } else if let Some(change) = presence(state, pool, record, listing, &keeper.delistings) {
+                let reason = if change == PoolChange::Vanish { UNLISTED_AND_SILENT } else { "" };
+                add(&record.name, change, reason.to_owned());
             }
         }
         steps.extend(inspect::steps(state, pool, listing, now));
     }
     steps.retain(|step| step.change.level() <= state.level());
     steps
+}
+
+/// Follows a machine that the provider has lost, and whose node is kept. Otherwise a mass loss would hold its instances
+/// forever, and the pool could not replace it.
+fn presence(
+    state: &ClusterState,
+    pool: &Pool,
+    record: &PoolNode,
+    listing: Option<&ProviderListing>,
+    delistings: &Delistings,
+) -> Option<PoolChange> {
+    let (node, listing) = (state.node(record.node?)?, listing?);
+    if node.liveness == Liveness::Ready || !delistings.contains(node.id) {
+        return record.vanished.then_some(PoolChange::Reappear);
+    }
+    // A list that has been wrong proves little, so the node gets as much time as one whose machine is listed.
+    let patience = if delistings.is_disproved(node) { pool.spec.pace.repair_after()? } else { CONFIRM_AFTER };
+    (!record.vanished && listing.at >= node.liveness_at + patience).then_some(PoolChange::Vanish)
 }
 
 fn is_permitted(
@@ -229,9 +251,7 @@ fn reclamation(record: &PoolNode, node: &Node, listing: &ProviderListing) -> Opt
         Liveness::Down => true,
     };
     let (change, reason) = match machine_of(listing, record).map(|machine| &machine.state) {
-        None if is_dead => {
-            (PoolChange::Gone, "no longer listed by the provider, and its agent is not responding")
-        }
+        None if is_dead => (PoolChange::Gone, UNLISTED_AND_SILENT),
         Some(MachineState::Deleting) if is_dead => (PoolChange::Discard, "the provider is deleting it"),
         Some(MachineState::Interrupted) if record.retirement != Some(Retirement::Interrupted) => {
             (PoolChange::Interrupt, "the provider is about to reclaim it")

@@ -38,7 +38,7 @@ pub(super) fn next(
         let name = &node.description.name;
         let blocker =
             |purpose: Purpose| Some(purpose.assess(state, now).machine_blocker(pool, record)?.reason);
-        // A node that a mass loss keeps from being marked as down is never repaired either.
+        // A mass loss holds such a node for `repair_after`, or forever if repair is off.
         let is_stuck = node.liveness == Liveness::Unknown && delistings.is_disproved(node);
         let disproof = is_stuck.then(|| "its heartbeats had contradicted that list".to_owned());
         if delistings.contains(node.id)

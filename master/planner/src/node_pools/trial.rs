@@ -117,9 +117,11 @@ impl PlacementTrial {
             self.dry_run.command(CommandKind::Network(NetworkCommand::Report { node, incarnation, status }));
     }
 
-    /// Removes the node as if it had never existed.
+    /// Removes the node as if it had never existed. As in a pool's drain, its replicas wait for measured memory.
     pub(super) fn leave(&mut self, node: NodeId) {
+        let before = self.dry_run.state.clone();
         let _ = self.dry_run.command(CommandKind::DeleteNode { id: node, expected: None, force: true });
+        self.dry_run.state.forget_losses_since(&before);
     }
 
     pub(super) fn activate(&mut self, node: NodeId) {

@@ -235,6 +235,7 @@ fn forget_instances(step: &mut ApplyContext<'_>, node: NodeId) {
     let records: Vec<_> = step.state.instances_on(node).cloned().collect();
     for instance in records {
         job::keep_result(step, instance.id);
+        step.state.note_loss(&instance);
         if progress::next(instance.observed.progress, instance.desired, ProgressEvent::NodeRemoved)
             == ProgressOutcome::Forgotten
         {

@@ -81,6 +81,9 @@ pub(super) fn desire(step: &mut ApplyContext<'_>, change: &DesiredChange) {
     if !change.reason.is_empty() {
         instance.explanation.clone_from(&change.reason);
     }
+    if change.lost {
+        step.state.note_loss(&before);
+    }
     emit_desired_event(step, &before, change);
     let is_unwanted = instance.desired > DesiredState::Run;
     match progress::next(instance.observed.progress, instance.desired, ProgressEvent::Unwanted) {

@@ -15,8 +15,8 @@ use skein_common::{
     event::{EventSeverity, EventSubject},
     node::{Availability, Liveness, maintenance::DrainedBy},
     pool::{
-        HourlyCost, MAX_POOL_HISTORY, ManualSize, Pool, PoolAction, PoolActionKind as Kind, PoolNode,
-        PoolPhase, PoolSpec, Retirement,
+        HourlyCost, ManualSize, Pool, PoolAction, PoolActionKind as Kind, PoolNode, PoolPhase, PoolSpec,
+        Retirement,
     },
 };
 
@@ -50,7 +50,6 @@ pub(super) fn create(step: &mut ApplyContext<'_>, id: PoolId, spec: &Arc<PoolSpe
         representative_from: None,
         unusable: None,
         obstacles: BTreeMap::new(),
-        restored: false,
     };
     step.put_pool(pool);
     emit_pool_event(step, EventSeverity::Info, "PoolCreated", format!("pool {} created", spec.name));
@@ -190,6 +189,8 @@ fn advance(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Opti
         PoolChange::Interrupt => upkeep::interrupt(step, pool, one),
         PoolChange::Repair => upkeep::repair(step, pool, one),
         PoolChange::Discard => upkeep::discard(step, pool, one),
+        PoolChange::Vanish => upkeep::vanish(step, pool, one),
+        PoolChange::Reappear => std::mem::take(&mut pool.nodes.get_mut(&one.node)?.vanished).then_some(()),
         PoolChange::Report { obstacle } => upkeep::report(step, pool, *obstacle, &one.reason),
     }
 }
@@ -442,9 +443,7 @@ fn known(step: &ApplyContext<'_>, id: PoolId) -> Result<Pool, Rejection> {
 
 fn note(step: &ApplyContext<'_>, pool: &mut Pool, kind: Kind, node: &str, reason: &str) {
     let (node, reason) = (node.to_owned(), reason.to_owned());
-    pool.history.push(PoolAction { at: step.state.time, kind, node, reason });
-    let over = pool.history.len().saturating_sub(MAX_POOL_HISTORY);
-    pool.history.drain(..over);
+    pool.record(PoolAction { at: step.state.time, kind, node, reason });
 }
 
 fn emit_pool_event(

@@ -5,16 +5,17 @@
 use skein_common::{
     NodeId,
     node::Node,
-    pool::{Pool, PoolActionKind, VERIFIED_LABEL},
+    pool::{Pool, PoolAction, PoolActionKind, VERIFIED_LABEL},
 };
 
 use crate::{ClusterState, FeatureLevel, apply::ApplyContext};
 
-/// A machine can appear after its request has failed. If it never joined, it is still known to be empty.
+/// A machine can appear after its request has failed. If it never joined, it is still known to be empty. One that was
+/// requested before a restore may have joined after the backup.
 pub(super) fn is_needed_for_adopted(state: &ClusterState, pool: &Pool, name: &str) -> bool {
-    let was = |kind| pool.history.iter().any(|past| past.kind == kind && past.node == name);
-    state.level() >= FeatureLevel::FIFTH
-        && (pool.restored || !was(PoolActionKind::Asked) || was(PoolActionKind::Joined))
+    let since_restore = || pool.history.iter().rev().take_while(|past| past.kind != PoolActionKind::Restored);
+    let was = |kind| since_restore().any(|past| past.kind == kind && past.node == name);
+    state.level() >= FeatureLevel::FIFTH && (!was(PoolActionKind::Asked) || was(PoolActionKind::Joined))
 }
 
 /// Any machine may have received data after the backup, and a recovery finds only that of running instances.
@@ -24,7 +25,9 @@ pub(super) fn on_restore(step: &mut ApplyContext<'_>) {
     }
     for mut pool in Vec::from_iter(step.state.pools().map(|pool| Pool::clone(pool))) {
         pool.nodes.values_mut().for_each(|record| record.unverified = true);
-        step.put_pool(Pool { restored: true, ..pool });
+        let (kind, reason) = (PoolActionKind::Restored, "the cluster was restored from a backup".to_owned());
+        pool.record(PoolAction { at: step.state.time, kind, node: String::new(), reason });
+        step.put_pool(pool);
     }
     let verified = step.state.nodes().filter(|node| node.labels.contains_key(VERIFIED_LABEL));
     for mut node in Vec::from_iter(verified.map(|node| Node::clone(node))) {

@@ -136,7 +136,9 @@ impl PoolChange {
             | Self::Gone
             | Self::Fail
             | Self::Recover => FeatureLevel::FIRST,
-            Self::Report { obstacle: PoolObstacle::Unverified | PoolObstacle::Service } => {
+            Self::Vanish
+            | Self::Reappear
+            | Self::Report { obstacle: PoolObstacle::Unverified | PoolObstacle::Service } => {
                 FeatureLevel::FIFTH
             }
             _ => FeatureLevel::FOURTH,

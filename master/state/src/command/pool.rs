@@ -72,6 +72,10 @@ pub enum PoolChange {
     Repair,
     /// Remove an unresponsive node, whose machine is already being deleted, from the cluster.
     Discard,
+    /// The provider has lost the machine of an unresponsive node that must be kept. Mark the node as down.
+    Vanish,
+    /// A machine that had vanished is listed again, or its node responds.
+    Reappear,
     /// The step's reason describes the obstacle; an empty one clears it.
     Report {
         obstacle: PoolObstacle,

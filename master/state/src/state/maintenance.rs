@@ -49,7 +49,10 @@ impl ClusterState {
                 && other.liveness == Liveness::Ready
                 && other.label(POOL_LABEL).is_none()
         };
-        (node.maintenance.machine.has_master || node.label(ROLE_LABEL) == Some(MANAGER))
+        // The role from the agent's registration outlasts its master, so a report on the machine supersedes it.
+        let machine = &node.maintenance.machine;
+        let is_role_current = machine.boot.is_empty() || node.labels.contains_key(ROLE_LABEL);
+        (machine.has_master || is_role_current && node.label(ROLE_LABEL) == Some(MANAGER))
             && !address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
             && !self.nodes().any(|other| owns_machine(other))
     }

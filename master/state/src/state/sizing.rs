@@ -1,8 +1,10 @@
 //! Derives the capacity that instances and nodes need from reservations and learned sizes.
 
+use std::collections::BTreeSet;
+
 use skein_common::{
     NodeId, Resources, ServiceId,
-    instance::{Instance, Slot},
+    instance::{DesiredState, Instance, Slot},
     resources::ResourceKind,
     service::{ResourceRequirements, ServiceSpec},
 };
@@ -51,6 +53,58 @@ impl ClusterState {
             .map(|one| self.measured_size(one.service, one.slot))
             .chain([self.pressure(node).overhead])
             .sum()
+    }
+
+    /// The slot's latest instance that had a node, unless a scale-down has removed it.
+    #[must_use]
+    pub fn last_placed(&self, service: ServiceId, slot: Slot) -> Option<&Instance> {
+        let placed =
+            self.instances_in(service, slot).map(AsRef::as_ref).filter(|one: &&Instance| one.node.is_some());
+        placed
+            .max_by_key(|one| (one.is_live(), one.created_revision))
+            .filter(|last| last.desired != DesiredState::Remove || last.lost)
+    }
+
+    /// How many replicas were lost with a node, and have no [predecessor](Self::last_placed) that shows it. Records are
+    /// deleted with their node, and a replacement takes the lowest free slot.
+    #[must_use]
+    pub fn untraced_replicas(&self, service: ServiceId) -> usize {
+        let Some(established) = self.established_replicas(service) else { return 0 };
+        let replicas = self.service(service).and_then(|one| one.spec.replicas()).unwrap_or(0);
+        let wanted =
+            self.instances_of(service).filter(|one| one.is_live() || one.slot <= Slot::Number(replicas));
+        let slots: BTreeSet<_> = wanted.map(|one| one.slot).collect();
+        let traced = slots.into_iter().filter(|slot| self.last_placed(service, *slot).is_some());
+        (established as usize).saturating_sub(traced.count())
+    }
+
+    fn established_replicas(&self, service: ServiceId) -> Option<u32> {
+        self.sizing(service)?.established_replicas
+    }
+
+    /// Call this before an instance is lost with its node.
+    pub(crate) fn note_loss(&mut self, instance: &Instance) {
+        let id = instance.service;
+        let replicas = self.service(id).and_then(|one| one.spec.replicas());
+        let known = self.established_replicas(id);
+        if self.guards_data() && instance.is_live() && self.sizing(id).is_some() && known < replicas {
+            let placed = self.instances_of(id).filter(|one| one.is_live() && one.node.is_some());
+            let slots: BTreeSet<_> = placed.map(|one| one.slot).collect();
+            let established = u32::try_from(slots.len()).ok().min(replicas).max(known);
+            self.change_sizing(id, |sizing| sizing.established_replicas = established);
+        }
+    }
+
+    /// Replicas that are added after a scale-down are extra ones again.
+    pub(crate) fn limit_established_replicas(&mut self, service: ServiceId, replicas: Option<u32>) {
+        if self.established_replicas(service) > replicas {
+            self.change_sizing(service, |sizing| sizing.established_replicas = replicas);
+        }
+    }
+
+    /// For a trial that deletes a node in place of draining it, so that its replicas move rather than being lost.
+    pub fn forget_losses_since(&mut self, earlier: &Self) {
+        self.sizes.clone_from(&earlier.sizes);
     }
 
     /// The capacity that the instance needs: its measured load with a margin, and at least its reservation.

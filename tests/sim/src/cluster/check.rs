@@ -500,9 +500,7 @@ fn has_reason(state: &ClusterState, instance: &Instance, change: &DesiredChange)
     // The scheduler's tests check which instance preempts it.
     let gives_way = change.reason.starts_with("gives way to ") && change.desired == DesiredState::Stop;
     let moves = state.settings().rebalance.is_some() && change.reason.starts_with("moves to node ");
-    let escapes_kill = super::interruptions::is_singleton(&service.spec)
-        && node.is_some_and(|node| super::sizing::runs_out_of_memory(state, node.id));
-    if gives_way || moves || escapes_kill {
+    if gives_way || moves || super::interruptions::escapes_kill(state, &service.spec, instance) {
         return !change.lost;
     }
     let is_over = service.job.as_ref().is_some_and(|run| run.phase != JobPhase::Running);

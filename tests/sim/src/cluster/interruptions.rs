@@ -1,19 +1,22 @@
 //! Checks which containers Skein starts and stops: nothing restarts without need, runs twice, or precedes its
 //! migration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use skein_agent_core::EngineAction;
 use skein_common::{
     InstanceId, ServiceId,
     instance::{Instance, Slot, assignment::Assignment},
-    node::Availability,
+    node::maintenance::DrainedBy,
     pool::Retirement,
-    service::{ServiceSpec, UpdateOrder},
+    service::{RestartCondition, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{AppliedCommand, ClusterState, command_runs::RunPurpose, state::StateChange};
 
-use super::{SimCluster, user::is_bad};
+use super::{SimCluster, sizing::memory_of, user::is_bad};
 use crate::{
     promise::Promise,
     story::{FAILING_COMMAND, VERSION},
@@ -41,8 +44,37 @@ fn is_drained_on_request(state: &ClusterState, instance: &Instance) -> bool {
     instance.node.and_then(|node| state.node(node)).is_some_and(|node| {
         let is_replaced =
             state.pool_record(node.id).is_some_and(|one| one.retirement == Some(Retirement::Outdated));
-        node.availability == Availability::Drained && (node.reboot().is_some() || is_replaced)
+        state.drained_by(node).is_some_and(|by| by == DrainedBy::Reboot || is_replaced)
     })
+}
+
+/// Whether the node runs out of memory even without its interchangeable instances, and would kill this one.
+fn would_be_killed(state: &ClusterState, instance: &Instance) -> bool {
+    let Some(node) = instance.node.and_then(|node| state.node(node)) else { return false };
+    let stays = |one: &Instance| {
+        state.service(one.service).is_some_and(|own| is_singleton(&own.spec) || own.spec.has_local_volumes())
+            || !state.data_of(one).is_empty()
+    };
+    let staying = || {
+        state
+            .instances_on(node.id)
+            .filter(|one| one.is_live() && state.sizing(one.service).is_some() && stays(one))
+    };
+    let rank = |one: &Instance| {
+        let excess = memory_of(one.service).saturating_sub(state.reservation(one).memory_bytes);
+        (excess > 0).then_some((state.service(one.service)?.spec.placement.priority, Reverse(excess)))
+    };
+    staying().map(|one| memory_of(one.service)).sum::<u64>() > node.allocatable().percent(95).memory_bytes
+        && rank(instance).is_some_and(|own| staying().filter_map(|one| rank(one)).all(|other| own <= other))
+}
+
+fn may_restart(state: &ClusterState, spec: &ServiceSpec, instance: &Instance) -> bool {
+    spec.restart.condition != RestartCondition::None && state.data_of(instance).is_empty()
+}
+
+/// Whether the instance may restart elsewhere because of a memory shortage.
+pub(super) fn escapes_kill(state: &ClusterState, spec: &ServiceSpec, instance: &Instance) -> bool {
+    is_singleton(spec) && may_restart(state, spec, instance) && would_be_killed(state, instance)
 }
 
 impl SimCluster {
@@ -83,11 +115,10 @@ impl SimCluster {
             || service.rolls_out_from().is_some()
             || state.stopped_for(service.id, instance.slot).is_some()
             || instance.node.is_some_and(|node| self.user.has_drained(node))
-            || (is_singleton(&service.spec)
-                || service.spec.has_local_volumes() && state.data_of(instance).is_empty())
+            || (is_singleton(&service.spec) || service.spec.has_local_volumes())
+                && may_restart(state, &service.spec, instance)
                 && is_drained_on_request(state, instance)
-            || is_singleton(&service.spec)
-                && instance.node.is_some_and(|node| super::sizing::runs_out_of_memory(state, node))
+            || escapes_kill(state, &service.spec, instance)
     }
 
     pub(super) fn check_interruption(&mut self, node: usize, action: &EngineAction) {

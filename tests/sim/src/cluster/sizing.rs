@@ -28,7 +28,7 @@ pub(super) fn has_moves(state: &ClusterState, at: Timestamp) -> bool {
 }
 
 /// Each replica of one service in four uses over a third of a machine.
-fn memory_of(service: ServiceId) -> u64 {
+pub(super) fn memory_of(service: ServiceId) -> u64 {
     if service.get().is_multiple_of(4) { 3 << 30 } else { service.get() % (1 << 30) }
 }
 
@@ -38,23 +38,23 @@ fn known_memory(state: &ClusterState, node: NodeId) -> u64 {
     known.map(|one| memory_of(one.service)).sum()
 }
 
-pub(super) fn runs_out_of_memory(state: &ClusterState, node: NodeId) -> bool {
-    state.node(node).is_some_and(|one| known_memory(state, node) > one.allocatable().percent(95).memory_bytes)
-}
-
 impl SimCluster {
     /// Checks a plan against the state that it was made for.
     pub(super) fn check_extra_replicas(&mut self, master: usize, plan: &Plan) -> Option<()> {
         let state = &self.masters[master].leads.as_ref()?.state;
-        let mut used = BTreeMap::new();
+        let (mut used, mut lost) = (BTreeMap::new(), BTreeMap::new());
         let (service, node) = plan.create.iter().find_map(|new| {
             let (service, node) = (state.service(new.service)?, new.placed.as_ref()?.0);
             state.sizing(service.id)?;
             let total = used.entry(node).or_insert_with(|| known_memory(state, node));
-            let is_extra = state.instances_in(service.id, new.slot).next().is_none()
+            let is_new = state.instances_in(service.id, new.slot).next().is_none();
+            let lost = lost.entry(service.id).or_insert_with(|| state.untraced_replicas(service.id));
+            let is_extra = is_new
+                && *lost == 0
                 && state.serving_replicas(service.id, None) > 0
                 && !service.spec.has_local_volumes()
                 && state.data_records(service, new.slot).is_empty();
+            *lost = lost.saturating_sub(is_new.into());
             *total += is_extra.then(|| memory_of(service.id))?;
             (*total > self.settings.capacity.memory_bytes).then_some((service, node))
         })?;

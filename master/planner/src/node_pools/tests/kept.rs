@@ -2,11 +2,17 @@
 
 use skein_common::{
     ClusterId, Resources,
+    instance::InstancePhase,
+    node::maintenance::MachineStatus,
+    placement::constraint::{MANAGER, ROLE_LABEL},
     pool::{PoolObstacle, VERIFIED_LABEL},
+    service::STACK_LABEL,
 };
 use skein_master_state::{
     FeatureLevel,
     command::PoolControl,
+    lifecycle::{StackAction, StackCommand},
+    maintenance::MaintenanceCommand,
     sizing::{ReplicaLoad, SizingChange},
 };
 
@@ -133,13 +139,132 @@ fn a_list_outweighs_neither_data_nor_later_heartbeats() {
 }
 
 #[test]
-fn an_unlisted_node_that_is_neither_removed_nor_repaired_is_reported() {
+fn a_mass_loss_holds_a_node_that_had_disproved_the_list_only_until_its_repair() {
     let (mut test, id) = started(3);
     test.machines.clear();
     test.wait(2);
     test.judge_all(id, Liveness::Unknown);
     test.wait(2);
     assert!(test.obstacle(id, PoolObstacle::Repair).contains("had contradicted that list"));
+    let node = test.nodes(id)[0];
+    test.wait(9);
+    assert_eq!(test.cluster.state.node(node).unwrap().liveness, Liveness::Down);
+    test.run(12);
+    assert!(test.cluster.state.node(node).is_none());
+    assert_eq!((test.phases(id), test.pool(id).obstacles.len()), (vec![PoolPhase::Joined], 0));
+}
+
+#[test]
+fn a_vanished_machine_with_data_holds_up_neither_other_instances_nor_the_pool() {
+    let (mut test, id) = started(1);
+    let (db, web) = (test.create_on_pool(database()), test.create_on_pool(replicated("web", 2)));
+    let (node, machines) = (test.nodes(id)[0], test.machines.remove(&id).unwrap());
+    test.judge_all(id, Liveness::Unknown);
+    test.run(2);
+    assert!(test.cluster.live(web).iter().all(|one| one.is_ready() && one.node != Some(node)));
+    assert!(test.cluster.live(db).iter().all(|one| one.node.is_none_or(|at| at == node)));
+    assert_eq!((test.created(), test.pool(id).machines()), (2, 1));
+    assert!(test.obstacle(id, PoolObstacle::Repair).contains("volume data of db.1"));
+
+    test.machines.get_mut(&id).unwrap().extend(machines);
+    test.cluster.judge(node, Liveness::Ready);
+    test.run(3);
+    assert_eq!((test.nodes(id), test.pool(id).obstacles.len()), (vec![node], 0));
+    assert!(test.cluster.live(db)[0].is_ready());
+}
+
+#[test]
+fn a_late_machine_is_unverified_only_if_it_was_requested_before_a_restore() {
+    for is_requested_before in [true, false] {
+        let (mut test, id) = started(3);
+        let apply = |test: &mut PoolTestCluster, change| {
+            let steps = vec![crate::node_pools::step(&test.pool(id), "late", change, "")];
+            test.cluster.accept(CommandKind::PoolSteps { steps });
+        };
+        if !is_requested_before {
+            test.cluster.finish_restore();
+        }
+        apply(&mut test, PoolChange::Ask);
+        apply(&mut test, PoolChange::Gone);
+        if is_requested_before {
+            test.cluster.finish_restore();
+        }
+        apply(&mut test, PoolChange::Adopt { provider_id: "late".to_owned() });
+        assert_eq!(test.pool(id).nodes["late"].unverified, is_requested_before);
+    }
+}
+
+#[test]
+fn a_former_master_does_not_keep_its_machine() {
+    let (mut test, id) = started(3);
+    let node = test.nodes(id)[0];
+    let mut description = test.cluster.state.node(node).unwrap().description.clone();
+    description.labels.insert(ROLE_LABEL.to_owned(), MANAGER.to_owned());
+    let description = description.into();
+    test.cluster.accept(CommandKind::RegisterNode { id: node, description, incarnation: 1, replaces: None });
+    test.drop_minimum(id);
+    for (boot, has_master, machines) in [("", false, 1), ("1", true, 1), ("1", false, 0)] {
+        let status = MachineStatus { boot: boot.to_owned(), has_master, ..MachineStatus::default() };
+        test.cluster.accept(CommandKind::Maintenance(MaintenanceCommand::Report {
+            node,
+            incarnation: 1,
+            status,
+        }));
+        test.wait(8);
+        assert_eq!(test.phases(id).len(), machines);
+    }
+}
+
+#[test]
+fn a_stopped_service_keeps_a_machine_only_with_data() {
+    for (spec, machines) in [(database(), 1), (replicated("db", 1), 0)] {
+        let (mut test, id) = started(3);
+        let labels = [(STACK_LABEL.to_owned(), "shop".to_owned())].into();
+        let db = test.create_on_pool(ServiceSpec { name: "shop_db".to_owned(), labels, ..spec });
+        test.cluster.accept(CommandKind::ControlStack(StackCommand::new("shop", StackAction::Stop).into()));
+        test.drop_minimum(id);
+        test.wait(5);
+        assert_eq!((test.phases(id).len(), test.cluster.live(db).len()), (machines, 0));
+    }
+}
+
+#[test]
+fn a_scale_down_repeats_no_service_that_has_exited() {
+    // The service stores no result for a container that was removed outside of Skein.
+    for (phase, exit_code, machines) in
+        [(InstancePhase::Stopped, Some(0), 0), (InstancePhase::Failed, None, 1)]
+    {
+        let ((mut test, id), mut spec) = (started(3), replicated("import", 1));
+        spec.restart.condition = RestartCondition::None;
+        let import = test.create_on_pool(spec);
+        test.cluster.report_exit(test.cluster.live(import)[0].id, phase, exit_code, "");
+        test.drop_minimum(id);
+        test.wait(5);
+        assert_eq!((test.phases(id).len(), test.cluster.live(import).len()), (machines, 0));
+    }
+}
+
+#[test]
+fn replicas_of_a_removed_node_do_not_wait_for_measured_memory() {
+    for was_down in [false, true] {
+        let (mut test, id) = started(1);
+        let web = test.create_measured(replicated("web", 2), 5 * GIB);
+        let pending_at = |test: &mut PoolTestCluster, replicas| {
+            test.cluster.scale(web, replicas);
+            test.cluster.settle();
+            test.cluster.state.pending().count()
+        };
+        assert_eq!(pending_at(&mut test, 3), 1);
+        let (permanent, lost) = (test.cluster.node("n1"), test.nodes(id)[0]);
+        test.cluster.set_availability(permanent, Availability::Paused);
+        if was_down {
+            test.cluster.judge(lost, Liveness::Down);
+            test.cluster.settle();
+        }
+        test.cluster.accept(CommandKind::DeleteNode { id: lost, expected: None, force: true });
+        test.cluster.set_availability(permanent, Availability::Active);
+        assert_eq!([3, 1, 2].map(|replicas| pending_at(&mut test, replicas)), [1, 0, 1]);
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use skein_common::{
 use super::{clear_failures, emit_pool_event, known, note, request_machine, start_removal};
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, maintenance, node, precondition},
-    command::{CommandOutcome, PoolChange, PoolControl, PoolStep, Precondition},
+    command::{CommandOutcome, LivenessChange, PoolChange, PoolControl, PoolStep, Precondition},
 };
 
 /// AWS gives two minutes' notice, part of which passes before the next listing.
@@ -204,6 +204,23 @@ pub(super) fn discard(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolSt
         let message = format!("pool {}: node {} is lost: {}", pool.spec.name, one.node, one.reason);
         emit_pool_event(step, EventSeverity::Warning, "PoolNodeLost", message);
     }
+    Some(())
+}
+
+/// The node keeps its key and its data, so it returns like any other node that was down.
+pub(super) fn vanish(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
+    let record = pool.nodes.get_mut(&one.node).filter(|record| !record.vanished)?;
+    let silent = step.state.node(record.node?).filter(|node| node.liveness != Liveness::Ready)?;
+    let verdict = (silent.liveness == Liveness::Unknown).then(|| LivenessChange {
+        node: silent.id,
+        liveness: Liveness::Down,
+        reason: one.reason.clone(),
+        drawn_from: silent.modified_revision,
+    });
+    node::liveness::judge(step, verdict.as_slice()).ok()?;
+    record.vanished = true;
+    let message = format!("pool {}: node {} is lost, but is kept: {}", pool.spec.name, one.node, one.reason);
+    emit_pool_event(step, EventSeverity::Warning, "PoolNodeLost", message);
     Some(())
 }
 
