@@ -80,6 +80,12 @@ impl ServiceStatus {
         let worst = instances.iter().map(|(_, run_state)| *run_state).chain(finished).chain(failed).max();
         status.state = status.overall(service, worst.unwrap_or_default());
         status.message = status.explain(state, service, &instances);
+        if matches!(status.state, RunState::Starting | RunState::Pending)
+            && let Some(run) = state.step_run(service).filter(|run| !run.runs_now())
+        {
+            status.state = RunState::Failing;
+            status.message = format!("a pre_start step failed in job {}", run.spec.name);
+        }
         status
     }
 

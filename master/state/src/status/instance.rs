@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
-    instance::{DesiredState, Instance, InstancePhase, OUT_OF_MEMORY},
+    instance::{DesiredState, Instance, InstancePhase, MAX_TRANSITIONS, OUT_OF_MEMORY},
     service::{RestartCondition, ServiceSpec},
 };
 
@@ -43,6 +43,8 @@ impl RunState {
             _ if observed.has_closed_route || missing_data(state, instance).is_some() => Self::Failing,
             _ if instance.is_ready() => Self::Ready,
             phase if phase >= InstancePhase::Ready || consecutive_failures(instance) > 0 => Self::Failing,
+            // A project's container keeps running although it has never passed its health check.
+            InstancePhase::Running if observed.warns => Self::Failing,
             InstancePhase::Pending => Self::Pending,
             _ => Self::Starting,
         }
@@ -74,11 +76,12 @@ pub(super) fn steady_from(instance: &Instance) -> Timestamp {
 /// When an attempt of the instance last exited for lack of memory.
 #[must_use]
 pub fn last_oom_kill(instance: &Instance) -> Option<Timestamp> {
-    // Later transitions of the next attempt repeat the cause.
-    let steps = instance.history.iter().zip(instance.history.iter().skip(1));
-    let exits = steps.filter(|(from, to)| {
-        let (from, to) = (from.progress, to.progress);
-        from.attempt < to.attempt || from.phase != to.phase && to.phase.is_terminal()
+    // A full history has a gap after its first entry.
+    let history = || instance.history.iter().skip(usize::from(instance.history.len() >= MAX_TRANSITIONS));
+    // Later transitions of the next attempt repeat the cause, and so can a requested stop.
+    let exits = history().zip(history().skip(1)).filter(|(from, to)| {
+        let has_ended = from.progress.phase != to.progress.phase && to.progress.phase.is_terminal();
+        from.progress.attempt < to.progress.attempt || has_ended && to.desired == DesiredState::Run
     });
     exits.filter(|(_, to)| to.cause.contains(OUT_OF_MEMORY)).map(|(_, to)| to.at).max()
 }

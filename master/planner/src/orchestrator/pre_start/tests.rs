@@ -11,7 +11,10 @@ use skein_common::{
         PortPublishing, PreStartStep, RESTARTED_LABEL, ServiceSpec, rollout::RolloutControl,
     },
 };
-use skein_master_state::{CommandKind, FeatureLevel, invariant};
+use skein_master_state::{
+    CommandKind, FeatureLevel, invariant,
+    status::{RunState, ServiceStatus},
+};
 
 use crate::{
     orchestrator::readiness::readiness,
@@ -244,4 +247,16 @@ fn a_drain_leaves_a_command_whose_start_is_not_reported_yet() {
     test.cluster.set_availability(command.node.unwrap(), Availability::Drained);
     test.cluster.plan_out();
     assert_eq!(test.commands(), [command]);
+}
+
+#[test]
+fn a_new_service_is_failing_once_its_step_has_failed() {
+    let mut test = Test::new(version(1));
+    let state = |test: &Test| {
+        ServiceStatus::of(&test.cluster.state, test.cluster.state.service(test.web).unwrap()).state
+    };
+    test.command();
+    assert_eq!(state(&test), RunState::Pending);
+    test.exit(1);
+    assert_eq!(state(&test), RunState::Failing);
 }
