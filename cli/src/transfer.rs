@@ -57,10 +57,20 @@ pub async fn images(
     )
     .await?;
     let (mut notices, results) = images::pin(app, stack, known, resolve).await?;
-    let is_pinned = |service: &StackService| {
-        is_pushed(&service.spec.container.image) || service.spec.container.image.contains('@')
+    let deployed = images::deployed_specs(known);
+    let unresolved = |service: &StackService| {
+        let image = &service.spec.container.image;
+        let written = pinned_name(&service.spec).unwrap_or(image);
+        let mut lookups = results.iter().filter(|(query, _)| query.image == written);
+        lookups.find_map(|(_, lookup)| Some((Unresolved::of(image, lookup, &deployed)?, &lookup.error)))
     };
-    images::build(app, stack, |service| build != BuildWhen::Never && !is_pinned(service), false).await?;
+    let is_missing = |service: &StackService| {
+        let image = &service.spec.container.image;
+        !(is_pushed(image)
+            || image.contains('@')
+            || matches!(unresolved(service), Some((Unresolved::Unavailable, _))))
+    };
+    images::build(app, stack, |service| build != BuildWhen::Never && is_missing(service), false).await?;
     let mut handled: BTreeSet<_> = stack
         .services
         .iter()
@@ -71,12 +81,17 @@ pub async fn images(
     let (mut pushed, mut errors) = (BTreeMap::new(), stack.unbuilt_services());
     for service in stack.services.iter().filter(|service| service.build.is_none()) {
         let image = &service.spec.container.image;
-        let written = pinned_name(&service.spec).unwrap_or(image);
-        let mut lookups = results.iter().filter(|(query, _)| query.image == written);
-        let found = lookups.find_map(|(_, lookup)| Some((Unresolved::of(image, lookup)?, &lookup.error)));
-        let name = with_tag(written);
-        let Some((cause, error)) = found.filter(|_| handled.insert(name.clone())) else { continue };
-        if let Some(reference) = Box::pin(local::offer(app, &stack.name, &name, cause)).await? {
+        let name = with_tag(pinned_name(&service.spec).unwrap_or(image));
+        let (cause, error) = match unresolved(service) {
+            _ if handled.contains(&name) => continue,
+            Some((cause, error)) => (cause, error.as_str()),
+            None if Box::pin(local::is_never_pulled(app, &service.spec, known)).await? => {
+                (Unresolved::NeverPulled, "")
+            }
+            None => continue,
+        };
+        handled.insert(name.clone());
+        if let Some(reference) = Box::pin(local::offer(app, &service.spec, &name, cause)).await? {
             pushed.insert(name, reference);
         } else if cause == Unresolved::NotInRegistry {
             let message = format!(

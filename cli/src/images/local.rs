@@ -1,13 +1,17 @@
 //! Sends an image of the local Docker that a project names without building it.
 //!
-//! Invariant: a pushed image hides the registry's from then on, so this pushes only on evidence that no registry provides
-//! the image, and only for a platform of the nodes.
+//! Invariant: a pushed image hides the registry's until the next pull, so this pushes only on evidence that no registry
+//! provides the image, and only for a platform that the service can run on.
 
-use skein_common::image::{is_pushed, is_unknown_to_registry};
-use skein_compose::stack::image_pins::ResolvedImage;
-use skein_output::text::printable;
+use skein_common::{
+    image::{is_pushed, is_unknown_to_registry, with_tag},
+    service::{PullPolicy, ServiceSpec},
+};
+use skein_compose::stack::image_pins::{DeployedSpecs, ResolvedImage};
+use skein_output::{service::state, text::printable};
+use skein_proto::v1::{ResolveImageRequest, ResolveImageResponse, RunState, Service};
 
-use super::{docker, platform, push};
+use super::{docker, platform, push, spec_of};
 use crate::{app::App, failure::Failure};
 
 /// Why the cluster has no registry digest for a name.
@@ -21,15 +25,29 @@ pub enum Unresolved {
     OnNode,
     /// The registry did not respond, or failed.
     LookupFailed,
+    /// The stack runs a digest of this repository, whose registry now fails or denies access, as after a token expires.
+    Unavailable,
+    /// `pull_policy: never` rules out the registry, and a node may lack the image.
+    NeverPulled,
+}
+
+fn repository(image: &str) -> String {
+    let name = with_tag(image.split_once('@').map_or(image, |(name, _)| name));
+    name.rsplit_once(':').map_or(&*name, |(repository, _)| repository).to_owned()
 }
 
 impl Unresolved {
     /// `image` is what the service has after pinning. `None` = the nodes can get it on their own.
-    pub fn of(image: &str, lookup: &ResolvedImage) -> Option<Self> {
+    pub fn of(image: &str, lookup: &ResolvedImage, deployed: &DeployedSpecs) -> Option<Self> {
+        let mut running = deployed.values().map(|spec| &spec.container.image);
+        let was_available =
+            running.any(|other| other.contains('@') && repository(other) == repository(image));
+        let is_absent = is_unknown_to_registry(&lookup.error) && !lookup.error.contains("denied");
         match (lookup.on_nodes, lookup.error.as_str()) {
             _ if is_pushed(image) => Some(Self::Pushed),
             _ if image.contains('@') => None,
             (true, "") => Some(Self::OnNode),
+            (_, error) if was_available && !error.is_empty() && !is_absent => Some(Self::Unavailable),
             (true, _) | (false, "") => None,
             (false, error) if is_unknown_to_registry(error) => Some(Self::NotInRegistry),
             (false, _) => Some(Self::LookupFailed),
@@ -39,20 +57,60 @@ impl Unresolved {
     /// `is_published` tells whether the local image came from the registry, if Docker knows.
     fn allows_push(self, name: &str, is_published: Option<bool>) -> bool {
         match self {
-            Self::Pushed | Self::NotInRegistry => true,
+            Self::Pushed | Self::NotInRegistry | Self::NeverPulled => true,
             Self::OnNode => is_published == Some(false),
             // Users cannot publish a name without a namespace, so their own build of it exists nowhere else. This keeps
             // a cluster without internet access working.
             Self::LookupFailed => is_published == Some(false) && !name.contains('/'),
+            Self::Unavailable => false,
         }
     }
+}
+
+/// Whether the service is [`Unresolved::NeverPulled`]. `known` are the stack's deployed services.
+///
+/// # Errors
+/// When no master responds.
+pub async fn is_never_pulled(app: &App, service: &ServiceSpec, known: &[Service]) -> Result<bool, Failure> {
+    let image = &service.container.image;
+    // The local image may differ from the one that these run.
+    let works = |one: &Service| {
+        state(one) != RunState::Failing && spec_of(one).is_some_and(|spec| spec.container.image == *image)
+    };
+    if service.container.pull != PullPolicy::Never
+        || image.contains('@')
+        || known.iter().any(works)
+        || docker::inspect(&with_tag(image)).await.is_none()
+    {
+        return Ok(false);
+    }
+    let constraints = service.placement.constraints.iter().map(ToString::to_string).collect();
+    let request = ResolveImageRequest {
+        image: image.clone(),
+        stack: service.stack().to_owned(),
+        constraints,
+        ..Default::default()
+    };
+    Ok(a_node_may_lack(&app.api.resolve_image(request).await?, app.api.nodes().await?.len()))
+}
+
+/// An image that was built or loaded on a node is what `pull_policy: never` is for, so it is never replaced.
+fn a_node_may_lack(lookup: &ResolveImageResponse, nodes: usize) -> bool {
+    let is_from_registry = !(lookup.reference.is_empty() && lookup.error.is_empty());
+    is_from_registry && (nodes > 1 || !lookup.on_nodes)
 }
 
 /// Returns the reference of the pushed image; `None` = the local Docker has none that may be used.
 ///
 /// # Errors
 /// When the push fails.
-pub async fn offer(app: &App, stack: &str, name: &str, cause: Unresolved) -> Result<Option<String>, Failure> {
+pub async fn offer(
+    app: &App,
+    service: &ServiceSpec,
+    name: &str,
+    cause: Unresolved,
+) -> Result<Option<String>, Failure> {
+    let stack = service.stack();
     let Some(local) = docker::inspect(name).await else { return Ok(None) };
     let decline = |why: &str| {
         app.terminal.print_stderr(&printable(&format!(
@@ -66,11 +124,17 @@ pub async fn offer(app: &App, stack: &str, name: &str, cause: Unresolved) -> Res
     if let Some(reference) = push::unchanged(app, stack, name, &local.id.unwrap_or_default()).await {
         return Ok(Some(reference));
     }
-    let platforms = platform::of_nodes(app).await?;
+    let mut platforms = platform::of_eligible(&app.api.nodes().await?, &service.placement.constraints);
+    // In a cluster with several platforms, the service's data may be on a node of the current one.
+    if let Some(current) =
+        push::current(app, stack, name).await.filter(|one| platforms.contains(&one.platform))
+    {
+        platforms = [current.platform].into();
+    }
     // Only the export shows which variants the containerd image store has.
     let saved = docker::save(app, name, &platforms).await?;
     if !platforms.contains(&saved.manifest.platform) {
-        decline(&format!("no node runs {}", saved.manifest.platform));
+        decline(&format!("the nodes of {} do not run {}", service.name, saved.manifest.platform));
         return Ok(None);
     }
     Ok(Some(push::push_saved(app, stack, name, saved).await?.reference))
@@ -78,7 +142,42 @@ pub async fn offer(app: &App, stack: &str, name: &str, cause: Unresolved) -> Res
 
 #[cfg(test)]
 mod tests {
+    use skein_common::service::ContainerSpec;
+
     use super::*;
+
+    #[test]
+    fn an_image_that_is_never_pulled_is_sent_unless_the_nodes_have_their_own() {
+        for (reference, error, on_nodes, nodes, expected) in [
+            ("", "pull access denied", false, 1, true),
+            ("app:1@sha256:0", "", true, 2, true),
+            ("app:1@sha256:0", "", true, 1, false),
+            ("", "", true, 2, false),
+        ] {
+            let lookup = ResolveImageResponse {
+                reference: reference.into(),
+                error: error.into(),
+                on_nodes,
+                ..Default::default()
+            };
+            assert_eq!(a_node_may_lack(&lookup, nodes), expected, "{lookup:?} on {nodes}");
+        }
+    }
+
+    #[test]
+    fn a_repository_that_the_stack_runs_is_not_replaced_during_an_outage() {
+        let spec = ServiceSpec::new("web", ContainerSpec::new("host:5000/app:1@sha256:0"));
+        let deployed = [(spec.name.clone(), spec)].into();
+        for (image, error, expected) in [
+            ("host:5000/app:2", "pull access denied: the token has expired", Unresolved::Unavailable),
+            ("host:5000/app", "503 Service Unavailable", Unresolved::Unavailable),
+            ("host:5000/app:2", "manifest unknown", Unresolved::NotInRegistry),
+            ("host:5000/other:2", "pull access denied", Unresolved::NotInRegistry),
+        ] {
+            let lookup = ResolvedImage { error: error.to_owned(), ..ResolvedImage::default() };
+            assert_eq!(Unresolved::of(image, &lookup, &deployed), Some(expected), "{image}, {error}");
+        }
+    }
 
     #[test]
     fn a_local_image_is_pushed_only_if_no_registry_provides_it() {
@@ -95,7 +194,8 @@ mod tests {
             ("app:1", false, "no such host", built, true),
         ] {
             let lookup = ResolvedImage { error: error.to_owned(), on_nodes, ..ResolvedImage::default() };
-            let is_sent = Unresolved::of(image, &lookup).is_some_and(|cause| cause.allows_push(image, local));
+            let is_sent = Unresolved::of(image, &lookup, &DeployedSpecs::new())
+                .is_some_and(|cause| cause.allows_push(image, local));
             assert_eq!(is_sent, expected, "{image}, {error}, {local:?}");
         }
     }

@@ -2,12 +2,33 @@
 
 use std::collections::BTreeSet;
 
+use skein_common::placement::constraint::{Constraint, ConstraintSubject};
+use skein_proto::v1::Node;
+
 use crate::{app::App, failure::Failure};
 
 /// Such as `linux/amd64`.
 pub(super) async fn of_nodes(app: &App) -> Result<BTreeSet<String>, Failure> {
-    let nodes = app.api.nodes().await?.into_iter().filter_map(|node| node.description);
-    Ok(nodes.map(|node| format!("{}/{}", node.os, node.arch)).collect())
+    Ok(of_eligible(&app.api.nodes().await?, &[]))
+}
+
+/// The platforms of the nodes that satisfy the constraints. If none does, a pool may add one, so all nodes count.
+pub(super) fn of_eligible(nodes: &[Node], constraints: &[Constraint]) -> BTreeSet<String> {
+    let platform = |node: &Node| {
+        let own = node.description.as_ref()?;
+        let subject = ConstraintSubject {
+            id: &node.id,
+            name: &own.name,
+            address: &own.address,
+            os: &own.os,
+            arch: &own.arch,
+            labels: &node.labels.clone().into_iter().collect(),
+            agent_labels: &own.labels.clone().into_iter().collect(),
+        };
+        constraints.iter().all(|one| one.holds(subject)).then(|| format!("{}/{}", own.os, own.arch))
+    };
+    let found: BTreeSet<_> = nodes.iter().filter_map(platform).collect();
+    if found.is_empty() && !constraints.is_empty() { of_eligible(nodes, &[]) } else { found }
 }
 
 /// `allowed` are the platforms in the Compose file, which may have a variant: `linux/arm/v7`.
@@ -31,7 +52,20 @@ pub(super) fn choose(nodes: &BTreeSet<String>, allowed: &[String]) -> Result<Str
 
 #[cfg(test)]
 mod tests {
+    use skein_proto::v1::NodeDescription;
+
     use super::*;
+
+    #[test]
+    fn only_the_nodes_that_a_service_can_use_count() {
+        let nodes = ["amd64", "arm64"].map(|arch| {
+            let description = NodeDescription { os: "linux".into(), arch: arch.into(), ..Default::default() };
+            Node { description: Some(description), ..Node::default() }
+        });
+        let with = |constraint: &str| Vec::from_iter(of_eligible(&nodes, &[constraint.parse().unwrap()]));
+        assert_eq!(with("node.platform.arch == amd64"), ["linux/amd64"]);
+        assert_eq!(with("node.labels.pool == burst"), ["linux/amd64", "linux/arm64"]);
+    }
 
     #[test]
     fn the_platform_must_be_unambiguous() {

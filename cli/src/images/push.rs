@@ -4,7 +4,6 @@
 
 use std::time::{Duration, Instant};
 
-use skein_common::image::with_tag;
 use skein_images::SavedImage;
 use skein_output::text::bytes;
 use skein_proto::v1;
@@ -38,11 +37,22 @@ pub async fn push_if_changed(app: &App, stack: &str, name: &str, id: &str) -> Re
     }
 }
 
+/// The pushed image that the name refers to now.
+pub(super) async fn current(app: &App, stack: &str, name: &str) -> Option<v1::Image> {
+    let request = v1::ResolveImageRequest {
+        image: name.to_owned(),
+        stack: stack.to_owned(),
+        pushed_only: true,
+        ..Default::default()
+    };
+    // A push reports why these calls fail.
+    let reference = app.api.resolve_image(request).await.ok()?.reference;
+    app.api.images(Some(stack)).await.ok()?.into_iter().find(|image| image.reference == reference)
+}
+
 /// The reference under which the stack already runs the image with this `id`.
 pub(super) async fn unchanged(app: &App, stack: &str, name: &str, id: &str) -> Option<String> {
-    // The push reports why the call fails.
-    let pushed = app.api.images(Some(stack)).await.ok()?;
-    let latest = pushed.into_iter().rfind(|image| image.name == with_tag(name));
+    let latest = current(app, stack, name).await;
     let image =
         latest.filter(|image| image.id == id && !image.nodes.is_empty() && !image.services.is_empty())?;
     app.terminal.note(&format!("{name}: unchanged"));

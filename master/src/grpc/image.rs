@@ -59,7 +59,15 @@ impl ImageService for Api {
         let state = self.linearizable_state().await?;
         let mut response = match state.image_by_name(&request.stack, &request.image) {
             Some(pushed) => {
-                v1::ResolveImageResponse { reference: pushed.spec.reference.clone(), ..Default::default() }
+                let mut found = v1::ResolveImageResponse::default();
+                // Only a pull returns a name to the registry.
+                if request.remember && !request.pushed_only {
+                    found = images.resolve(&request.image, &constraints).await;
+                }
+                if found.reference.is_empty() {
+                    found.reference.clone_from(&pushed.spec.reference);
+                }
+                found
             }
             None if request.reuse_removed
                 && let Some(reference) = state.removed_digest(&request.stack, &request.image) =>

@@ -27,6 +27,9 @@ pub struct PushedImage {
     pub holders: BTreeSet<NodeId>,
     pub pushed_at: Timestamp,
     pub pushed_revision: Revision,
+    /// A later pull has given its name to a registry's image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub untagged: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

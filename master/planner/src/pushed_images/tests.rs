@@ -37,6 +37,26 @@ fn delete(version: u8) -> CommandKind {
 }
 
 #[test]
+fn a_name_refers_to_the_later_of_a_push_and_a_pull() {
+    let mut cluster = Cluster::new(1);
+    let pull = |stack: &str| {
+        let reference = format!("web:latest@sha256:{}", "a".repeat(64));
+        CommandKind::Image(ImageCommand::Remember { stack: stack.to_owned(), reference })
+    };
+    for (command, is_pushed) in [
+        (push("shop", 1, &[]), true),
+        (push("shop", 2, &[]), true),
+        (pull("blog"), true),
+        (pull("shop"), false),
+        (push("shop", 2, &[]), true),
+    ] {
+        cluster.accept(command);
+        assert_eq!(cluster.state.image_by_name("shop", "web").is_some(), is_pushed);
+        assert_eq!(cluster.state.pulled_image("shop", "web").is_none(), is_pushed);
+    }
+}
+
+#[test]
 fn lost_and_drained_holders_are_replaced() {
     let mut cluster = Cluster::new(3);
     let [spare, lost, drained] = candidates(&cluster.state, "shop")[..] else { panic!("three nodes") };

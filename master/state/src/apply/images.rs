@@ -67,6 +67,11 @@ fn remember(state: &mut ClusterState, stack: &str, reference: &str) -> Result<()
         );
         return Err(precondition(Precondition::LimitReached, message));
     }
+    let pushed = state.images().filter(|image| image.spec.stack == stack && image.spec.name == key.1);
+    for image in Vec::from_iter(pushed.cloned()) {
+        let untagged = PushedImage { untagged: true, ..PushedImage::clone(&image) };
+        state.images.insert(image.spec.reference.clone(), Arc::new(untagged));
+    }
     state.pulled_images.insert(key, reference.to_owned());
     Ok(())
 }
@@ -117,8 +122,8 @@ fn register(
         }
         None => {}
     }
-    let image =
-        PushedImage { spec: spec.clone(), holders, pushed_at: state.time, pushed_revision: state.revision };
+    let (pushed_at, pushed_revision) = (state.time, state.revision);
+    let image = PushedImage { spec: spec.clone(), holders, pushed_at, pushed_revision, untagged: false };
     state.pulled_images.remove(&(stack.clone(), spec.name.clone()));
     state.images.insert(spec.reference.clone(), Arc::new(image));
     Ok(())

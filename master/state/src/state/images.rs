@@ -26,12 +26,12 @@ impl ClusterState {
         self.images.get(reference)
     }
 
-    /// The image that was most recently pushed under this name.
+    /// The image that was most recently pushed under this name, unless the name has been pulled since.
     #[must_use]
     pub fn image_by_name(&self, stack: &str, name: &str) -> Option<&Arc<PushedImage>> {
         let name = with_tag(name);
         let versions = self.images().filter(|image| image.spec.stack == stack && image.spec.name == name);
-        versions.max_by_key(|image| image.pushed_revision)
+        versions.filter(|image| !image.untagged).max_by_key(|image| image.pushed_revision)
     }
 
     /// The names of the services that use a pushed image in any stored generation, by its reference.
