@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_common::placement::constraint::ROLE_LABEL;
+use skein_common::{placement::constraint::ROLE_LABEL, service::ServiceSpec};
 use skein_compose::{
     self as compose, ComposeInput, ComposeSource, RoleCounts, STACK_LABEL, Stack,
     input::encoding,
@@ -100,7 +100,11 @@ pub async fn read_in_deployed_dialect(
         let as_project = || project::read(&given.input(Some(&name)), &ProjectOptions::default());
         // A file that is invalid either way is reported without a cluster.
         let is_valid = result.is_ok() || as_project().is_ok();
-        if is_valid && is_project(app, &name).await? {
+        let deployed = if is_valid { deployed_specs(app, &name).await? } else { Vec::new() };
+        if is_valid && deployed.is_empty() && stack.is_none() {
+            refuse_second_copy(app, &given, &name).await?;
+        }
+        if deployed.iter().any(ServiceSpec::is_in_project) {
             app.terminal
                 .note(&format!("{name} is a Compose project: reading the files as skein compose does"));
             result = as_project();
@@ -109,13 +113,23 @@ pub async fn read_in_deployed_dialect(
     result.inspect(|stack| given.print_warnings(app, stack)).map_err(Failure::File)
 }
 
-async fn is_project(app: &App, stack: &str) -> Result<bool, Failure> {
+async fn deployed_specs(app: &App, stack: &str) -> Result<Vec<ServiceSpec>, Failure> {
     let services = app.api.services(&[(STACK_LABEL, stack)]).await?;
-    Ok(services
-        .iter()
-        .filter(|one| !one.deleting && !is_run(one))
-        .filter_map(spec_of)
-        .any(|spec| spec.is_in_project()))
+    Ok(services.iter().filter(|one| !one.deleting && !is_run(one)).filter_map(spec_of).collect())
+}
+
+/// Only `skein compose` reads `COMPOSE_PROJECT_NAME`, so the files may be deployed under another name than `new`.
+async fn refuse_second_copy(app: &App, given: &GivenFiles, new: &str) -> Result<(), Failure> {
+    let Ok((_, project)) = project::name(&given.input(None), &ProjectOptions::default()) else {
+        return Ok(());
+    };
+    if project == new || !deployed_specs(app, &project).await?.iter().any(ServiceSpec::is_in_project) {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!(
+        "skein compose deploys these files as project {project}, so stack {new} would be a second copy with empty \
+         volumes\nnext: add --name {project}, or --name {new} to create that copy"
+    )))
 }
 
 /// The directory of the first file.

@@ -184,7 +184,10 @@ fn container(
         removed_environment: removed,
         mounts: volumes::mounts(section, around.volumes, around.files, origins, report),
         configs: configs_and_secrets::mounts(section, around.configs, origins, report),
-        healthcheck: section.get("healthcheck").and_then(|field| healthcheck(&field, report)).map(Box::new),
+        healthcheck: section
+            .get("healthcheck")
+            .and_then(|field| healthcheck(&field, around.files.variables.is_project, report))
+            .map(Box::new),
         stop_grace: duration(section, "stop_grace_period", report).unwrap_or(DEFAULT_STOP_GRACE),
         ..ContainerSpec::new("")
     };
@@ -237,10 +240,11 @@ fn duration(section: &Section<'_>, key: &str, report: &mut DiagnosticReport) -> 
     section.get(key)?.duration(report)
 }
 
-fn healthcheck(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Healthcheck> {
+fn healthcheck(field: &Field<'_>, is_project: bool, report: &mut DiagnosticReport) -> Option<Healthcheck> {
     let section = field.section(keys::HEALTHCHECK, report)?;
     let disable = section.get("disable").and_then(|field| field.boolean(report)).unwrap_or(false);
     let test = match section.get("test") {
+        Some(_) if disable && is_project => Some(HealthTest::Disabled),
         Some(test) if disable => {
             test.error(report, "a disabled health check cannot have a test: remove test or disable");
             None

@@ -56,6 +56,8 @@ pub struct Stack {
     pub inactive: BTreeSet<String>,
     /// The names in the cluster of the external configs and secrets.
     external: Vec<String>,
+    /// The paths in the file and the names of `configs` and `secrets`, including those that a deployment withholds.
+    defined: Vec<(String, String)>,
     /// The project's files and directories that services mount.
     pub paths: Vec<ProjectPath>,
     /// The names on the nodes of the declared volumes that are not external.
@@ -222,6 +224,11 @@ fn read_into(
     Some(Stack {
         name,
         services,
+        defined: configs
+            .iter()
+            .chain(&secrets)
+            .map(|file| (file.path.clone(), file.spec.name.clone()))
+            .collect(),
         configs,
         secrets,
         external,

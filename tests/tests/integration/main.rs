@@ -9,6 +9,7 @@
 
 mod binaries;
 mod clients;
+mod compose;
 mod exec;
 mod failover;
 mod jobs;

@@ -31,6 +31,8 @@ pub struct BuildArgs {
     // Docker Compose ignores these too.
     #[arg(long, hide = true, aliases = ["parallel", "compress", "no-rm"])]
     force_rm: bool,
+    #[arg(long, hide = true, value_parser = ["auto", "tty", "plain", "quiet"])]
+    progress: Option<String>,
 }
 
 pub async fn run(app: &App, project: &Project, args: &BuildArgs, dry_run: bool) -> Result<(), Failure> {

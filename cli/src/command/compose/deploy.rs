@@ -8,13 +8,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use skein_common::service::{ServiceMode, ServiceSpec};
+use skein_common::service::{AutoscaleMode, ServiceMode, ServiceSpec};
 use skein_compose::{
     RESTARTED, Stack, StackService,
     stack::image_pins::{ResolveWhen, pinned_name},
 };
 use skein_output::service::{is_run, name, state};
-use skein_proto::v1::{DeployStackRequest, DeployedChange, Deployment, RunState, Service};
+use skein_proto::v1::{DeployStackRequest, Deployment, RunState, Service};
 
 use super::{
     lifecycle::{has_exited, now},
@@ -36,7 +36,7 @@ use crate::{
     transfer::{self, BuildWhen},
 };
 
-pub const PULL_POLICIES: [&str; 4] = ["always", "missing", "never", "policy"];
+pub const PULL_POLICIES: [&str; 5] = ["always", "missing", "if_not_present", "never", "policy"];
 
 #[derive(Debug, Default, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags of docker compose up")]
@@ -113,6 +113,26 @@ impl DeployArgs {
         }
         Ok(stack)
     }
+
+    /// A deployment keeps the number of replicas that the autoscaler has chosen, so it would ignore `--scale`.
+    pub fn check_scale(&self, stack: &Stack, deployed: &[Service]) -> Result<(), Failure> {
+        let is_autoscaled = |spec: &ServiceSpec| {
+            spec.autoscale.as_ref().is_some_and(|policy| policy.mode != AutoscaleMode::Off)
+        };
+        for (key, count) in &self.scale {
+            let Some(own) = stack.services.iter().find(|one| one.key == *key && is_autoscaled(&one.spec))
+            else {
+                continue;
+            };
+            if find(deployed, &own.spec.name).and_then(spec_of).is_some_and(|spec| is_autoscaled(&spec)) {
+                return Err(Failure::Usage(format!(
+                    "the autoscaler sets the replicas of {key}\nnext: change x-skein.autoscale, or run skein service scale {}={count}",
+                    own.spec.name
+                )));
+            }
+        }
+        Ok(())
+    }
 }
 
 pub fn not_selected(key: &str) -> Failure {
@@ -156,6 +176,9 @@ pub async fn prepare(
     };
     if resolve != ResolveWhen::Always {
         pull::pin_pulled(app, stack, build == BuildWhen::Always).await?;
+    }
+    if !matches!(args.pull.as_deref(), Some("never" | "missing" | "if_not_present")) {
+        pull::follow_tags(app, stack, &known, resolve == ResolveWhen::Always).await?;
     }
     // Files come first, so that an unchanged service compares as equal when its image is resolved.
     if dry_run {
@@ -201,8 +224,7 @@ pub fn report_orphans(app: &App, stack: &Stack, known: &[Service]) {
     }
 }
 
-/// The services that must be stopped so that the deployment starts no container: all but those that keep running as
-/// they are.
+/// The services that `create` leaves stopped: all but the running ones that keep their containers.
 pub async fn to_stop(
     app: &App,
     stack: &Stack,
@@ -223,9 +245,9 @@ pub async fn to_stop(
     if !kept.is_empty()
         && let Submission::Accepted(response) = Box::pin(transaction::submit(app, &trial, request)).await?
     {
-        let planned = response.deployment.unwrap_or_default().services;
         kept.retain(|name| {
-            planned.iter().any(|one| one.name == *name && one.change() == DeployedChange::Unchanged)
+            let [before, after] = [known, &response.services].map(|all| find(all, name).and_then(spec_of));
+            before.zip(after).is_some_and(|(before, after)| before.can_reuse_instances(&after))
         });
     }
     Ok(stack
@@ -257,7 +279,7 @@ pub async fn submit(
     } else {
         stack::remove_services(app, &obsolete, &options.wait).await?;
     }
-    if stack.services.is_empty() {
+    if stack.services.is_empty() && !options.prune {
         return Ok(None);
     }
     known.retain(|service| !obsolete.contains(service));

@@ -18,6 +18,8 @@ use crate::{app::App, failure::Failure, images::spec_of};
 
 const STATES: [&str; 8] =
     ["created", "running", "restarting", "exited", "unknown", "paused", "removing", "dead"];
+/// How an agent reports a container that fails its health check and has never passed it.
+const NEVER_HEALTHY: &str = "unhealthy since it started";
 const COLUMNS: [&str; 7] = ["Name", "Image", "Service", "Node", "Status", "Ports", "Message"];
 
 /// List the project's containers
@@ -122,7 +124,9 @@ fn health(one: &Instance) -> &'static str {
     match phase(one) {
         _ if state(one) != "running" => "",
         _ if instance::is_ready(one) => "healthy",
-        Phase::Running if instance::state(one) != RunState::Failing => "starting",
+        Phase::Running if one.observed.as_ref().is_none_or(|own| !own.message.starts_with(NEVER_HEALTHY)) => {
+            "starting"
+        }
         Phase::Running | Phase::Ready => "unhealthy",
         _ => "",
     }
@@ -201,6 +205,21 @@ fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_container_is_unhealthy_only_once_its_own_check_has_failed() {
+        for (state, message, expected) in [
+            (RunState::Starting, "unhealthy since it started, and left running", "unhealthy"),
+            (RunState::Failing, "unhealthy: the previous attempt", "starting"),
+        ] {
+            let observed = Some(Observed {
+                phase: Phase::Running.into(),
+                message: message.into(),
+                ..Observed::default()
+            });
+            assert_eq!(health(&Instance { observed, state: state.into(), ..Instance::default() }), expected);
+        }
+    }
 
     #[test]
     fn only_a_reported_process_is_running() {

@@ -4,21 +4,22 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::{
-    image::{is_pushed, with_tag},
-    service::PullPolicy,
+    image::{is_pushed, is_unknown_to_registry, with_tag},
+    service::{ContainerSpec, PullPolicy},
 };
 use skein_compose::{
-    STACK_LABEL, Stack, StackService,
+    PULLED_LABEL, STACK_LABEL, Stack, StackService,
     stack::image_pins::{self, CONCURRENT_QUERIES, ResolveWhen},
 };
 use skein_output::text::printable;
-use skein_proto::v1::{ResolveImageRequest, ResolveImageResponse};
+use skein_proto::v1::{ResolveImageRequest, ResolveImageResponse, Service};
 
 use crate::{app::App, failure::Failure, images};
 
 /// Look up the current images of the project's tags, for the next up or run
 #[derive(Debug, Default, clap::Args)]
 #[command(after_help = "Example:\n  skein compose pull web")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags of docker compose pull")]
 pub struct PullArgs {
     /// Services [default: all]
     #[arg(value_name = "SERVICE")]
@@ -33,8 +34,11 @@ pub struct PullArgs {
     #[arg(long)]
     ignore_pull_failures: bool,
     /// With missing, skip the tags that the project already runs
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing"])]
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "if_not_present"])]
     policy: Option<String>,
+    // Docker Compose ignores these too.
+    #[arg(long, hide = true, alias = "no-parallel")]
+    parallel: bool,
 }
 
 /// `None` = no deployment would pin this image to a registry's digest.
@@ -46,6 +50,18 @@ fn request(service: &StackService) -> Option<ResolveImageRequest> {
         image: query.image,
         stack: query.stack,
         constraints: query.constraints,
+        ..Default::default()
+    })
+}
+
+/// `None` = the service does not follow a tag with `pull_policy: always`, or each of its scheduled runs does.
+fn request_for_followed_tag(StackService { spec, build, .. }: &StackService) -> Option<ResolveImageRequest> {
+    let image = &spec.container.image;
+    let follows = spec.container.pull == PullPolicy::Always && build.is_none() && spec.schedule.is_none();
+    (follows && !image.contains('@') && !is_pushed(image)).then(|| ResolveImageRequest {
+        image: image.clone(),
+        stack: spec.stack().to_owned(),
+        constraints: spec.placement.constraints.iter().map(ToString::to_string).collect(),
         ..Default::default()
     })
 }
@@ -72,18 +88,24 @@ pub async fn pull(app: &App, stack: &Stack, args: &PullArgs) -> Result<(), Failu
         let container = &service.spec.container;
         let of_file =
             container.pull == PullPolicy::Missing && !with_tag(&container.image).ends_with(":latest");
-        let is_kept = args.policy.as_ref().map_or(of_file, |when| when == "missing")
+        let is_kept = args.policy.as_ref().map_or(of_file, |when| when != "always")
             && deployed.values().any(|spec| image_pins::pinned_name(spec) == Some(&container.image));
         !(is_kept || (args.ignore_buildable && is_buildable(&container.image)))
     };
-    let requests = stack.services.iter().filter(is_wanted).filter_map(request);
+    let requests = stack
+        .services
+        .iter()
+        .filter(is_wanted)
+        .filter_map(|one| request(one).or_else(|| request_for_followed_tag(one)));
     let mut errors = Vec::new();
     for (image, response) in
         resolve(app, requests.map(|one| ResolveImageRequest { remember: true, ..one }).collect()).await?
     {
         match outcome(&response).map_err(|cause| printable(&format!("cannot pull {image}: {cause}"))) {
             Ok(result) => app.terminal.note(&printable(&format!("{image}: {result}"))),
-            Err(error) if args.ignore_pull_failures || is_buildable(&image) => {
+            Err(error)
+                if args.ignore_pull_failures || is_buildable(&image) || is_pushed(&response.reference) =>
+            {
                 app.terminal.print_stderr(&format!("warning: {error}"))
             }
             Err(error) => errors.push(error),
@@ -99,7 +121,11 @@ fn outcome(response: &ResolveImageResponse) -> Result<&str, &str> {
     match response.reference.split_once('@') {
         Some((_, digest)) if response.remembered == response.reference => Ok(digest),
         Some(_) => Err("the masters are older than 0.5; use skein compose up -d --pull always"),
-        None if is_pushed(&response.reference) => Ok("skipped, because it was pushed to the cluster"),
+        None if is_pushed(&response.reference)
+            && (response.error.is_empty() || is_unknown_to_registry(&response.error)) =>
+        {
+            Ok("skipped, because it was pushed to the cluster")
+        }
         None if !response.error.is_empty() => Err(&response.error),
         None if response.on_nodes => Ok("skipped, because it was built or loaded on a node"),
         None => Err("no node is ready to query the registry; see skein node ls"),
@@ -119,4 +145,58 @@ pub async fn pin_pulled(app: &App, stack: &mut Stack, builds: bool) -> Result<()
         }
     }
     Ok(())
+}
+
+/// Replaces the containers of the services with `pull_policy: always` whose tag has moved. `is_requested` = the user has
+/// asked for a pull.
+pub async fn follow_tags(
+    app: &App,
+    stack: &mut Stack,
+    known: &[Service],
+    is_requested: bool,
+) -> Result<(), Failure> {
+    let found = resolve(app, stack.services.iter().filter_map(request_for_followed_tag).collect()).await?;
+    let deployed = images::deployed_specs(known);
+    for StackService { spec, .. } in
+        stack.services.iter_mut().filter(|one| request_for_followed_tag(one).is_some())
+    {
+        if let Some((_, response)) = found.iter().find(|(image, _)| *image == spec.container.image) {
+            record_digest(&mut spec.container, response, is_requested || !deployed.contains_key(&spec.name));
+        }
+    }
+    Ok(())
+}
+
+/// Version 0.4 recorded no digest. The first one replaces the containers, so it waits for a pull.
+fn record_digest(container: &mut ContainerSpec, response: &ResolveImageResponse, may_be_first: bool) {
+    let is_due =
+        may_be_first || !response.remembered.is_empty() || container.labels.contains_key(PULLED_LABEL);
+    if let Some((_, digest)) = response.reference.split_once('@').filter(|_| is_due) {
+        container.labels.insert(PULLED_LABEL.to_owned(), digest.to_owned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_followed_tag_changes_the_containers_only_when_it_is_known_to_have_moved() {
+        for (before, reference, remembered, after) in [
+            (Some("old"), "web:1@new", "", Some("new")),
+            (Some("old"), "", "", Some("old")),
+            (None, "web:1@new", "", None),
+            (None, "web:1@new", "web:1@new", Some("new")),
+        ] {
+            let mut container = ContainerSpec::new("web:1");
+            container.labels.extend(before.map(|digest| (PULLED_LABEL.to_owned(), String::from(digest))));
+            let response = ResolveImageResponse {
+                reference: reference.into(),
+                remembered: remembered.into(),
+                ..Default::default()
+            };
+            record_digest(&mut container, &response, false);
+            assert_eq!(container.labels.get(PULLED_LABEL).map(String::as_str), after);
+        }
+    }
 }

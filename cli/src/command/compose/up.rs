@@ -31,6 +31,7 @@ use crate::{
         service::parse_scale,
     },
     failure::Failure,
+    images::spec_of,
     progress::{self, WaitArgs, WaitGoal},
     stop_timeout::StopTimeout,
 };
@@ -171,21 +172,38 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
         return Err(deploy::not_selected(key));
     }
     let deployed = project.deployed(app, &[]).await?;
+    let mut kept = Vec::new();
     if args.deploy.no_recreate {
-        let is_kept = |key: &String| find(&deployed, &project.service_name(key)).is_some_and(is_active);
+        let active = |key: &String| find(&deployed, &project.service_name(key)).filter(|one| is_active(one));
+        let is_kept = |key: &String| active(key).is_some();
+        kept.extend(keys.iter().filter_map(active).filter(|_| !args.no_start).map(WaitGoal::running));
         stack.select(&keys.iter().filter(|key| !is_kept(key)).cloned().collect::<Vec<_>>(), false);
+        // A new version of a secret would replace the containers that use it.
+        let running: Vec<_> = deployed.iter().filter(|one| is_active(one)).filter_map(spec_of).collect();
+        stack.secrets.retain(|secret| !running.iter().any(|spec| spec.uses_secret(&secret.spec.name)));
         let scaled = args.deploy.scale.iter().filter(|(key, _)| is_kept(key));
         scale_in_place(app, project, scaled, &DeploymentOptions { dry_run, ..args.options() }).await?;
     }
+    args.deploy.check_scale(&stack, &deployed)?;
     let is_attached = !(args.detach || args.wait || args.no_start);
     let earlier = if is_attached { exited(app, &deployed).await? } else { Vec::new() };
-    let Some(started) = Box::pin(start(app, &mut stack, args, dry_run)).await? else { return Ok(()) };
-    if !is_attached {
-        return apply::wait(app, &stack, &started, &args.options()).await;
+    let started = Box::pin(start(app, &mut stack, args, dry_run)).await?;
+    if dry_run {
+        return Ok(());
     }
+    let ready = Box::pin(async {
+        if let Some(started) = &started {
+            apply::wait(app, &stack, started, &args.options()).await?;
+        }
+        progress::wait(app, kept, &args.options().wait).await
+    });
+    if !is_attached {
+        return ready.await;
+    }
+    let since = started.as_ref().and_then(|started| SystemTime::try_from(started.created_at?).ok());
     let options = LogOptions {
         follow: true,
-        since: started.created_at.and_then(|at| SystemTime::try_from(at).ok()),
+        since: Some(since.unwrap_or_else(SystemTime::now)),
         no_prefix: args.no_log_prefix,
         timestamps: args.timestamps,
         ..LogOptions::default()
@@ -194,7 +212,7 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     let is_everything = args.deploy.names.is_empty() && shown == keys;
     let earlier = earlier.into_iter().map(|instance| instance.id).collect();
     let attended = async {
-        let result = Box::pin(attend(app, project, &stack, &started, args, &earlier)).await;
+        let result = Box::pin(attend(app, project, &keys, ready, args, &earlier)).await;
         sleep(LAST_LINES).await;
         result
     };
@@ -271,12 +289,11 @@ async fn exited(app: &App, services: &[Service]) -> Result<Vec<Instance>, Failur
 async fn attend(
     app: &App,
     project: &Project,
-    stack: &Stack,
-    started: &Deployment,
+    keys: &[String],
+    ready: impl Future<Output = Result<(), Failure>>,
     args: &UpArgs,
     earlier: &BTreeSet<String>,
 ) -> Result<(), Failure> {
-    let keys: Vec<_> = stack.services.iter().map(|service| service.key.clone()).collect();
     let decisive = args.attached.exit_code_from.as_ref().map(|key| project.service_name(key));
     let is_over = |services: &[Service]| {
         let mut awaited = keys.iter().filter(|key| args.deploy.is_named(key));
@@ -300,7 +317,7 @@ async fn attend(
     };
     let ended = async {
         loop {
-            let services = project.deployed(app, &keys).await?;
+            let services = project.deployed(app, keys).await?;
             let exits = new_exits(&services).await?;
             // A dependency that fails is reported by the deployment.
             let has_own = exits.iter().any(|one| {
@@ -314,12 +331,12 @@ async fn attend(
         }
     };
     let failed = async {
-        apply::wait(app, stack, started, &args.options()).await?;
+        ready.await?;
         app.on_interrupt(
             "detached; the services keep running\nnext: skein compose logs -f, or skein compose down"
                 .to_owned(),
         );
-        while !is_over(&project.deployed(app, &keys).await?) {
+        while !is_over(&project.deployed(app, keys).await?) {
             sleep(POLL).await;
         }
         Ok(())
@@ -327,14 +344,14 @@ async fn attend(
     let exits = tokio::select! {
         exits = ended => exits?,
         result = failed => {
-            let exits = new_exits(&project.deployed(app, &keys).await?).await?;
+            let exits = new_exits(&project.deployed(app, keys).await?).await?;
             if exits.is_empty() || !args.attached.aborts() {
                 return result;
             }
             exits
         }
     };
-    conclude(app, project, &keys, args, &exits).await
+    conclude(app, project, keys, args, &exits).await
 }
 
 fn code(instance: &Instance) -> Option<i64> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     config::{ConfigMount, ConfigSpec},
-    service::ServiceSpec,
+    service::{PullPolicy, ServiceSpec},
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
@@ -15,6 +15,10 @@ use crate::{
 };
 
 pub use skein_common::service::RESTARTED_LABEL as RESTARTED;
+
+/// Container label with the digest that the tag had when a service with `pull_policy: always` was deployed. Such a
+/// service is not pinned, so only this label replaces its containers when the tag moves.
+pub const PULLED_LABEL: &str = "skein.pulled";
 
 /// Configs and secrets of a stack that the cluster does not have yet.
 #[derive(Debug, Default)]
@@ -80,13 +84,18 @@ impl Stack {
         Diagnostic { severity: Severity::Warning, ..self.locate(field, message.to_owned()) }
     }
 
-    /// Copies each service's last restart and its anonymous volumes, so that applying the files renews neither.
+    /// Copies each service's last restart, last pull and anonymous volumes, so that applying the files renews none.
     pub fn keep_restarts(&mut self, deployed: &DeployedSpecs) {
         for service in &mut self.services {
             let Some(before) = deployed.get(&service.spec.name).map(|spec| &spec.container) else { continue };
             let container = &mut service.spec.container;
             if let Some(time) = before.labels.get(RESTARTED) {
                 container.labels.entry(RESTARTED.to_owned()).or_insert_with(|| time.clone());
+            }
+            if let Some(digest) =
+                before.labels.get(PULLED_LABEL).filter(|_| container.pull == PullPolicy::Always)
+            {
+                container.labels.insert(PULLED_LABEL.to_owned(), digest.clone());
             }
             if let Some(epoch) = container.options().volume_epoch.and(before.options().volume_epoch) {
                 container.change_options(|options| options.volume_epoch = Some(epoch));

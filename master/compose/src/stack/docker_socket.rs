@@ -9,14 +9,16 @@ use crate::{
 };
 
 /// Parts of the names of images and services that route to the containers that they find through the socket.
-const DISCOVERING_PROXIES: [&str; 4] = ["traefik", "caddy", "nginx-proxy", "docker-gen"];
+const DISCOVERING_PROXIES: [&str; 4] = ["traefik", "caddy-docker-proxy", "nginx-proxy", "docker-gen"];
 const MISSES_BACKENDS: &str = "the Docker socket shows only the containers of one node, so the proxy would miss those on \
-    the others. Replace it with x-skein.routes; to use the socket anyway, set deploy.mode: global or a placement constraint";
+    the others. Replace it with x-skein.routes; to use the socket anyway, give it and its backends one placement constraint";
+const MAY_MISS_BACKENDS: &str = "the Docker socket shows only the containers of one node, so the proxy misses those on any \
+    other. Keep its backends on its node with a placement constraint, or replace it with x-skein.routes";
 const SEES_ONE_NODE: &str = "the Docker socket shows only the containers of the node that runs this service, and Skein \
     does not manage containers that are started through it. To choose the node, add a placement constraint";
 
 impl Stack {
-    /// Whether [`Stack::check_docker_socket`] has anything to report.
+    /// Whether [`Stack::check_docker_socket`] has anything to check.
     pub fn mounts_docker_socket(&self) -> bool {
         self.services.iter().any(|service| socket_mount(service).is_some())
     }
@@ -31,10 +33,12 @@ impl Stack {
             let Some(position) = socket_mount(service) else { continue };
             let field = format!("spec.container.mounts[{position}]");
             let at_mount = |message: &str| self.diagnostic_for_field(service, &field, message.to_owned());
-            if nodes > 1 && self.discovers_backends(service) {
-                errors.push(at_mount(MISSES_BACKENDS));
-            } else {
-                warnings.push(Diagnostic { severity: Severity::Warning, ..at_mount(SEES_ONE_NODE) });
+            let warning = |message| Diagnostic { severity: Severity::Warning, ..at_mount(message) };
+            match (self.discovers_backends(service), is_placed(service)) {
+                (true, false) if nodes > 1 => errors.push(at_mount(MISSES_BACKENDS)),
+                (true, _) => warnings.push(warning(MAY_MISS_BACKENDS)),
+                (false, false) => warnings.push(warning(SEES_ONE_NODE)),
+                (false, true) => {}
             }
         }
         if errors.is_empty() { Ok(warnings) } else { Err(errors) }
@@ -50,14 +54,17 @@ impl Stack {
     }
 }
 
-/// The position of the mount, unless the user has chosen the service's nodes.
+/// Whether the user has chosen the service's nodes.
+fn is_placed(service: &StackService) -> bool {
+    service.spec.mode.is_per_node() || service.origins.iter().any(|(field, _)| field == "spec.placement")
+}
+
+/// The position of the mount.
 fn socket_mount(service: &StackService) -> Option<usize> {
     let spec = &service.spec;
-    let is_placed =
-        spec.mode.is_per_node() || service.origins.iter().any(|(field, _)| field == "spec.placement");
     let mut mounts = spec.container.mounts.iter();
     let position = mounts.position(|one| one.kind == MountKind::Bind && one.source.ends_with("/docker.sock"));
-    position.filter(|_| spec.is_in_project() && !is_placed)
+    position.filter(|_| spec.is_in_project())
 }
 
 fn is_named(service: &StackService, part: &str) -> bool {

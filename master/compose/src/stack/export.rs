@@ -22,14 +22,11 @@ impl Stack {
         let Some(top) = document.as_object_mut() else { return String::new() };
         top.retain(|key, _| !key.starts_with("x-"));
         top.insert("name".to_owned(), json!(self.name));
-        for file in self.configs.iter().chain(&self.secrets) {
-            let declared = file.path.split_once('.').and_then(|(kind, key)| top.get_mut(kind)?.get_mut(key));
+        for (path, name) in &self.defined {
+            let declared = path.split_once('.').and_then(|(kind, key)| top.get_mut(kind)?.get_mut(key));
             if let Some(declared) = declared.and_then(Json::as_object_mut) {
                 declared.retain(|key, _| key == "template_driver");
-                declared.extend([
-                    ("external".to_owned(), json!(true)),
-                    ("name".to_owned(), text(&file.spec.name)),
-                ]);
+                declared.extend([("external".to_owned(), json!(true)), ("name".to_owned(), text(name))]);
             }
         }
         for section in top.values_mut().filter_map(Json::as_object_mut) {

@@ -159,7 +159,9 @@ fn the_docker_socket_is_rejected_only_for_a_proxy_on_several_nodes() {
     for (settings, nodes, expected) in [
         ("image: traefik", 2, Err(1)),
         ("image: traefik", 1, Ok(1)),
-        ("image: traefik, deploy: { mode: global }", 2, Ok(0)),
+        ("image: traefik, deploy: { mode: global }", 2, Ok(1)),
+        ("image: vector, deploy: { mode: global }", 2, Ok(0)),
+        ("image: caddy", 2, Ok(1)),
         ("image: own, ports: ['443:443']", 2, Err(1)),
         ("image: vector", 2, Ok(1)),
     ] {
@@ -170,6 +172,14 @@ fn the_docker_socket_is_rejected_only_for_a_proxy_on_several_nodes() {
         let found = stack.check_docker_socket(nodes);
         assert_eq!(found.as_ref().map(Vec::len).map_err(Vec::len), expected, "{settings} on {nodes}");
     }
+}
+
+#[test]
+fn disabling_a_health_check_overrides_its_test() {
+    let with = |check| {
+        spec(&project(&format!("services: {{ a: {{ <<: *a, healthcheck: {{ {check} }} }} }}")), "a").clone()
+    };
+    assert_eq!(with("disable: 'true', test: ls"), with("disable: true"));
 }
 
 #[test]

@@ -45,6 +45,15 @@ fn a_partial_file_gets_the_other_services_as_they_were_deployed() {
 }
 
 #[test]
+fn a_secret_that_a_deployment_withholds_is_still_stored_as_external() {
+    let mut stack =
+        project("services: { web: { <<: *a, secrets: [key] } }\nsecrets: { key: { file: app.env } }");
+    let whole = stack.export();
+    stack.secrets.clear();
+    assert_eq!(stack.export(), whole);
+}
+
+#[test]
 fn tmpfs_options_that_were_ignored_wait_for_another_change() {
     let read = |settings: &str| project(&format!("services: {{ web: {{ <<: *a, {settings} }} }}"));
     let (mut cluster, mut deployed) = (Cluster::routed(1), read("tmpfs: '/run:exec'"));
