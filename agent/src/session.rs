@@ -25,6 +25,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use rand::RngExt;
 use skein_agent_network::NetworkHandle;
 use skein_common::{ClusterId, NodeId, node::NodeDescription};
@@ -47,6 +48,8 @@ use crate::{
 
 /// The timeout for querying the engine's version, which happens before each Hello until the version is known.
 const VERSION_LIMIT: Duration = Duration::from_secs(1);
+/// Longer, because the masters conclude from an empty list that this machine has none of its predecessor's data.
+const NEIGHBOURS_LIMIT: Duration = Duration::from_secs(4);
 
 /// After this many rejections as a copy of a running node, the agent exits. It would otherwise take over the node as
 /// soon as the original reconnects. A single rejection can result from late messages of this agent's previous run.
@@ -202,13 +205,8 @@ impl Session {
             *connection = LeaderSessionStatus { leader, term, sessions, trust };
         });
         let removing = orphans::remove(Arc::clone(&self.runtime), welcome.cluster, welcome.removed.clone());
-        let removing = async {
-            removing.await;
-            std::future::pending().await
-        };
         let end = tokio::select! {
-            end = stream.serve(random_fraction()) => end,
-            end = removing => end,
+            end = stream.serve(random_fraction(), removing.boxed()) => end,
             () = self.credentials.renew_when_due(&master) => DisconnectReason::NewKey,
         };
         tracing::info!(leader = address, reason = %end, "the session ended");
@@ -244,11 +242,11 @@ impl Session {
     /// Returns the other nodes that have containers or volumes on this engine. If the engine is unresponsive, the next
     /// Hello lists them.
     async fn neighbours(&self) -> Vec<(ClusterId, NodeId)> {
-        let owners = time::timeout(VERSION_LIMIT, self.runtime.owners()).await;
+        let owners = time::timeout(NEIGHBOURS_LIMIT, self.runtime.owners()).await;
         let mut owners = owners.ok().and_then(Result::ok).unwrap_or_default();
         // Only a new node looks for a predecessor, whose services may all have been stopped.
         if self.parts.worker.cluster().is_none()
-            && let Ok(Ok(more)) = time::timeout(VERSION_LIMIT, self.runtime.volume_owners()).await
+            && let Ok(Ok(more)) = time::timeout(NEIGHBOURS_LIMIT, self.runtime.volume_owners()).await
         {
             owners.extend(more);
         }

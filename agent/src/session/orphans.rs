@@ -5,37 +5,43 @@
 //! among them that it has removed, and this module removes their containers.
 //!
 //! Invariant: only containers of this cluster are removed, and only if the leader listed their node. If a session
-//! closes before all of them are gone, the next Hello lists the rest. Volumes are kept.
+//! closes before all of them are gone, the next Hello lists the rest. Volumes are kept, and the session accepts no
+//! assignments in the meantime, because a replacement would write to the volumes of a running container.
 
-use std::sync::Arc;
+use std::{error::Error, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use skein_common::{ClusterId, NodeId, service::DEFAULT_STOP_GRACE};
+use tokio::time::sleep;
 
 use crate::runtime::{ContainerRuntime, Owner, RuntimeError};
 
-/// Stops and removes all containers of these nodes.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// Stops and removes all containers of these nodes. Returns only when none of them runs.
 pub(super) async fn remove(runtime: Arc<dyn ContainerRuntime>, cluster: ClusterId, nodes: Vec<NodeId>) {
     for node in nodes {
-        match remove_of(&*runtime, Owner { cluster, node }).await {
-            Ok(0) => {}
-            Ok(containers) => {
-                tracing::info!(%node, containers, "removed containers left by a previous node identity");
-            }
-            Err(error) => {
-                let error = &error as &dyn std::error::Error;
-                tracing::warn!(%node, error, "failed to remove containers left by a previous node identity; retrying later");
-            }
+        while let Err(error) = remove_of(&*runtime, Owner { cluster, node }).await {
+            tracing::warn!(%node, error = &error as &dyn Error, "failed to stop a previous node's containers; retrying");
+            sleep(RETRY_AFTER).await;
         }
     }
 }
 
-async fn remove_of(runtime: &dyn ContainerRuntime, owner: Owner) -> Result<usize, RuntimeError> {
+async fn remove_of(runtime: &dyn ContainerRuntime, owner: Owner) -> Result<(), RuntimeError> {
     let containers = runtime.list(owner, None).await?;
+    let stops = containers.iter().map(|one| runtime.stop(&one.id, DEFAULT_STOP_GRACE));
+    join_all(stops).await.into_iter().collect::<Result<(), _>>()?;
     for container in &containers {
-        runtime.stop(&container.id, DEFAULT_STOP_GRACE).await?;
-        runtime.remove(&container.id).await?;
+        let (node, id) = (owner.node, &container.id);
+        match runtime.remove(id).await {
+            Ok(()) => tracing::info!(%node, ?id, "removed a container left by a previous node identity"),
+            Err(error) => {
+                tracing::warn!(%node, ?id, error = &error as &dyn Error, "failed to remove a stopped container");
+            }
+        }
     }
-    Ok(containers.len())
+    Ok(())
 }
 
 #[cfg(test)]

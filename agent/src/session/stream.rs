@@ -8,6 +8,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use skein_agent_balancer::BalancerHandle;
 use skein_agent_core::{HeldInstances, UpdateOutcome};
 use skein_agent_network::NetworkHandle;
@@ -164,6 +165,8 @@ pub(crate) struct SessionLoop<'a> {
     past_due: bool,
     /// The reason for a resync request that has not been sent yet.
     resync: Option<String>,
+    /// Containers of removed nodes may still be running, so assignments are ignored.
+    has_orphans: bool,
     /// The unsent parts of the agent's own assignments.
     assigned: VecDeque<v1::AssignmentSet>,
     /// Reassembles large sets, which arrive in parts.
@@ -232,6 +235,7 @@ pub(crate) async fn open<'a>(
         inbound,
         outbox,
         holdings,
+        has_orphans: !welcome.removed.is_empty(),
         welcome,
         told,
         told_urgent: held.urgent,
@@ -298,7 +302,11 @@ impl SessionLoop<'_> {
     }
 
     /// Serves the stream until it closes. `dice` in 0..1 offsets this agent's heartbeats from other agents' heartbeats.
-    pub(crate) async fn serve(mut self, dice: f64) -> DisconnectReason {
+    pub(crate) async fn serve(
+        mut self,
+        dice: f64,
+        mut orphans_stopped: BoxFuture<'_, ()>,
+    ) -> DisconnectReason {
         let interval = self.welcome.interval;
         let first_beat = Instant::now() + interval.mul_f64(dice);
         let mut beats = time::interval_at(first_beat, interval);
@@ -334,6 +342,10 @@ impl SessionLoop<'_> {
                 }
                 () = &mut silence => return DisconnectReason::Silent(patience),
                 () = &mut leader_died => return DisconnectReason::MachineDead,
+                () = &mut orphans_stopped, if self.has_orphans => {
+                    self.has_orphans = false;
+                    self.resync = Some("the containers of removed nodes have stopped".to_owned());
+                }
                 permit = self.outbox.clone().reserve_owned(), if has_something => match permit {
                     Ok(permit) => {
                         if let Some(message) = self.next_message() {
@@ -508,6 +520,9 @@ impl SessionLoop<'_> {
     async fn assign(&mut self, update: AssignmentUpdate) -> Result<(), DisconnectReason> {
         self.parts.revision.note_assignments();
         self.check_term(update.term)?;
+        if self.has_orphans {
+            return Ok(());
+        }
         let verdict = self.parts.worker.assign(update).await.ok_or(DisconnectReason::Ending)?;
         self.handle_update_outcome(verdict)
     }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use skein_common::{
-    InstanceId, NodeId, SessionId,
+    ClusterId, InstanceId, NodeId, SessionId,
     endpoint::EndpointsUpdate,
     instance::{
         DesiredState, InstanceReport, ReportedStatus,
@@ -89,6 +89,8 @@ struct Session<'a> {
     engine_silent: bool,
     /// A recovery is open: the agent receives no assignments or endpoints, and keeps using the ones it has.
     recovers: bool,
+    /// The other nodes that have containers or volumes on the agent's engine.
+    neighbours: Vec<(ClusterId, NodeId)>,
     /// Reassembles the assignments that the agent sends in parts.
     assigned: Joiner<v1::AssignmentSet>,
     /// Reports whose volumes the masters cannot store until their upgrade is complete.
@@ -163,6 +165,7 @@ impl<'a> Session<'a> {
             process,
             engine_silent: false,
             recovers: context.store.snapshot().recovery().is_some(),
+            neighbours: hello.neighbours.clone(),
             assigned: Joiner::default(),
             early_reports: BTreeMap::new(),
             outbox,
@@ -221,7 +224,8 @@ impl<'a> Session<'a> {
         if self.recovers {
             return Vec::new();
         }
-        let removed = succession::removed(&self.context.store.snapshot(), self.context.cluster_id, hello);
+        let removed =
+            succession::removed(&self.context.store.snapshot(), self.context.cluster_id, &hello.neighbours);
         for removed in &removed {
             let node = &hello.description.name;
             tracing::warn!(%removed, node, "found containers from a removed node; the agent will remove them");
@@ -485,6 +489,13 @@ impl<'a> Session<'a> {
     async fn follow_recovery(&mut self) -> Result<(), SessionCloseReason> {
         if self.context.store.snapshot().recovery().is_some() {
             return Ok(());
+        }
+        // Only a Welcome makes the agent stop a removed node's containers, which may use the same volumes as its own.
+        if !succession::removed(&self.context.store.snapshot(), self.context.cluster_id, &self.neighbours)
+            .is_empty()
+        {
+            self.context.dispatch.holdings.end(self.entry.mailbox.node);
+            return Err(SessionCloseReason::Gone);
         }
         self.recovers = false;
         self.send_full_state().await?;

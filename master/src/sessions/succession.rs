@@ -49,8 +49,12 @@ pub(super) fn preparation(
 }
 
 /// The agent's neighbours on the same engine that are no longer nodes of this cluster.
-pub(super) fn removed(state: &ClusterState, cluster: ClusterId, hello: &Hello) -> Vec<NodeId> {
-    let ours = hello.neighbours.iter().filter(|(of, node)| *of == cluster && *node != hello.node_id);
+pub(super) fn removed(
+    state: &ClusterState,
+    cluster: ClusterId,
+    neighbours: &[(ClusterId, NodeId)],
+) -> Vec<NodeId> {
+    let ours = neighbours.iter().filter(|(of, _)| *of == cluster);
     ours.map(|(_, node)| *node).filter(|node| state.node(*node).is_none()).collect()
 }
 
@@ -95,7 +99,7 @@ mod tests {
         assert_eq!(found(&cluster, &elsewhere), None, "another machine has none of its data");
         let renamed = Hello { description: testing::node("n3"), ..hello.clone() };
         assert_eq!(found(&cluster, &renamed), None);
-        assert_eq!(removed(&cluster.state, ours, &hello), [gone]);
+        assert_eq!(removed(&cluster.state, ours, &hello.neighbours), [gone]);
 
         let restored = Hello { node_id: n2, description: testing::node("n2"), ..hello };
         let register = |incarnation| CommandKind::RegisterNode {

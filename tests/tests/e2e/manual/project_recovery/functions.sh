@@ -91,6 +91,18 @@ containers() { docker ps --quiet | sort | xargs -r docker inspect --format '{{.N
 note_containers() { containers >~/containers; }
 kept_containers() { containers | diff ~/containers -; }
 
+# The old containers must stop before a new one can open their volumes.
+watch_containers() {
+    rm -f ~/actions
+    systemd-run --unit=actions -p "StandardOutput=file:$HOME/actions" \
+        docker events --filter label=io.skein.node --filter event=start --filter event=die --format '{{.Action}}'
+    sleep 2
+}
+stopped_first() {
+    systemctl stop actions
+    prints '^die die die start start start$' xargs -a ~/actions
+}
+
 restore_master() {
     unset_bootstrap
     follow recover/restore-cluster Restore 1 "s/--data-dir/--name $HOSTNAME &/"
