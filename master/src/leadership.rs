@@ -303,7 +303,7 @@ async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTaskGroup) {
         admission: SessionAdmission::default(),
         dispatch: DispatchState::default(),
         receivers: ReportSinks {
-            heard: Arc::default(),
+            heard: Arc::new(NodeContacts::new(&config.store.snapshot())),
             observer,
             measurements: Measurements::default(),
             autoscaler: Arc::default(),

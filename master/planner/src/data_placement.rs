@@ -43,7 +43,8 @@ impl<'a> Replica<'a> {
     pub fn pin(self, generation: Generation, planned: &PlannedNodes, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation).filter(|spec| !spec.mode.is_per_node())?;
-        if spec.has_local_volumes()
+        // A restore expects a replica on its node until the dump is loaded.
+        if (spec.has_local_volumes() || state.lacks_data(service.id, slot))
             && let Some(node) = state.home(service.id, slot).or_else(|| self.shared_node(planned))
         {
             return Some(DataPin { node, until: None });

@@ -46,20 +46,22 @@ pub struct NodeContacts {
     rejections: Mutex<BTreeMap<NodeId, AgentRejection>>,
 }
 
-impl Default for NodeContacts {
-    fn default() -> Self {
+impl NodeContacts {
+    /// Nodes that are ahead of the masters stay rejected until a recovery adopts their instances.
+    #[must_use]
+    pub fn new(state: &ClusterState) -> Self {
+        let ahead = state.settings().nodes_ahead.iter().filter(|(node, _)| state.node(**node).is_some());
+        let rejections = ahead.map(|(node, &common)| (*node, AgentRejection::OutdatedMasters { common }));
         Self {
             started: Instant::now(),
             nodes: Mutex::default(),
             silent_machines: Mutex::default(),
             silent_engines: Mutex::default(),
             held: Mutex::default(),
-            rejections: Mutex::default(),
+            rejections: Mutex::new(rejections.collect()),
         }
     }
-}
 
-impl NodeContacts {
     fn now(&self) -> Duration {
         self.started.elapsed()
     }
@@ -75,8 +77,9 @@ impl NodeContacts {
     /// Records why the node's agent has no session, until its next message. An unauthenticated hint replaces nothing.
     pub fn reject(&self, node: NodeId, rejection: AgentRejection) {
         let mut rejections = self.rejections.lock();
-        if rejection != AgentRejection::UnknownKey || !rejections.contains_key(&node) {
-            rejections.insert(node, rejection);
+        match (rejections.get(&node), rejection) {
+            (Some(AgentRejection::OutdatedMasters { .. }), _) | (Some(_), AgentRejection::UnknownKey) => {}
+            _ => _ = rejections.insert(node, rejection),
         }
     }
 

@@ -18,11 +18,15 @@ fn corrected_time(store: &Store) -> Option<Timestamp> {
     Some(store.wall_time()).filter(|wall| store.snapshot().has_skipped(*wall))
 }
 
+/// Also keeps the time of an idle cluster current.
 pub(super) async fn until_due(store: &Store) {
     loop {
         sleep(CHECK_EVERY).await;
         if corrected_time(store).is_some() {
             return;
+        }
+        if store.snapshot().needs_time(store.now()) {
+            commit(store, CommandKind::Observe { reports: Vec::new() }).await;
         }
     }
 }
@@ -31,8 +35,11 @@ pub(super) async fn until_due(store: &Store) {
 pub(super) async fn propose(store: &Store) {
     let Some(to) = corrected_time(store) else { return };
     tracing::warn!(from = %store.now(), %to, "the clock was corrected; resetting cluster time");
-    let kind = CommandKind::Recovery(RecoveryCommand::ResetTime { to });
+    commit(store, CommandKind::Recovery(RecoveryCommand::ResetTime { to })).await;
+}
+
+async fn commit(store: &Store, kind: CommandKind) {
     if let Err(error) = store.propose(Command::by(Actor::Controller("clock".to_owned()), kind)).await {
-        tracing::warn!(error = &error as &dyn Error, "cluster time was not reset; retrying");
+        tracing::warn!(error = &error as &dyn Error, "cluster time not committed; retrying");
     }
 }

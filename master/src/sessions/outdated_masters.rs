@@ -4,36 +4,49 @@
 //! Invariant: an agent that is ahead of the masters gets no assignments, which would roll its services back. Its claim
 //! affects only its own node.
 
-use skein_common::Revision;
+use skein_common::{NodeId, Revision};
 use skein_master_planner::liveness::rejection::AgentRejection;
+use skein_master_state::{
+    Command, CommandKind,
+    command::{Actor, RecoveryCommand},
+};
 use skein_proto::convert::Hello;
 
 use super::SessionContext;
-use crate::status::SessionError;
+use crate::status::{CallError, SessionError};
 
 /// `seen` is the last revision that the agent has received.
-pub(super) async fn check(
-    context: &SessionContext,
-    hello: &Hello,
-    seen: Revision,
-) -> Result<(), SessionError> {
+pub(super) async fn check(context: &SessionContext, hello: &Hello, seen: Revision) -> Result<(), CallError> {
     let contacts = &context.receivers.heard;
     // The masters' new history reuses the lost revisions, so it must not count.
-    let common = match contacts.rejection(hello.node_id) {
-        Some(AgentRejection::OutdatedMasters { common }) => common,
-        _ if hello.term < context.term => context.first_revision,
-        _ => context.store.snapshot().revision(),
+    let (common, is_comparable) = match contacts.rejection(hello.node_id) {
+        // Agents before version 0.5 report no revision.
+        Some(AgentRejection::OutdatedMasters { common }) => (common, seen != Revision::default()),
+        _ if hello.term < context.term => (context.first_revision, true),
+        _ => (context.store.snapshot().revision(), true),
     };
-    if hello.term <= context.term && seen <= common {
-        return Ok(());
+    // The revision of an agent that has lost its identity may be another cluster's.
+    if hello.term <= context.term && (hello.cluster_id.is_none() || (is_comparable && seen <= common)) {
+        return remember(context, hello.node_id, None).await;
     }
     // An agent is also ahead of a deposed leader.
     let has_quorum = context.store.linearize().await.is_ok();
     if !has_quorum || context.store.leadership().borrow().term != context.term {
-        return Err(SessionError::OldTerm { theirs: hello.term, ours: context.term });
+        return Err(SessionError::OldTerm { theirs: hello.term, ours: context.term }.into());
     }
     if context.store.snapshot().node(hello.node_id).is_some() {
         contacts.reject(hello.node_id, AgentRejection::OutdatedMasters { common });
+        remember(context, hello.node_id, Some(common)).await?;
     }
-    Err(SessionError::OutdatedMasters)
+    Err(SessionError::OutdatedMasters.into())
+}
+
+/// A later leader could not tell, because the masters also reuse the lost terms.
+async fn remember(context: &SessionContext, node: NodeId, common: Option<Revision>) -> Result<(), CallError> {
+    let state = context.store.snapshot();
+    if state.guards_data() && state.settings().nodes_ahead.get(&node).copied() != common {
+        let kind = CommandKind::Recovery(RecoveryCommand::MarkAhead { node, common });
+        context.store.propose(Command::by(Actor::Agent(node), kind)).await?.outcome?;
+    }
+    Ok(())
 }

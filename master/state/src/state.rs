@@ -30,7 +30,7 @@ pub mod volume;
 mod volume_identity;
 pub(crate) mod written_objects;
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -85,6 +85,8 @@ pub struct ClusterState {
     pub(crate) time: Timestamp,
     /// `None` below [`FeatureLevel::FIFTH`].
     pub(crate) time_gap: Option<time_reset::TimeGap>,
+    /// The time before a reset, until it is reached again.
+    pub(crate) reset_from: Option<Timestamp>,
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
     /// The current specs of services, and those that instances still run.
     pub(crate) specs: OrdMap<(ServiceId, Generation), Arc<ServiceSpec>>,
@@ -157,6 +159,9 @@ pub struct ClusterSettings {
     /// anything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// The nodes that run changes which the masters have lost, each with the last revision that both can have in common.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub nodes_ahead: BTreeMap<NodeId, Revision>,
 }
 
 /// A network that an operator has created.

@@ -254,7 +254,8 @@ async fn protocol_violation_closes_only_that_session() {
     for (hello, code) in [
         (other_protocol, Code::FailedPrecondition),
         (other_cluster, Code::FailedPrecondition),
-        (other_term, Code::Unavailable),
+        // This leader has a quorum, so it was not deposed: the masters have lost that term. Agents retry either way.
+        (other_term, Code::FailedPrecondition),
         (same_name, Code::FailedPrecondition),
     ] {
         let status = ScriptedAgent::connect(address, hello.clone()).await.end().await;

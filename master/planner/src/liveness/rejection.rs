@@ -29,7 +29,8 @@ impl AgentRejection {
                 complete: see skein cluster status"
                 .to_owned(),
             Self::NameTaken => format!(
-                "a new agent has its name but none of its data: if the machine was reinstalled, run skein node rm {name} --force"
+                "a new agent has its name but none of its data: if the machine was reinstalled, stop the services \
+                 that must not start with empty volumes, then run skein node rm {name} --force"
             ),
             Self::UnknownKey => format!(
                 "an agent at its address has an unknown key, as after restoring a snapshot: run skein cluster join-token node --node {name}"

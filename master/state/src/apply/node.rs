@@ -212,11 +212,11 @@ pub(super) fn delete(
         check_idle(step.state, &node)?;
     }
     pool_verification::on_node_removed(step, &node);
-    forget_instances(step, id);
-    let volumes = step.state.volumes_on(id);
     if step.state.guards_data() && step.state.recovery().is_some() {
         super::volume_backups::await_restore(step, &node);
     }
+    forget_instances(step, id);
+    let volumes = step.state.volumes_on(id);
     let given_up = if volumes.is_empty() {
         String::new()
     } else {

@@ -5,7 +5,10 @@
 //!
 //! See `crate::recovery` for which instances are adopted.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use skein_common::{
     NodeId, Revision, ServiceId,
@@ -17,7 +20,7 @@ use skein_common::{
 
 use super::{
     ApplyCommandResult, ApplyContext, completions, maintenance, networks, node_data, pool_verification,
-    stops, volume_tasks,
+    stops, volume_backups, volume_tasks,
 };
 use crate::{
     command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
@@ -37,7 +40,13 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             step.state.removals.clear();
             let recovery = Recovery { backup_created_at: *backup_created_at, since: step.state.revision };
             let recovery = Some(recovery);
-            step.put_settings(ClusterSettings { recovery, ..settings });
+            step.put_settings(ClusterSettings { recovery, nodes_ahead: BTreeMap::new(), ..settings });
+        }
+        RecoveryCommand::MarkAhead { node, common } => {
+            let mut nodes_ahead = settings.nodes_ahead;
+            nodes_ahead.retain(|other, _| other != node && step.state.node(*other).is_some());
+            nodes_ahead.extend(common.map(|common| (*node, common)));
+            step.put_settings(ClusterSettings { nodes_ahead, ..settings });
         }
         RecoveryCommand::ResetIncarnation { node, drawn_from } => reset_incarnation(step, *node, *drawn_from),
         RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}
@@ -55,6 +64,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             let count = adopted.iter().filter(|new| adopt(step, new, specs)).count();
             let services: BTreeSet<ServiceId> = adopted.iter().map(|new| new.service).collect();
             services.into_iter().for_each(|service| keep_slots(step, service));
+            volume_backups::await_unknown_data(step);
             pool_verification::on_restore(step);
             step.put_settings(ClusterSettings { recovery: None, ..settings });
             completions::record_all(step);
@@ -69,10 +79,12 @@ fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revisi
     let Some(known) = step.state.node(id).filter(|node| node.modified_revision == drawn_from) else { return };
     let node = Node { incarnation: 0, ..Node::clone(known) };
     let message = format!(
-        "node {} has returned from a snapshot or copy, so its volumes may be outdated; see skein volume backups",
+        "node {} has returned from a snapshot or copy, so its volumes may be outdated and their backups are \
+         suspended; run skein volume restore, or skein volume backup --fresh-start",
         node.description.name
     );
     step.put_node(node.clone());
+    volume_backups::suspend(step, id);
     step.node_event(EventSeverity::Warning, "NodeRolledBack", &node, message);
 }
 
@@ -139,6 +151,7 @@ fn adopt(
 /// The service was started after the backup, whatever that says. Only a stop during the recovery is more recent.
 fn keep_running(step: &mut ApplyContext<'_>, instance: &Instance) {
     completions::forget(step, instance.service, instance.slot);
+    volume_backups::stop_awaiting(step, instance);
     let stop = step.state.service(instance.service).and_then(|service| service.lifecycle.stop);
     if stop.zip(step.state.recovery()).is_some_and(|(stop, recovery)| stop.since < recovery.since) {
         stops::resume(step, instance.service);

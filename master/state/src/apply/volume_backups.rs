@@ -17,7 +17,7 @@ use super::{ApplyCommandResult, ApplyContext, job, plan, precondition};
 use crate::{
     command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
     command_runs::RunPurpose,
-    state::Service,
+    state::{ClusterState, Service},
     volume_backups::{BackupFailure, ReplicaBackups, StopCause, VolumeChange, VolumeCommand},
 };
 
@@ -39,22 +39,79 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &VolumeCommand) -> App
     Ok(CommandOutcome::Service(id))
 }
 
-/// Keeps the replicas of a lost node from starting with empty volumes, as after a failed restore. This includes those
-/// without a recorded backup, because a restored state may be older than their first one.
+/// The replicas with named volumes on the node, and those with a backup policy that keep their data there in any form.
+fn replicas_with_data(state: &ClusterState, node: NodeId) -> Vec<(Arc<Service>, Slot)> {
+    let mut found = Vec::new();
+    for service in state.services() {
+        let has_policy = service.spec.backup.is_some() && service.owner.is_none();
+        let mut slots = state.known_slots(service.id);
+        slots.extend(state.data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
+        let is_there = |slot: &Slot| {
+            let latest = || Some(state.latest_data(service, service.generation, *slot)?.node);
+            (service.spec.has_local_volumes() && state.home(service.id, *slot) == Some(node))
+                || (has_policy
+                    && matches!(slot, Slot::Number(1..))
+                    && state.data_node(service.id, *slot).or_else(latest) == Some(node))
+        };
+        found.extend(slots.into_iter().filter(is_there).map(|slot| (service.clone(), slot)));
+    }
+    found
+}
+
+/// Keeps a replica from starting with empty volumes, as after a failed restore. Replicas with an equal cause share their
+/// data, and are released together.
+fn hold(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId, problem: &str) {
+    let volumes = step.state.volume_names(service, slot);
+    let problem = match volumes.is_empty() {
+        true => format!("{problem} ({})", step.state.slot_name(service, slot)),
+        false => problem.to_owned(),
+    };
+    let stopped_for = Some(StopCause::Restore { backup: String::new(), volumes, node, lost: None, problem });
+    let known = step.state.backups_of(service.id, slot);
+    put(step, service.id, slot, ReplicaBackups { stopped_for, incomplete: true, ..known });
+}
+
+/// This includes replicas without a recorded backup, because a restored state may be older than their first one.
 pub(super) fn await_restore(step: &mut ApplyContext<'_>, lost: &Node) {
-    for (id, slot) in step.state.slots_at_home(lost.id) {
-        let Some(service) = step.state.service(id).filter(|one| one.spec.has_local_volumes()) else {
-            continue;
-        };
-        let cause = StopCause::Restore {
-            backup: String::new(),
-            volumes: step.state.volume_names(service, slot),
-            node: lost.id,
-            lost: None,
-            problem: format!("they were lost with {}", lost.description.name),
-        };
-        let known = step.state.backups_of(id, slot);
-        put(step, id, slot, ReplicaBackups { stopped_for: Some(cause), incomplete: true, ..known });
+    let problem = format!("they were lost with {}", lost.description.name);
+    for (service, slot) in replicas_with_data(step.state, lost.id) {
+        hold(step, &service, slot, lost.id, &problem);
+    }
+}
+
+/// A service that was deployed again during a recovery may have had data of which the restored state knows nothing.
+pub(super) fn await_unknown_data(step: &mut ApplyContext<'_>) {
+    let state = step.state.clone();
+    let Some(open) = state.recovery().filter(|_| state.guards_data()) else { return };
+    for service in state.services().filter(|one| one.created_revision > open.since) {
+        let has_policy = service.spec.backup.is_some() && !service.spec.mode.is_job();
+        for slot in (1..=service.spec.replicas().filter(|_| has_policy).unwrap_or(0)).map(Slot::Number) {
+            if state.data_node(service.id, slot).is_none() && state.data_records(service, slot).is_empty() {
+                let problem = "they are newer than the cluster backup, and no node has them";
+                hold(step, service, slot, NodeId::from_random(0), problem);
+            }
+        }
+    }
+}
+
+/// The replica of an adopted instance has left its lost node after the cluster backup, so it does not lack data.
+pub(super) fn stop_awaiting(step: &mut ApplyContext<'_>, adopted: &Instance) {
+    let known = step.state.backups_of(adopted.service, adopted.slot);
+    if let Some(StopCause::Restore { backup, node, .. }) = &known.stopped_for
+        && backup.is_empty()
+        && step.state.guards_data()
+        && step.state.node(*node).is_none()
+    {
+        let known = ReplicaBackups { stopped_for: None, incomplete: false, ..known };
+        put(step, adopted.service, adopted.slot, known);
+    }
+}
+
+/// Keeps the older data of a node that was rolled back from superseding its backups.
+pub(super) fn suspend(step: &mut ApplyContext<'_>, node: NodeId) {
+    for (service, slot) in replicas_with_data(step.state, node) {
+        let known = step.state.backups_of(service.id, slot);
+        put(step, service.id, slot, ReplicaBackups { last: None, ..known });
     }
 }
 
@@ -69,7 +126,7 @@ fn follow(
     let name = step.state.slot_name(service, slot);
     Ok(match change {
         VolumeChange::BackedUp { at } => {
-            let last = known.last.max(Some(*at));
+            let last = known.last.max(Some(step.state.plausible_time(*at)));
             ReplicaBackups { last, failure: None, failed_restore: None, ..known }
         }
         VolumeChange::BackupFailed { reason } => {

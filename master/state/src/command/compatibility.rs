@@ -240,7 +240,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
             user.privileges.iter().copied().map(level_of_privilege).fold(FeatureLevel::SECOND, Ord::max)
         }
         CommandKind::Recovery(
-            RecoveryCommand::ResetIncarnation { .. } | RecoveryCommand::ResetTime { .. },
+            RecoveryCommand::MarkAhead { .. }
+            | RecoveryCommand::ResetIncarnation { .. }
+            | RecoveryCommand::ResetTime { .. },
         ) => FeatureLevel::FIFTH,
         CommandKind::Access(_)
         | CommandKind::Recovery(_)

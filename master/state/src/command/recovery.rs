@@ -31,6 +31,8 @@ pub enum RecoveryCommand {
     /// Lets an agent register whose data directory was restored from a copy. Skipped if the node has changed since
     /// `drawn_from`.
     ResetIncarnation { node: NodeId, drawn_from: Revision },
+    /// Records that the node's history differs from the masters' after `common`; `None` = it no longer does.
+    MarkAhead { node: NodeId, common: Option<Revision> },
     /// Returns cluster time to a corrected clock. Skipped unless `to` is earlier.
     ResetTime { to: Timestamp },
 }

@@ -58,6 +58,7 @@ fn resets_load() {
     let commands = [
         RecoveryCommand::ResetIncarnation { node: NodeId::from_random(11), drawn_from: Revision(4) },
         RecoveryCommand::ResetTime { to: EPOCH },
+        RecoveryCommand::MarkAhead { node: NodeId::from_random(11), common: Some(Revision(4)) },
     ]
     .map(|command| Command::by(Actor::User, CommandKind::Recovery(command)));
     let bytes = golden("reset_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));

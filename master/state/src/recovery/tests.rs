@@ -1,6 +1,9 @@
 //! Each case changes a cluster after a backup, restores that backup, and compares it with what the agents still run.
 
-use skein_common::{instance::assignment::AssignmentContent, service::RestartCondition};
+use skein_common::{
+    instance::assignment::AssignmentContent,
+    service::{BackupMethod, BackupPolicy, RestartCondition},
+};
 
 use super::*;
 use crate::{
@@ -9,6 +12,7 @@ use crate::{
     drain::ConnectionDrains,
     invariant,
     testing::{Cluster, global, node, replicated, with_image},
+    volume_backups::{VolumeChange, VolumeCommand},
 };
 
 /// The instances that this cluster's agents report.
@@ -253,4 +257,80 @@ fn adopted_instances_keep_addresses_from_blocks_that_are_newer_than_the_backup()
         |cluster: &Cluster| Vec::from_iter(cluster.live(web).iter().map(|one| one.address.unwrap()));
     assert_eq!(addresses(&restored), addresses(&now));
     assert_eq!(invariant::check(&restored.state), []);
+}
+
+const FIRST: Slot = Slot::Number(1);
+
+/// It has no named volume, as if its data were in a bind mount.
+fn database(name: &str) -> ServiceSpec {
+    let method = BackupMethod::Dump { dump: vec!["dump".to_owned()], load: vec!["load".to_owned()] };
+    ServiceSpec {
+        backup: Some(Box::new(BackupPolicy { method, ..BackupPolicy::default() })),
+        ..replicated(name, 1)
+    }
+}
+
+fn with_database() -> (Cluster, ServiceId) {
+    let mut cluster = Cluster::new(1);
+    cluster.state.level = FeatureLevel::FIFTH;
+    let db = cluster.create(database("db"));
+    cluster.settle();
+    (cluster, db)
+}
+
+fn finish_with(restored: &mut Cluster, held: &[HeldInstance]) {
+    let command = RecoveryComparison::new(&restored.state, &nodes(&restored.state), held).finish();
+    restored.accept(CommandKind::Recovery(command));
+}
+
+fn remove_first_node(cluster: &mut Cluster) {
+    cluster.accept(CommandKind::DeleteNode { id: cluster.node("n1"), expected: None, force: true });
+}
+
+#[test]
+fn a_rebuild_holds_every_replica_with_a_backup_policy() {
+    let (backup, db) = with_database();
+    let mut restored = restore(&backup, &backup);
+    remove_first_node(&mut restored);
+    let (newer, web) = (restored.create(database("newer")), restored.create(replicated("web", 1)));
+    finish_with(&mut restored, &[]);
+    let causes = [db, newer, web].map(|service| restored.state.stopped_for(service, FIRST));
+    assert_eq!(causes.map(|cause| cause.is_some()), [true, true, false]);
+    assert_eq!(invariant::check(&restored.state), []);
+}
+
+#[test]
+fn a_replica_that_left_its_lost_node_after_the_backup_keeps_its_traffic() {
+    let (mut backup, db) = with_database();
+    backup.add_node(node("n2"));
+    let mut now = backup.clone();
+    remove_first_node(&mut now);
+    now.settle();
+    let mut restored = restore(&backup, &now);
+    remove_first_node(&mut restored);
+    assert!(restored.state.lacks_data(db, FIRST));
+    finish_with(&mut restored, &held(&now));
+    assert!(!restored.state.lacks_data(db, FIRST) && restored.state.stopped_for(db, FIRST).is_none());
+}
+
+#[test]
+fn a_node_that_was_rolled_back_does_not_supersede_its_backups() {
+    let (mut cluster, service) = with_database();
+    let change = VolumeChange::BackedUp { at: cluster.now };
+    cluster.accept(CommandKind::Volumes(VolumeCommand { service, slot: FIRST, change }));
+    let node = cluster.node("n1");
+    let drawn_from = cluster.state.node(node).unwrap().modified_revision;
+    cluster.accept(CommandKind::Recovery(RecoveryCommand::ResetIncarnation { node, drawn_from }));
+    assert_eq!(cluster.state.backups_of(service, FIRST).last, None);
+}
+
+#[test]
+fn a_node_stays_ahead_until_a_recovery_opens() {
+    let mut cluster = with_database().0;
+    let (node, common) = (cluster.node("n1"), Revision(3));
+    cluster.accept(CommandKind::Recovery(RecoveryCommand::MarkAhead { node, common: Some(common) }));
+    let stored = rmp_serde::to_vec_named(&cluster.state).unwrap();
+    let loaded: ClusterState = crate::encoding::from_slice(&stored).unwrap();
+    assert_eq!(loaded.settings().nodes_ahead, [(node, common)].into());
+    assert!(restore(&cluster, &cluster).state.settings().nodes_ahead.is_empty());
 }

@@ -44,6 +44,8 @@ pub(super) struct Stored {
     time: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     time_gap: Option<super::time_reset::TimeGap>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reset_from: Option<Timestamp>,
     services: Vec<Arc<Service>>,
     /// Includes specs that instances still run and their service no longer stores.
     specs: Vec<StoredSpec>,
@@ -129,6 +131,7 @@ impl From<ClusterState> for Stored {
             revision: state.revision,
             time: state.time,
             time_gap: state.time_gap,
+            reset_from: state.reset_from,
             services: state.services.values().cloned().collect(),
             specs: specs.collect(),
             nodes: state.nodes.values().cloned().collect(),
@@ -175,6 +178,7 @@ impl From<Stored> for ClusterState {
             revision: stored.revision,
             time: stored.time,
             time_gap: stored.time_gap,
+            reset_from: stored.reset_from,
             last_event: stored.last_event,
             settings: stored.settings,
             alerts: stored.alerts,

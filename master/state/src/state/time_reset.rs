@@ -1,23 +1,29 @@
 //! Returns cluster time to a clock that was corrected after it had been ahead.
 //!
-//! Invariant: an automatic reset only returns to a time that the cluster has skipped. A clock that is behind therefore
-//! never repeats a scheduled run, or revives a token that had expired before the gap.
+//! Invariant: an automatic reset only returns to a time that the cluster has skipped, so it never repeats a run or
+//! revives a token from before the gap. A clock that is behind can also fall into a gap, if the cluster was off. When it
+//! is set forward again, the runs since the gap are not repeated either.
 //!
-//! Times that decisions depend on move with the reset. Histories, such as events, keep theirs.
+//! Times that decisions depend on move with the reset. Events keep theirs.
 
 use std::{sync::Arc, time::Duration};
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use skein_common::{Timestamp, node::Node, pool::Pool};
+use skein_common::{
+    Timestamp,
+    instance::{InstanceHistory, InstanceTransition},
+    node::Node,
+    pool::Pool,
+};
 
-use super::{ClusterState, DemandHistory, Service};
+use super::{ClusterState, DemandHistory, Service, volume_identity::VolumeRecord};
 use crate::{access::AccessState, alerts::AlertingState};
 
 /// Smaller errors disappear within 100 minutes, because cluster time slows down while it is ahead.
 const MIN_ERROR: Duration = Duration::from_mins(10);
 
-/// The time between two consecutive commands. The cluster was off or idle, or its clock has jumped.
+/// The time between two consecutive commands. The cluster was off, or its clock has jumped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TimeGap {
     from: Timestamp,
@@ -44,7 +50,25 @@ impl ClusterState {
         if self.guards_data() && gap.length() > longest {
             self.time_gap = Some(gap);
         }
+        if let Some(before) = self.reset_from.take_if(|before| to >= *before)
+            && gap.length() > MIN_ERROR
+        {
+            edit_shared(&mut self.services, |service| {
+                service.schedule.iter_mut().for_each(|schedule| schedule.since = schedule.since.max(before));
+            });
+        }
         self.time = self.time.max(to);
+    }
+
+    /// Whether the leader must commit a command, because an idle period would otherwise count as a gap.
+    #[must_use]
+    pub fn needs_time(&self, now: Timestamp) -> bool {
+        self.guards_data() && now.since(self.time) > MIN_ERROR / 2
+    }
+
+    /// Backups keep their dates after a reset. One from the future would postpone the next backup until then.
+    pub(crate) fn plausible_time(&self, at: Timestamp) -> Timestamp {
+        if self.guards_data() && at.since(self.time) > MIN_ERROR { self.time } else { at }
     }
 
     /// Whether the masters' clocks show that a recent jump of cluster time was an error.
@@ -56,6 +80,7 @@ impl ClusterState {
 
     pub(crate) fn reset_time(&mut self, now: Timestamp) {
         let reset = TimeReset { now, error: self.time.since(now) };
+        self.reset_from = self.reset_from.max(self.guards_data().then_some(self.time));
         (self.time, self.time_gap) = (now, None);
         edit_shared(&mut self.services, |service| reset.service(service));
         edit_shared(&mut self.nodes, |node| reset.node(node));
@@ -64,6 +89,7 @@ impl ClusterState {
             reset.past([&mut one.created_at, &mut one.observed.at]);
             reset.past(one.ready_since.iter_mut().chain(&mut one.observed.restarts.recent));
             reset.deadlines([&mut one.not_before, &mut one.observed.restarts.not_before]);
+            one.history = reset.history(&one.history);
         });
         edit(&mut self.deployments, |history| {
             for one in history.iter_mut().map(Arc::make_mut) {
@@ -76,6 +102,9 @@ impl ClusterState {
                 reset.past([&mut failure.since, &mut failure.at]);
             }
         });
+        let retained = self.retained_volumes.clone().into_iter();
+        self.retained_volumes =
+            retained.map(|one| VolumeRecord { last: one.last.min(Some(now)), ..one }).collect();
         edit_shared(&mut self.volume_tasks.tasks, |task| {
             reset.period(&mut task.created_at, [&mut task.deadline])
         });
@@ -122,6 +151,13 @@ impl TimeReset {
             *start = self.now;
             self.deadlines(end);
         }
+    }
+
+    /// A service's status shows the recent kills among these transitions.
+    fn history(self, history: &InstanceHistory) -> InstanceHistory {
+        history.iter().fold(InstanceHistory::default(), |moved, one| {
+            moved.with_transition(InstanceTransition { at: self.now.min(one.at), ..one.clone() })
+        })
     }
 
     fn service(self, service: &mut Service) {
@@ -207,6 +243,8 @@ fn edit_shared<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, Arc<V>>, change: im
 
 #[cfg(test)]
 mod tests {
+    use skein_common::service::ScheduleState;
+
     use super::*;
     use crate::{
         CommandKind, FeatureLevel,
@@ -234,7 +272,7 @@ mod tests {
         assert!(!state.has_skipped(EPOCH - HOUR), "this time has passed");
         assert!(!state.has_skipped(EPOCH + MONTH - MIN_ERROR / 2), "a small error");
         state.advance_time(state.time + HOUR);
-        assert!(state.has_skipped(EPOCH + HOUR), "an idle hour does not hide the jump");
+        assert!(state.has_skipped(EPOCH + HOUR), "an hour without a leader does not hide the jump");
         while state.time < EPOCH + 2 * MONTH {
             state.advance_time(state.time + MIN_ERROR);
         }
@@ -254,6 +292,31 @@ mod tests {
             Some((EPOCH, Some(to + HOUR)))
         );
         assert_eq!(Vec::from_iter(state.instances().map(|one| one.ready_since)), [Some(to)]);
+        assert!(state.instances().flat_map(|one| one.history.iter()).all(|step| step.at == to));
+        assert_eq!(state.plausible_time(EPOCH + MONTH), to);
         assert_eq!(invariant::check(state), []);
+    }
+
+    #[test]
+    fn runs_are_not_repeated_if_the_reset_followed_a_clock_that_was_behind() {
+        for (step, repeats) in [(MONTH, false), (MIN_ERROR, true)] {
+            let mut state = a_month_ahead(FeatureLevel::FIFTH).state;
+            let before = state.time;
+            edit_shared(&mut state.services, |one| one.schedule = Some(ScheduleState::begin(before)));
+            state.reset_time(before - HOUR);
+            while state.time <= before {
+                state.advance_time(state.time + step);
+            }
+            let schedule = state.services().find_map(|one| one.schedule).unwrap();
+            assert_eq!(schedule.decided() < before, repeats, "{step:?}");
+            assert_eq!(state.reset_from, None);
+        }
+    }
+
+    #[test]
+    fn an_idle_cluster_records_the_time_before_a_gap_opens() {
+        let state = a_month_ahead(FeatureLevel::FIFTH).state;
+        assert!(!state.needs_time(state.time + MIN_ERROR / 4));
+        assert!(state.needs_time(state.time + MIN_ERROR * 3 / 4));
     }
 }
