@@ -150,6 +150,8 @@ dpkg --install "/mnt/$old" >/dev/null
 for service in skein-master skein-agent; do
     is_running "$service" || fail "$service does not run after the reinstallation"
 done
+until_ok "the master waits for the unlock key" is_locked
+skein cluster unlock <"$work/unlock-key" >/dev/null
 until_ok "the node is back" node_is_ready
 
 step "remove, then purge"
