@@ -1,40 +1,35 @@
 //! Parses times in arguments. It accepts the forms of `docker logs --since`, and longer units such as `2d`.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    env, fs,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
-use jiff::{SignedDuration, fmt::temporal::Pieces, tz::TimeZone};
+use skein_common::time::calendar::{self, Zone};
 
 /// A time without an offset is in this machine's time zone.
 pub fn local(text: &str) -> Result<SystemTime, String> {
-    parse(text, SystemTime::now(), TimeZone::system())
+    let setting = env::var("TZ").unwrap_or_else(|_| "/etc/localtime".to_owned());
+    parse(text, SystemTime::now(), zone(&setting).unwrap_or(Zone::UTC))
 }
 
 /// A time without an offset is in UTC.
 pub fn utc(text: &str) -> Result<SystemTime, String> {
-    parse(text, SystemTime::now(), TimeZone::UTC)
+    parse(text, SystemTime::now(), Zone::UTC)
 }
 
-fn parse(text: &str, now: SystemTime, zone: TimeZone) -> Result<SystemTime, String> {
-    let time = if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
-        let since_epoch = format!("{text}s").parse::<SignedDuration>().ok();
-        since_epoch.and_then(|duration| jiff::Timestamp::from_duration(duration).ok()).map(Into::into)
-    } else if let Ok(ago) = humantime::parse_duration(text) {
-        now.checked_sub(ago)
-    } else {
-        calendar_time(text, zone)
-    };
+/// Interprets a value of `TZ`.
+fn zone(setting: &str) -> Option<Zone> {
+    let name = setting.strip_prefix(':').unwrap_or(setting);
+    if name.starts_with('/') { Zone::from_tzif(&fs::read(name).ok()?) } else { Zone::named(name) }
+}
+
+fn parse(text: &str, now: SystemTime, zone: Zone) -> Result<SystemTime, String> {
+    let absolute = calendar::parse(text, zone).and_then(|time| UNIX_EPOCH.checked_add(time));
+    let time = absolute.or_else(|| now.checked_sub(humantime::parse_duration(text).ok()?));
     time.map(|time| time.max(UNIX_EPOCH)).ok_or_else(|| {
         format!("{text:?} is neither a duration such as 10m nor a time such as 2026-01-31T12:00:00Z")
     })
-}
-
-fn calendar_time(text: &str, zone: TimeZone) -> Option<SystemTime> {
-    // Docker allows an offset directly after the date.
-    let (date, rest) = text.split_at_checked("2026-01-31".len())?;
-    let text = if rest.starts_with(['Z', '+', '-']) { format!("{date}T00{rest}") } else { text.to_owned() };
-    let pieces = Pieces::parse(&text).ok().filter(|pieces| pieces.time_zone_annotation().is_none())?;
-    let zone = pieces.to_numeric_offset().map_or(zone, TimeZone::fixed);
-    zone.to_timestamp(pieces.date().to_datetime(pieces.time().unwrap_or_default())).ok().map(Into::into)
 }
 
 #[cfg(test)]
@@ -44,7 +39,7 @@ mod tests {
     #[test]
     fn times_are_read_as_docker_reads_them() {
         let time = |text| humantime::parse_rfc3339(text).unwrap();
-        let parse = |text| parse(text, time("2026-01-31T12:00:00Z"), TimeZone::fixed(jiff::tz::offset(2)));
+        let parse = |text| parse(text, time("2026-01-31T12:00:00Z"), zone(":Europe/Athens").unwrap());
         for (text, expected) in [
             ("1h30m", "2026-01-31T10:30:00Z"),
             ("1.5h", "2026-01-31T10:30:00Z"),

@@ -3,6 +3,7 @@
 //! Invariant: nothing here reads a clock. The current time is always an argument.
 
 pub mod backoff;
+pub mod calendar;
 
 use std::{
     fmt,
