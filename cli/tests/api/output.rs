@@ -27,7 +27,7 @@ async fn lists_support_every_output_format() {
     assert_eq!(
         table,
         "NAME      ID           MODE        READY  IMAGE       PORTS         AGE  STATUS   MESSAGE\n\
-         shop_db   id-shop_db   replicated  0/0    nginx:1.27                     idle\n\
+         shop_db   id-shop_db   replicated  0/0    nginx:1.27                     unknown\n\
          shop_web  id-shop_web  replicated  2/3    nginx:1.27  8080->80/tcp       failing\n"
     );
     assert_eq!(skein(&[&a], "service ls -o name").await.out, "shop_db\nshop_web\n");

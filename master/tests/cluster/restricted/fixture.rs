@@ -56,6 +56,9 @@ services:
   WORD-scaled:
     image: WORD-image:1
     x-skein: { autoscale: { min: 1, max: 2 } }
+  WORD-pending:
+    image: WORD-image:1
+    deploy: { placement: { constraints: [node.labels.disk == ssd] } }
   WORD-job:
     image: WORD-image:1
     deploy: { mode: replicated-job }
