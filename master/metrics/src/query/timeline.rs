@@ -50,8 +50,9 @@ impl Recordings {
         let due = last + RECORD_EVERY;
         let next = self.exact.range(due - JITTER..due + JITTER).next().copied().unwrap_or(due);
         if last < self.leader_since {
-            // What only the previous leader reported, such as its own leadership, is not current.
-            next.min(self.leader_since)
+            // What only the previous leader reported, such as its own leadership, is not current. Only a recording of
+            // the new leader shows which series these are.
+            if self.latest > last { next.min(self.leader_since) } else { next }
         } else if self.latest.since(last) < JITTER {
             last + STALE_AFTER
         } else {
