@@ -226,7 +226,8 @@ impl<S: SeriesSource> RuleEvaluation<'_, S> {
             return Some(AlertChange::End { reason: format!("its {kind} was removed") });
         }
         if !self.may_resolve(alert) {
-            return None;
+            // The condition may be true unnoticed, so this time does not count toward `keep_firing_for`.
+            return alert.quiet_since.map(|_| AlertChange::Loud);
         }
         let reason = "its condition is no longer true".to_owned();
         let keep = self.rule.spec.keep_firing;

@@ -45,7 +45,8 @@ pub(super) fn write(samples: &mut SampleCollector, facts: &ClusterFacts<'_>) {
             samples.count("skein_autoscale_max", &labels, policy.max.into());
             samples.count("skein_autoscale_desired", &labels, status.expected().into());
             let last = service.autoscale.as_ref().and_then(|state| state.last.as_ref());
-            samples.put_bool("skein_autoscale_metric_broken", &labels, last.is_some_and(|last| last.broken));
+            let is_broken = last.is_some_and(|last| last.broken) && !service.is_stopped();
+            samples.put_bool("skein_autoscale_metric_broken", &labels, is_broken);
         }
     }
 }
@@ -152,6 +153,7 @@ fn write_job_health(
             && live.all(|instance| instance.node.is_none() && instance.not_before <= facts.now)
     };
     let (has_failed, is_blocked) = match job.spec.schedule.as_ref().zip(job.schedule) {
+        _ if job.is_stopped() => (false, false),
         Some((schedule, _)) if schedule.suspend => (false, false),
         Some((_, progress)) => {
             let latest = state.active_runs(job.id).map(|run| run.scheduled_for).max();
@@ -178,7 +180,8 @@ fn write_rollout(
         RolloutPhase::Completed => return,
     };
     samples.put("skein_service_rollout", &labels.with("phase", phase), 1.0);
-    let age = seconds_since(facts.now, rollout.changed_at);
+    // A start resets the age.
+    let age = if service.is_stopped() { 0.0 } else { seconds_since(facts.now, rollout.changed_at) };
     samples.put("skein_service_rollout_age_seconds", labels, age);
 }
 

@@ -7,10 +7,14 @@ use skein_common::{
     instance::{InstancePhase, OUT_OF_MEMORY},
     node::Liveness,
     pool::{PoolNode, PoolObstacle, PoolPhase},
-    service::ServiceSpec,
+    service::{ServiceSpec, rollout::RolloutControl},
 };
 use skein_master_planner::testing::{EPOCH, GIB, with_image};
-use skein_master_state::{CommandKind, command::RecoveryCommand};
+use skein_master_state::{
+    CommandKind,
+    command::RecoveryCommand,
+    lifecycle::{StackAction, StackCommand},
+};
 
 use super::monitored::{Monitor, World};
 
@@ -43,7 +47,7 @@ const FAULTS: &[Fault] = &[
     ("JobFailed", |w| w.finish_run(3)),
     // The run never finishes.
     ("JobBlocked", |_| {}),
-    ("RolloutStuck", |w| w.force(r#"skein_service_rollout_age_seconds{service="web"}"#, 2e3)),
+    ("RolloutStuck", pause_rollout),
     ("AutoscalerAtMaximum", |w| w.cluster.scale(w.service("web"), 6)),
     ("AutoscalerMetricBroken", |w| w.force(r#"skein_autoscale_metric_broken{service="web"}"#, 1.0)),
     ("PoolProviderFailing", |w| w.change_pool(|pool| pool.trouble.push('!'))),
@@ -83,6 +87,19 @@ fn lose_node(world: &mut World) {
 fn fail_global_service(world: &mut World) {
     for instance in world.cluster.live(world.service("agent")) {
         world.cluster.report_exit(instance.id, InstancePhase::Failed, Some(1), "");
+    }
+}
+
+fn pause_rollout(world: &mut World) {
+    let id = world.service("web");
+    let web = world.cluster.state.service(id).unwrap().clone();
+    if web.spec.container.image != "web:2" {
+        world.cluster.update(id, with_image(ServiceSpec::clone(&web.spec), "web:2"));
+        world.cluster.accept(CommandKind::ControlRollout {
+            id,
+            expected: None,
+            control: RolloutControl::Pause,
+        });
     }
 }
 
@@ -201,6 +218,16 @@ fn alerts_of_removed_objects_resolve_immediately_even_on_a_new_leader() {
             remove(&mut monitor.world);
             assert!((0..8).all(|_| monitor.pass().is_empty()), "{rule}, failover: {fails_over}");
         }
+    }
+}
+
+#[test]
+fn alerts_resolve_when_their_service_is_stopped() {
+    for rule in ["ServiceUnavailable", "ServiceBelowDesired", "JobFailed", "JobBlocked", "RolloutStuck"] {
+        let mut monitor = firing(rule);
+        let stop = StackCommand::new("shop", StackAction::Stop);
+        monitor.world.cluster.accept(CommandKind::ControlStack(stop.into()));
+        assert!((0..8).all(|_| monitor.pass().is_empty()), "{rule}");
     }
 }
 

@@ -14,7 +14,10 @@ use skein_common::{
         usage::{HostUsage, InstanceUsage},
     },
     pool::Pool,
-    service::{AutoscaleMetric, AutoscalePolicy, ConcurrencyPolicy, RestartCondition, Schedule, ServiceMode},
+    service::{
+        AutoscaleMetric, AutoscalePolicy, ConcurrencyPolicy, RestartCondition, STACK_LABEL, Schedule,
+        ServiceMode,
+    },
 };
 use skein_master_planner::testing::{self, Cluster, GIB, Planning as _};
 use skein_master_state::{CommandKind, FeatureLevel, alerts::AlertPass, command::AgentInstanceReport};
@@ -64,7 +67,8 @@ impl World {
             keep_failed: 0,
             ..Schedule::new("*/5 * * * *")
         });
-        for spec in [web, agent, job] {
+        for mut spec in [web, agent, job] {
+            spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
             cluster.create(spec);
         }
         cluster.settle();
