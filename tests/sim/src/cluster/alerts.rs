@@ -139,3 +139,53 @@ impl SimCluster {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use skein_common::alert::{AlertConfig, AlertRule};
+    use skein_master_state::{Command, command::Actor};
+
+    use super::*;
+    use crate::{SimSettings, cluster::user::UserCommand, story::LastingOutage};
+
+    fn cluster_with(config: AlertConfig) -> SimCluster {
+        let mut cluster = SimCluster::new(1, SimSettings::of_story(1));
+        cluster.wait(10_000);
+        cluster.ask(UserCommand::ConfigureCluster);
+        cluster.await_user();
+        let master = cluster.raft.leader.unwrap();
+        let kind = CommandKind::ConfigureAlerts { expected: None, config: config.into() };
+        let command = Command { at: cluster.master_time(master), ..Command::by(Actor::User, kind) };
+        cluster.propose(master, cluster.raft.term, command, ProposalOrigin::Nobody);
+        cluster.wait(10_000);
+        cluster.watch_alerts();
+        cluster
+    }
+
+    fn broken(cluster: SimCluster) -> Vec<Promise> {
+        cluster.violations.into_keys().collect()
+    }
+
+    #[test]
+    fn an_outage_breaks_the_promise_only_if_its_rules_are_disabled() {
+        for outage in [LastingOutage::CrashLoop, LastingOutage::CleanExit] {
+            for (disabled, expected) in
+                [(vec![], vec![]), (vec!["*".to_owned()], vec![Promise::OutagesRaiseAlerts])]
+            {
+                let mut cluster = cluster_with(AlertConfig { disabled, ..AlertConfig::default() });
+                cluster.leave(outage).unwrap();
+                cluster.wait(2 * OUTAGE_LIMIT);
+                assert_eq!(broken(cluster), expected, "{outage:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_alert_that_never_resolves_breaks_the_quiet_hour() {
+        let (name, expr) = ("Always".to_owned(), "vector(1)".to_owned());
+        let rules = vec![AlertRule { name, expr, ..AlertRule::default() }];
+        let mut cluster = cluster_with(AlertConfig { rules, ..AlertConfig::default() });
+        cluster.check_quiet_hour();
+        assert_eq!(broken(cluster), [Promise::HealthyClustersAreQuiet]);
+    }
+}
