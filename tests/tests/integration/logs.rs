@@ -210,6 +210,9 @@ async fn a_long_log_is_complete_or_the_command_fails() -> Result<()> {
     site.cluster.stop_agent("n1").await?;
     let (code, errors) = reader.exit().await?;
     ensure!(code == Some(1) && errors.contains("failed to read the logs for web.1"), "{code:?} {errors}");
+    // Only the node knows whether it has archives.
+    let (code, errors) = site.logs(&["-p"])?.exit().await?;
+    ensure!(code == Some(1) && errors.contains("failed to read the logs for node n1"), "{code:?} {errors}");
     site.cluster.stop().await
 }
 

@@ -76,13 +76,50 @@ impl AttemptLog {
         if position.at == Timestamp::default() {
             return Ok(self.lines(query));
         }
-        for margin in MARGINS {
-            let mut lines = self.lines(LogQuery { tail: distance.checked_add(margin), ..query });
-            if let Some(first) = lines.try_next().await?.filter(|first| covers(first.at, position)) {
-                return Ok(stream::iter([Ok(first)]).chain(lines).boxed());
+        for tail in MARGINS.into_iter().filter_map(|margin| distance.checked_add(margin)) {
+            let lines = self.lines(LogQuery { tail: Some(tail), ..query });
+            if let Some(lines) = seek_in_tail(lines, tail, position).await? {
+                return Ok(lines);
             }
         }
         // Filtering by time drops new lines if the clock is set back, so it is used only if the user has given a time.
         Ok(self.lines(LogQuery { since: (position.lines == 0).then(|| position.at - DISORDER), ..query }))
+    }
+}
+
+/// Skips lines before a position. `None` = the position may be before this tail of `length` lines.
+async fn seek_in_tail(
+    mut lines: Lines,
+    length: u32,
+    position: LogPosition,
+) -> Result<Option<Lines>, RuntimeError> {
+    for number in 0..length {
+        let Some(line) = lines.try_next().await?.filter(|line| number > 0 || covers(line.at, position))
+        else {
+            break;
+        };
+        // An earlier time does not prove an earlier line, because the clock may have been set back.
+        if position.lines == 0 || line.at >= position.at {
+            return Ok(Some(stream::iter([Ok(line)]).chain(lines).boxed()));
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::LogLine;
+
+    #[tokio::test]
+    async fn a_tail_that_was_written_after_the_clock_was_set_back_does_not_cover_the_position() {
+        let at = |second: u64| Timestamp::from_unix_ms(second * 1_000);
+        let position = LogPosition::start_of(1).after(at(50));
+        for (seconds, expected) in [([40, 50, 10], true), ([10, 11, 12], false), ([50, 51, 52], false)] {
+            let lines = seconds.map(|second| Ok(LogLine { stderr: false, at: at(second), line: "x".into() }));
+            let followed = stream::iter(lines).chain(stream::pending()).boxed();
+            let rest = seek_in_tail(followed, 3, position).await.unwrap();
+            assert_eq!(rest.is_some(), expected, "{seconds:?}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! `skein compose logs`.
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use skein_proto::v1::stream_logs_request::Source;
 
 use super::{deploy::find, project::Project};
@@ -63,7 +63,16 @@ pub async fn show(
         return show(&project.stack, Source::Stack(project.stack.clone()), !deployed.is_empty()).await;
     }
     let names: Vec<_> = keys.iter().map(|key| project.service_name(key)).collect();
-    let shown =
-        names.iter().map(|name| show(name, Source::Service(name.clone()), find(&deployed, name).is_some()));
-    try_join_all(shown).await.map(drop)
+    let shown = names.iter().map(async |name| match find(&deployed, name) {
+        // The output of a schedule is that of its latest run.
+        Some(job) if job.schedule.is_some() && !options.follow => {
+            Box::pin(logs::run(app, logs::LogsArgs { target: name.clone(), options: options.clone() })).await
+        }
+        service => show(name, Source::Service(name.clone()), service.is_some()).await,
+    });
+    if options.follow {
+        return try_join_all(shown).await.map(drop);
+    }
+    // One incomplete log must not cut the others short.
+    join_all(shown).await.into_iter().collect()
 }

@@ -34,7 +34,7 @@ pub(super) const PATIENCE: MergeDelay = MergeDelay { first: SILENCE_LIMIT, next:
 type Senders = Arc<Mutex<BTreeMap<(String, u32), NodeId>>>;
 
 /// Sends the lines of all nodes in time order. With `previous`, the search only adds to the streams of the instances
-/// that still exist, and skips nodes that are down or too old.
+/// that still exist, and skips agents that are too old to have archives.
 pub(super) fn start(
     state: &ClusterState,
     agents: &Arc<LogStreams>,
@@ -47,7 +47,6 @@ pub(super) fn start(
     let (merge, lines) = LogMerge::start(PATIENCE, StreamLogsResponse::line_time);
     let (senders, released) = (Senders::default(), state.released_nodes());
     for (node, caller) in state.nodes().zip(merge.add(state.node_count())) {
-        let is_optional = request.previous || released.contains(&node.id);
         let kept =
             state.instances_on(node.id).filter(|one| request.previous && one.desired != DesiredState::Remove);
         let archives_only_instance_ids = kept.map(|instance| instance.id.to_string()).collect();
@@ -57,10 +56,12 @@ pub(super) fn start(
             agents: agents.clone(),
             node: node.id,
             is_down: node.liveness == Liveness::Down,
+            is_released: released.contains(&node.id),
+            needs_only_archives: request.previous,
             senders: senders.clone(),
             caller,
         };
-        agents.tasks.spawn_until_end(search.run(start, node.description.name.clone(), is_optional));
+        agents.tasks.spawn_until_end(search.run(start, node.description.name.clone()));
     }
     tokio::spawn(keep_latest(lines, tail, caller));
 }
@@ -96,17 +97,21 @@ struct NodeSearch {
     agents: Arc<LogStreams>,
     node: NodeId,
     is_down: bool,
+    /// Its pool has copied its logs to another node.
+    is_released: bool,
+    needs_only_archives: bool,
     senders: Senders,
     caller: mpsc::Sender<StreamLogsResponse>,
 }
 
 impl NodeSearch {
-    async fn run(self, start: v1::StartLogs, node_name: String, is_optional: bool) {
+    async fn run(self, start: v1::StartLogs, node_name: String) {
         tokio::select! {
             () = self.caller.closed() => {}
             relayed = self.relay(&start) => match relayed {
                 Ok(()) => {}
-                Err(LogTaskError::Unreachable(_) | LogTaskError::TooOld) if is_optional => {}
+                Err(LogTaskError::Unreachable(_) | LogTaskError::TooOld) if self.is_released => {}
+                Err(LogTaskError::TooOld) if self.needs_only_archives => {}
                 Err(error) => {
                     let error = error.to_string();
                     let failure = StreamLogsResponse { node_name, error, ..Default::default() };

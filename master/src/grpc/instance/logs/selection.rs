@@ -104,6 +104,12 @@ impl Selection {
                 this.add_service(state, service, previous);
             }
         }
+        if !follow && resumed.is_none() && matches!(services, Some(Services::Stack(_))) {
+            // A stack's log is complete without the services that wait for a node or a dependency.
+            this.instances.retain(|id, _| {
+                id.parse().ok().and_then(|id| state.instance(id)).is_some_and(|one| one.node.is_some())
+            });
+        }
         if this.instances.len() > MAX_SOURCES {
             return Err(CallError::TooMany { what: "instances per log request", limit: MAX_SOURCES });
         }
@@ -224,9 +230,29 @@ mod tests {
     use skein_common::{
         InstanceId,
         access::{Caller, Role, User},
+        service::STACK_LABEL,
     };
+    use skein_master_planner::testing::{Cluster, Planning as _, spec};
 
     use super::*;
+
+    #[test]
+    fn a_pending_instance_is_an_error_for_its_service_but_not_for_its_stack() {
+        let (mut cluster, mut web) = (Cluster::new(0), spec("shop_web"));
+        web.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+        cluster.create(web);
+        cluster.plan_out();
+        for (source, fails) in
+            [(Source::Service("shop_web".to_owned()), true), (Source::Stack("shop".to_owned()), false)]
+        {
+            let request = v1::StreamLogsRequest { source: Some(source), ..Default::default() };
+            let mut selection = Selection::new(&cluster.state, &request, ReadScope::default()).unwrap();
+            assert_eq!(
+                selection.update(&cluster.state).messages.iter().any(|one| !one.error.is_empty()),
+                fails
+            );
+        }
+    }
 
     #[test]
     fn the_cursor_of_an_unknown_instance_is_limited_to_the_callers_stacks() {
