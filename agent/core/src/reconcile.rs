@@ -459,6 +459,9 @@ impl NodeState {
             record.stop_grace = assignment.container.stop_grace;
             let warning = self.warnings.get(&assignment.service).map(String::as_str);
             record.set_warning(warning.unwrap_or_default(), now);
+            if assignment.route_ports.is_empty() {
+                record.forget_closed_route(now);
+            }
         }
         let goal = InstanceGoal::of(assignment, self.assignments.is_authoritative());
         let probes = assignment.map(|assignment| listening::probes(assignment));

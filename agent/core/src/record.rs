@@ -84,8 +84,8 @@ pub struct InstanceRecord {
     /// The warning about a process that the kernel has killed, and when it expires.
     #[serde(skip)]
     memory_warning: Option<(String, Timestamp)>,
-    /// See [`crate::listening::closed_route`].
-    #[serde(skip)]
+    /// See [`crate::listening::closed_route`]. It is stored, so that a restart of the agent resolves no alert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     closed_route: Option<String>,
     /// The warning about a container that fails its health check, but is left to finish its start.
     #[serde(skip)]
@@ -390,6 +390,12 @@ impl InstanceRecord {
         let problem = problem.filter(|_| self.is_ready());
         if self.container == container && self.closed_route != problem {
             self.closed_route = problem;
+            self.touch(now);
+        }
+    }
+
+    pub(crate) fn forget_closed_route(&mut self, now: Timestamp) {
+        if self.closed_route.take().is_some() {
             self.touch(now);
         }
     }

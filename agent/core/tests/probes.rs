@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::model::{TestNode, assignment};
+use skein_agent_core::{AgentCheckpoint, NodeState};
 use skein_common::{
     instance::{
         DesiredState, InstancePhase, PortBinding, ReadinessCounter, ReportedRestarts,
@@ -333,4 +334,21 @@ fn awaited_port_delays_readiness_without_restarts() {
     world.probed.clear();
     world.pass_time(seconds(60));
     assert_eq!(world.probed, []);
+}
+
+#[test]
+fn a_closed_route_outlasts_a_restart_of_the_agent_but_not_the_route() {
+    let routed = Assignment { route_ports: vec![80], ..probed(&[], |_| {}) };
+    let mut world = running(routed.clone(), &[]);
+    let container = world.observed(1).container_id;
+    world.state.set_closed_route(routed.instance, &container, Some("closed".to_owned()), world.now);
+    let stored = world.state.checkpoint().to_bytes().unwrap();
+    world.state = NodeState::restore(AgentCheckpoint::from_bytes(&stored).unwrap(), world.now);
+    world.list();
+    world.settle();
+    assert!(world.observed(1).has_closed_route);
+
+    world.set(vec![Assignment { route_ports: Vec::new(), ..routed }]);
+    world.settle();
+    assert!(!world.observed(1).has_closed_route);
 }

@@ -30,14 +30,10 @@ async fn follow(runtime: &dyn ContainerRuntime, worker: &WorkerHandle) {
         let containers = Arc::clone(&worker.running().borrow());
         let (before, now) = (std::mem::take(&mut schedule), Instant::now());
         for one in containers.iter() {
-            let known = before.get(&one.container).copied();
             let Some(assignment) = one.assignment.as_ref().filter(|one| !one.route_ports.is_empty()) else {
-                if known.is_some() {
-                    worker.set_closed_route(one, None).await;
-                }
                 continue;
             };
-            let mut due = known.unwrap_or(now + FIRST_AFTER);
+            let mut due = before.get(&one.container).copied().unwrap_or(now + FIRST_AFTER);
             if due <= now
                 && let Ok(ports) = runtime.ports(&one.container).await
             {
