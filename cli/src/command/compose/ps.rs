@@ -123,7 +123,7 @@ pub fn state(one: &Instance) -> &'static str {
 fn health(one: &Instance) -> &'static str {
     match phase(one) {
         _ if state(one) != "running" => "",
-        _ if instance::is_ready(one) => "healthy",
+        _ if instance::is_ready(one) && instance::state(one) != RunState::Failing => "healthy",
         Phase::Running if one.observed.as_ref().is_none_or(|own| !own.message.starts_with(NEVER_HEALTHY)) => {
             "starting"
         }
@@ -219,6 +219,13 @@ mod tests {
             });
             assert_eq!(health(&Instance { observed, state: state.into(), ..Instance::default() }), expected);
         }
+    }
+
+    #[test]
+    fn a_ready_instance_with_a_closed_route_is_unhealthy() {
+        let observed = Some(Observed { phase: Phase::Ready.into(), ..Observed::default() });
+        let one = Instance { observed, state: RunState::Failing.into(), ..Instance::default() };
+        assert_eq!(health(&one), "unhealthy");
     }
 
     #[test]
