@@ -14,7 +14,7 @@ use skein_compose::{
     stack::image_pins::{ResolveWhen, pinned_name},
 };
 use skein_output::service::{is_run, name, state};
-use skein_proto::v1::{DeployStackRequest, Deployment, RunState, Service};
+use skein_proto::v1::{DeployStackRequest, Deployment, JobPhase, RunState, Service};
 
 use super::{
     lifecycle::{has_exited, now},
@@ -232,7 +232,7 @@ pub async fn to_stop(
     args: &DeployArgs,
 ) -> Result<Vec<String>, Failure> {
     let mut trial = stack.clone();
-    let obsolete = renew(&mut trial, known, args, app.api.status().await?.recovery_open);
+    let obsolete = renew(&mut trial, known, args, false);
     omit(&mut trial, &obsolete);
     let mut kept: Vec<_> = known.iter().filter(|one| is_active(one)).map(name).collect();
     kept.retain(|name| trial.services.iter().any(|one| one.spec.name == *name));
@@ -272,7 +272,10 @@ pub async fn submit(
     args: &DeployArgs,
     options: &DeploymentOptions,
 ) -> Result<Option<Deployment>, Failure> {
-    let obsolete = renew(stack, &known, args, app.api.status().await?.recovery_open);
+    // A deployment that starts nothing must keep the completions, and a restored state has those of its backup.
+    let reruns = options.stopped.is_empty() && !app.api.status().await?.recovery_open;
+    let obsolete = renew(stack, &known, args, reruns);
+    check_no_command(&obsolete, &known)?;
     if options.dry_run {
         obsolete.iter().try_for_each(|one| app.report(&format!("{} would be recreated\n", name(one))))?;
         omit(stack, &obsolete);
@@ -286,8 +289,23 @@ pub async fn submit(
     Box::pin(apply::start(app, stack, &known, options)).await
 }
 
-/// Marks the services whose containers are replaced. Returns the idle ones that must be removed to change their mode.
-fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, is_recovery: bool) -> Vec<Service> {
+/// The removal of a service would also end its runs.
+fn check_no_command(obsolete: &[Service], known: &[Service]) -> Result<(), Failure> {
+    let mut running = known
+        .iter()
+        .filter(|one| !one.deleting && one.job.as_ref().is_some_and(|job| job.phase() == JobPhase::Running));
+    let found =
+        running.find_map(|run| Some((name(obsolete.iter().find(|one| one.id == run.owner_id)?), name(run))));
+    let Some((service, run)) = found else { return Ok(()) };
+    Err(Failure::Failed(format!(
+        "{service} must be recreated to change its mode, which would end {run}\nnext: wait for it, or run skein \
+         service rm {run}"
+    )))
+}
+
+/// Marks the services whose containers are replaced; with `reruns`, also those that have exited. Returns the idle ones
+/// that must be removed to change their mode.
+fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) -> Vec<Service> {
     let started: BTreeSet<_> = stack.services.iter().map(|service| service.spec.name.clone()).collect();
     let (now, mut obsolete) = (now(), Vec::new());
     let epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
@@ -298,7 +316,7 @@ fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, is_recovery: b
         });
         let Some(deployed) = find(known, &spec.name) else { continue };
         let is_forced = if is_named { args.force_recreate } else { args.always_recreate_deps };
-        if is_forced || (has_exited(deployed) && !is_recovery) {
+        if is_forced || (reruns && has_exited(deployed)) {
             spec.container.labels.insert(RESTARTED.to_owned(), now.clone());
         }
         if args.renew_anon_volumes && is_named {
@@ -311,4 +329,21 @@ fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, is_recovery: b
         }
     }
     obsolete
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_proto::v1::JobRun;
+
+    use super::*;
+
+    #[test]
+    fn a_change_of_mode_does_not_end_a_command() {
+        let owner = [Service { id: "1".to_owned(), ..Default::default() }];
+        for (phase, is_allowed) in [(JobPhase::Running, false), (JobPhase::Completed, true)] {
+            let job = Some(JobRun { phase: phase.into(), ..Default::default() });
+            let run = Service { owner_id: "1".to_owned(), job, ..Default::default() };
+            assert_eq!(check_no_command(&owner, &[run]).is_ok(), is_allowed);
+        }
+    }
 }

@@ -74,7 +74,26 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
     };
     let seconds = if args.wait_timeout == 0 { u32::MAX } else { args.wait_timeout };
     let wait = WaitArgs { detach: false, wait_timeout: Duration::from_secs(seconds.into()) };
-    follow(app, &started, "starting", &wait).await
+    warn_of_missing_replicas(app, &stack, &services, &started);
+    follow(app, &started, "starting", &wait).await?;
+    // An earlier command may have started the others, and been interrupted.
+    let others = services.iter().filter(|one| args.wait && started.iter().all(|new| new.id != one.id));
+    progress::wait(app, others.map(WaitGoal::running).collect(), &wait).await
+}
+
+/// The masters do not start a service that was deployed without replicas, as by `run`, whatever the files say.
+fn warn_of_missing_replicas(app: &App, stack: &Stack, deployed: &[Service], started: &[Service]) {
+    let left = deployed.iter().filter(|one| started.iter().all(|new| new.id != one.id)).filter_map(spec_of);
+    for spec in left.filter(|spec| spec.replicas() == Some(0) && spec.autoscale.is_none()) {
+        if let Some(written) = stack.services.iter().find(|one| one.spec.name == spec.name)
+            && written.spec.replicas() != Some(0)
+        {
+            app.terminal.print_stderr(&format!(
+                "warning: {} was deployed without replicas: start it with skein compose up -d {}",
+                spec.name, written.key
+            ));
+        }
+    }
 }
 
 pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result<(), Failure> {
@@ -92,6 +111,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
         older_masters::warn_of_timeout(app, args.timeout);
         older_masters::start(app, &stack, &services, true).await?
     };
+    warn_of_missing_replicas(app, &stack, &services, &restarted);
     follow(app, &restarted, "restarting", &wait_for_stops(&services, args.timeout)).await
 }
 

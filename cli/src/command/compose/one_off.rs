@@ -9,9 +9,9 @@ use std::time::Duration;
 use skein_common::service::{
     BalancePolicy, DependencyCondition, JobPolicy, OneOff, ServiceMode, ServiceSpec,
 };
-use skein_compose::{Stack, StackService};
+use skein_compose::{STACK_LABEL, Stack, StackService};
 use skein_output::service::{name, state};
-use skein_proto::v1::{RunOneOffRequest, RunState, Service};
+use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service};
 
 use self::overrides::ServiceOverrides;
 use super::{
@@ -95,6 +95,18 @@ impl OneOffArgs {
         job
     }
 
+    /// The keys of the services that must be deployed before the command can run.
+    fn needed(&self, stack: &Stack, deployed: &[Service]) -> Vec<String> {
+        let is_needed = |one: &&StackService| match find(deployed, &one.spec.name) {
+            Some(known) if self.keys().contains(&one.key) => {
+                self.overrides.publishes()
+                    && spec_of(known).is_some_and(|spec| deploy::is_scaled_to_zero(&spec))
+            }
+            known => must_start(known),
+        };
+        stack.services.iter().filter(is_needed).map(|one| one.key.clone()).collect()
+    }
+
     fn command(&self) -> &[String] {
         &self.words[if self.words.get(1).is_some_and(|word| word == "--") { 2 } else { 1 }..]
     }
@@ -140,23 +152,35 @@ fn split(line: &str) -> Result<Vec<String>, Failure> {
 /// Whether `run` deploys a dependency. One that has completed is not repeated.
 fn must_start(deployed: Option<&Service>) -> bool {
     deployed.is_none_or(|service| {
-        let has_completed = state(service) == RunState::Completed || (service.stopped && service.exited);
+        // The state of a stopped service does not show how it had exited.
+        let has_succeeded = match &service.job {
+            Some(job) => job.phase() == JobPhase::Completed,
+            None => service.status.as_ref().is_some_and(|status| status.completed > 0),
+        };
+        let has_completed =
+            state(service) == RunState::Completed || (service.stopped && service.exited && has_succeeded);
         !(has_completed || is_active(service))
     })
+}
+
+/// A run belongs to a service, which must therefore exist, but must not start anything.
+fn make_idle(spec: &mut ServiceSpec, yields_ports: bool) {
+    if let Some(schedule) = &mut spec.schedule {
+        schedule.suspend = true;
+        return;
+    }
+    (spec.mode, spec.autoscale) = (ServiceMode::Replicated { replicas: 0 }, None);
+    spec.job = JobPolicy::default();
+    if yields_ports {
+        (spec.ports, spec.routes, spec.balance) = (Vec::new(), Vec::new(), BalancePolicy::default());
+    }
 }
 
 async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<PreparedRun, Failure> {
     let mut stack = project.read(app, args.keys(), !args.no_deps)?;
     let deployed = project.deployed(app, &[]).await?;
     let overridden = args.overrides.read(app, project, &stack, &args.words[0])?;
-    let is_own = |service: &StackService| args.keys().contains(&service.key);
-    let is_needed = |one: &&StackService| match find(&deployed, &one.spec.name) {
-        Some(known) if is_own(one) => {
-            args.overrides.publishes() && spec_of(known).is_some_and(|spec| deploy::is_scaled_to_zero(&spec))
-        }
-        known => must_start(known),
-    };
-    let needed: Vec<_> = stack.services.iter().filter(is_needed).map(|one| one.key.clone()).collect();
+    let needed = args.needed(&stack, &deployed);
     // A dependency may build the image that the service uses.
     if !args.build {
         stack.select(&[&needed, args.keys()].concat(), false);
@@ -170,7 +194,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     if settings.pull.take_if(|when| when == "always").is_some() {
         pull::pull(app, &stack, &pull::PullArgs::default()).await?;
     }
-    let known = Box::pin(deploy::prepare(app, &mut stack, &settings, false)).await?;
+    Box::pin(deploy::prepare(app, &mut stack, &settings, false)).await?;
     let mut spec = overrides::spec_in(&stack, &args.words[0])?;
     if let Some(mut overridden) = overridden {
         apply::adapt(app, &mut overridden).await?;
@@ -180,16 +204,13 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         spec.container.image = image;
     }
     let spec = args.job(&spec);
+    // A build can take minutes, in which somebody else may have started these services.
+    let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let needed = args.needed(&stack, &known);
     stack.select(&needed, false);
     let has_new_secrets = send_files(app, &mut stack, &spec, &known).await?;
-    // A run belongs to a service, which therefore exists without replicas.
-    for own in stack.services.iter_mut().filter(|one| is_own(one) && one.spec.schedule.is_none()) {
-        (own.spec.mode, own.spec.autoscale) = (ServiceMode::Replicated { replicas: 0 }, None);
-        own.spec.job = JobPolicy::default();
-        if args.overrides.publishes() {
-            (own.spec.ports, own.spec.routes, own.spec.balance) =
-                (Vec::new(), Vec::new(), BalancePolicy::default());
-        }
+    for own in stack.services.iter_mut().filter(|one| args.keys().contains(&one.key)) {
+        make_idle(&mut own.spec, args.overrides.publishes());
     }
     let options = settings.options();
     if !needed.is_empty()
@@ -266,7 +287,8 @@ fn runs_alike(deployed: &ServiceSpec, own: &ServiceSpec) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skein_common::service::ContainerSpec;
+    use skein_common::service::{ContainerSpec, Schedule};
+    use skein_proto::v1::JobRun;
 
     use super::*;
 
@@ -275,6 +297,23 @@ mod tests {
         assert_eq!(split("  echo 'a  b' && c").unwrap(), ["echo", "a  b", "&&", "c"]);
         assert_eq!(split("").unwrap(), [""]);
         assert!(split("echo 'a").is_err());
+    }
+
+    #[test]
+    fn a_run_does_not_activate_the_schedule_of_its_service() {
+        let mut spec = ServiceSpec::new("report", ContainerSpec::new("report:1"));
+        spec.schedule = Some(Schedule::new("@daily"));
+        make_idle(&mut spec, false);
+        assert!(spec.schedule.unwrap().suspend);
+    }
+
+    #[test]
+    fn a_stopped_dependency_starts_unless_it_has_completed() {
+        for (phase, starts) in [(JobPhase::Completed, false), (JobPhase::Failed, true)] {
+            let job = Some(JobRun { phase: phase.into(), ..Default::default() });
+            let service = Service { stopped: true, exited: true, job, ..Default::default() };
+            assert_eq!(must_start(Some(&service)), starts);
+        }
     }
 
     #[test]

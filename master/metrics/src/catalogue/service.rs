@@ -172,7 +172,10 @@ fn write_rollout(
     service: &Service,
     labels: &MetricLabels,
 ) {
-    let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) else { return };
+    // The rollout of a stopped service is not stuck: it continues with the start.
+    let rollout =
+        service.rollout.as_ref().filter(|rollout| rollout.is_in_progress() && !service.is_stopped());
+    let Some(rollout) = rollout else { return };
     let phase = match rollout.phase {
         RolloutPhase::Running => "running",
         RolloutPhase::AwaitingPromotion => "awaiting_promotion",

@@ -131,6 +131,25 @@ fn a_completion_after_the_backup_is_kept_and_a_stop_is_not_taken_for_one() {
     }
 }
 
+#[test]
+fn a_completion_is_kept_although_the_backup_lacks_its_restart_label() {
+    let (mut cluster, mut spec) = (Cluster::new(1), replicated("seed", 1));
+    cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
+    spec.restart.condition = RestartCondition::OnFailure;
+    let (id, backup) = (cluster.create(spec.clone()), cluster.clone());
+    let next = with_image(spec, "skein-sample:2");
+    let mut restarted = next.clone();
+    restarted.container.labels.insert(RESTARTED_LABEL.to_owned(), "today".to_owned());
+    cluster.update(id, restarted);
+    cluster.settle();
+    cluster.report_exit(cluster.live(id)[0].id, InstancePhase::Stopped, Some(0), "");
+    let mut restored = restore(&backup, &cluster);
+    restored.update(id, next);
+    let comparison = RecoveryComparison::new(&restored.state, &nodes(&cluster.state), &held(&cluster));
+    restored.accept(CommandKind::Recovery(comparison.finish()));
+    assert!(restored.state.has_completed(restored.state.service(id).unwrap()));
+}
+
 fn recover(after_backup: Change, during_recovery: Change, expected: &[&str]) {
     let mut cluster = Cluster::new(1);
     cluster.create(replicated("web", 1));

@@ -49,9 +49,9 @@ pub struct StartArgs {
     /// Maximum time to wait for the services, in seconds; 0 means no limit
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub wait_timeout: u32,
-    /// The command always waits
-    #[arg(long, hide = true)]
-    wait: bool,
+    /// Also wait for the services that were not stopped
+    #[arg(long)]
+    pub wait: bool,
     /// Version 0.4 accepted this option
     #[arg(short = 't', hide = true)]
     grace_seconds: Option<u32>,
