@@ -5001,7 +5001,8 @@ pub struct AutoscalePolicy {
     #[prost(uint32, optional, tag = "17")]
     pub activation: ::core::option::Option<u32>,
     /// For this long after an instance starts, its CPU usage counts only if it is Ready and has been sampled since
-    /// becoming Ready. Without a check or a TCP port, it must also have been idle once. Default: 300 s.
+    /// becoming Ready. It must also have been idle once; with a check or a TCP port, it is enough to be Ready for 90 s, or
+    /// about as busy as an older replica. Default: 300 s.
     #[prost(message, optional, tag = "18")]
     pub warm_up: ::core::option::Option<::prost_types::Duration>,
     /// Higher minimums that apply on a schedule.
@@ -21228,7 +21229,7 @@ pub struct PoolAction {
     #[prost(message, optional, tag = "1")]
     pub at: ::core::option::Option<::prost_types::Timestamp>,
     /// asked, adopted, joined, given-up, cordoned, kept, deleted, gone, failed, recovered, scaled, repaired, interrupted,
-    /// unusable, retired or blocked.
+    /// unusable, retired, blocked or restored.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Empty if the action concerns the whole pool.
