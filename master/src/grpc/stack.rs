@@ -167,7 +167,8 @@ impl Api {
             external: std::mem::take(&mut request.external_volumes),
         };
         let before = self.state_for_deployment(&request.stack).await?;
-        let (mut deploy, write, notes) = self.decode_deployment(&before, request)?;
+        let request::DecodedDeployment { mut deploy, write, requested, warnings: notes } =
+            self.decode_deployment(&before, request)?;
         plan::authorize_specs(&before, &deploy.services)?;
         let original = write.original_result(before.clone());
         let mut plan_etag = String::new();
@@ -208,10 +209,7 @@ impl Api {
             Ok(v1::DeployStackResponse {
                 deployment: Some(view::deployment(deployment)),
                 services: services.map(|service| response::view::service(state, service)).collect(),
-                warnings: notes
-                    .into_iter()
-                    .chain(deploy.services.iter().enumerate().flat_map(warn))
-                    .collect(),
+                warnings: notes.into_iter().chain(requested.iter().enumerate().flat_map(warn)).collect(),
                 plan_etag,
                 instances: plan::instances(&before, &scope, &deploy.services, &predicted),
             })

@@ -213,3 +213,12 @@ async fn the_file_describes_omitted_services_for_longer_than_the_history() {
     assert_eq!(changes(&deploy(&admin, export).await.unwrap()), [v1::DeployedChange::Unchanged; 2]);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deployment_warns_of_the_host_access_that_it_drops() {
+    let cluster = SecuredCluster::start().await;
+    let mut client = StackServiceClient::new(cluster.root());
+    let warnings = client.deploy_stack(web("privileged: true")).await.unwrap().into_inner().warnings;
+    assert!(warnings.iter().any(|text| text.contains("ignored (privileged)")), "{warnings:?}");
+    cluster.stop().await;
+}

@@ -5,7 +5,11 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use skein_common::{ConfigId, FieldViolation, Violations, config::ConfigSpec, service::STACK_LABEL};
+use skein_common::{
+    ConfigId, FieldViolation, Violations,
+    config::ConfigSpec,
+    service::{STACK_LABEL, ServiceSpec},
+};
 use skein_compose::{Diagnostic, Severity, Stack, StackFile, stack::stored_file};
 use skein_master_consensus::store::ProposeError;
 use skein_master_state::{
@@ -28,13 +32,20 @@ use crate::{
     status::CallError,
 };
 
+pub(super) struct DecodedDeployment {
+    pub deploy: DeployStack,
+    pub write: WriteOptions,
+    /// The specs before the cluster removed what it does not allow, so that warnings can name that.
+    pub requested: Vec<Arc<ServiceSpec>>,
+    pub warnings: Vec<String>,
+}
+
 impl Api {
-    /// Also returns warnings.
     pub(super) fn decode_deployment(
         &self,
         state: &ClusterState,
         request: v1::DeployStackRequest,
-    ) -> Result<(DeployStack, WriteOptions, Vec<String>), CallError> {
+    ) -> Result<DecodedDeployment, CallError> {
         let bytes = request.encoded_len();
         if bytes > MAX_DEPLOYMENT_BYTES {
             return Err(CallError::RequestTooLarge(format!(
@@ -97,8 +108,9 @@ impl Api {
             checks.write(request.request_id, request.validate_only, &("deploy_stack", &deploy, hashed))?;
         deploy.id_seed = rand::random();
         let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
+        let requested = deploy.services.clone();
         warnings.extend(adapt_to_stack(state, &mut deploy, MAX_DEPLOYMENT_BYTES - bytes));
-        Ok((deploy, write, warnings))
+        Ok(DecodedDeployment { deploy, write, requested, warnings })
     }
 
     /// A cluster without a key cannot store secrets, but the stack works without those that no service uses.
