@@ -26,8 +26,13 @@ fn key_from(bits: u64) -> [u8; 32] {
 }
 
 impl SimCluster {
-    /// Gives a new or removed node a token, with which it registers its key.
+    /// Gives a new or removed node a token, with which it registers its key. A pool's machine gets one only while
+    /// the pool has a record of it, because an operator knows of no other.
     pub(super) fn admit(&mut self, master: usize, term: u64, node: usize) {
+        let is_recorded = self.raft.state.pools().any(|pool| pool.nodes.contains_key(&self.nodes[node].name));
+        if !is_recorded && self.pool_machines().contains(&node) {
+            return;
+        }
         let (name, node) = (self.nodes[node].name.clone(), self.nodes[node].id);
         let digest = Digest(key_from(self.dice.bits()));
         let token = Arc::new(Token {
