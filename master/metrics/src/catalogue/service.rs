@@ -183,8 +183,7 @@ fn write_rollout(
         RolloutPhase::Completed => return,
     };
     samples.put("skein_service_rollout", &labels.with("phase", phase), 1.0);
-    // A start resets the age.
-    let age = if service.is_stopped() { 0.0 } else { seconds_since(facts.now, rollout.changed_at) };
+    let age = seconds_since(facts.now, rollout.changed_at);
     samples.put("skein_service_rollout_age_seconds", labels, age);
 }
 

@@ -23,7 +23,6 @@ const COSMETIC: &[(&str, &str)] = &[
     ("restart", "--no-deps"),
     ("rm", "-v --volumes"),
     ("run", "--quiet-build --quiet-pull --rm"),
-    ("start", "--wait"),
     ("up", "--menu --no-color --quiet-build --quiet-pull -y --yes"),
 ];
 /// Another name of `--no-prefix`; and `--master`, with which a memory size fails as an unreachable address.
