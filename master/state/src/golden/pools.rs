@@ -63,3 +63,15 @@ fn commands_load_and_require_the_fourth_level() {
         assert_eq!(required_level(&command), FeatureLevel::FOURTH, "{command:?}");
     }
 }
+
+#[test]
+fn commands_about_vanished_machines_load_and_require_the_fifth_level() {
+    let expected = [PoolChange::Vanish, PoolChange::Reappear].map(|change| {
+        let (pool, node) = (PoolId::from_random(51), "burst-1".to_owned());
+        let steps = vec![PoolStep { pool, node, change, reason: "why".to_owned() }];
+        Command { request: None, at: EPOCH, actor: Actor::User, kind: CommandKind::PoolSteps { steps } }
+    });
+    let bytes = golden("pool-commands", 2, &rmp_serde::to_vec_named(&expected).expect("encodes"));
+    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
+    assert!(expected.iter().all(|command| required_level(command) == FeatureLevel::FIFTH));
+}
