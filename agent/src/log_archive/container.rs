@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    format::ArchiveWriter,
+    format::{ArchiveWriter, GAP},
     search::{END_OF_TIME, LineFilter, LineReader, LogSource, Scan},
 };
 use crate::runtime::{ContainerRuntime, ContainerStatus, ContainerView, LogLine, LogQuery, RuntimeError};
@@ -155,7 +155,7 @@ fn read_ahead(mut lines: Lines) -> Lines {
 }
 
 fn gap_line(at: Timestamp, reason: &str) -> LogLine {
-    let line = format!("[skein] some lines were not archived: {reason}").replace('\n', " ").into();
+    let line = format!("{GAP}{reason}").replace('\n', " ").into();
     LogLine { stderr: true, at, line }
 }
 

@@ -1,7 +1,7 @@
 //! The content of an archived log: gzip-compressed text, which `zgrep` can read without Skein.
 //!
 //! The first line is the name of the node. Every other line has 13 digits of Unix milliseconds, `|` for stdout or `!`
-//! for stderr, and the bytes that the container wrote.
+//! for stderr, and the bytes that the container wrote. A line on stderr that starts with [`GAP`] stands for missing ones.
 
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Write};
 
@@ -12,6 +12,7 @@ use skein_common::Timestamp;
 use super::search::{LineReader, Scan};
 use crate::runtime::LogLine;
 
+pub(super) const GAP: &str = "[skein] some lines were not archived: ";
 const TIME_DIGITS: usize = 13;
 const LATEST_MS: u64 = 9_999_999_999_999;
 const BUFFER: usize = 32 << 10;
@@ -51,6 +52,8 @@ pub(super) struct ArchiveReader<R> {
     input: BufReader<GzDecoder<R>>,
     record: Vec<u8>,
     node: String,
+    /// The latest gap in the searched times, and the number of matches after it.
+    gap: Option<(String, u32)>,
 }
 
 fn corrupt() -> io::Error {
@@ -66,7 +69,7 @@ fn parse_record(record: &[u8]) -> Option<LogLine> {
 impl<R: Read> ArchiveReader<R> {
     pub(super) fn new(file: R) -> io::Result<Self> {
         let input = BufReader::with_capacity(BUFFER, GzDecoder::new(file));
-        let mut this = Self { input, record: Vec::new(), node: String::new() };
+        let mut this = Self { input, record: Vec::new(), node: String::new(), gap: None };
         this.node = String::from_utf8_lossy(this.next_record()?.ok_or_else(corrupt)?).into_owned();
         Ok(this)
     }
@@ -97,17 +100,31 @@ impl<R: Read> LineReader for ArchiveReader<R> {
         &self.node
     }
 
+    /// Fails after the last match if the search might have found more in a gap.
     fn next_match(&mut self, scan: &mut Scan) -> io::Result<Option<LogLine>> {
+        let mut gap = self.gap.take();
         while let Some(record) = self.next_record()?
             && scan.advance(record.len())
         {
-            if scan.filter.pattern.matches(record.get(TIME_DIGITS + 1..).ok_or_else(corrupt)?) {
-                let line = parse_record(record).ok_or_else(corrupt)?;
-                if scan.filter.times.contains(&line.at) {
-                    return Ok(Some(line));
-                }
+            let text = record.get(TIME_DIGITS + 1..).ok_or_else(corrupt)?;
+            let (is_gap, matches) = (text.starts_with(GAP.as_bytes()), scan.filter.pattern.matches(text));
+            if !is_gap && !matches && gap.is_none() {
+                continue;
+            }
+            let line = parse_record(record).ok_or_else(corrupt)?;
+            if is_gap && line.stderr && line.at < scan.filter.times.end {
+                gap = Some((String::from_utf8_lossy(&line.line[GAP.len()..]).into_owned(), 0));
+            } else if line.at < scan.filter.times.start {
+                gap = None;
+            }
+            if matches && scan.filter.times.contains(&line.at) {
+                self.gap = gap.map(|(reason, later)| (reason, later.saturating_add(u32::from(!is_gap))));
+                return Ok(Some(line));
             }
         }
-        Ok(None)
+        match gap.filter(|(_, later)| scan.filter.tail.is_none_or(|tail| *later < tail)) {
+            Some((reason, _)) => Err(io::Error::other(format!("some lines were not archived: {reason}"))),
+            None => Ok(None),
+        }
     }
 }

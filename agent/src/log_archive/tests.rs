@@ -144,7 +144,8 @@ async fn texts(archive: &Arc<LogArchive>, containers: Vec<ContainerLog>) -> Vec<
     let search = archive.blocking(|archive| {
         let mut found = Vec::new();
         archive.search(containers, |_| true, everything(), CancellationToken::new(), &mut |_, _, line| {
-            found.push(String::from_utf8_lossy(&line.unwrap().line).into_owned());
+            let text = line.map(|line| String::from_utf8_lossy(&line.line).into_owned());
+            found.push(text.unwrap_or_else(|error| format!("error: {error}")));
         })?;
         Ok(found)
     });
@@ -180,5 +181,31 @@ async fn a_copy_that_times_out_keeps_the_last_lines_and_marks_the_gap() {
     archive.blocking(|archive| archive.write(log, Duration::ZERO)).await.unwrap();
     let found = texts(&archive, Vec::new()).await;
     assert_eq!(found[..2], ["[skein] some lines were not archived: reading the log timed out", "500"]);
-    assert_eq!(found.len(), 1_001);
+    assert_eq!(found[1_001..], ["error: some lines were not archived: reading the log timed out"]);
+}
+
+#[test]
+fn a_gap_fails_only_the_searches_that_it_may_affect() {
+    let at = Timestamp::from_unix_ms;
+    let gap = format!("{}too large", format::GAP);
+    let lines = [(10, "a"), (10, &gap), (20, "b"), (30, "c")].map(|(time, text)| LogLine {
+        stderr: true,
+        at: at(time),
+        line: text.to_owned().into(),
+    });
+    for (times, tail, expected) in [
+        (0..99, None, 1),
+        (15..99, None, 1),
+        (25..99, None, 0),
+        (0..5, None, 0),
+        (0..99, Some(2), 0),
+        (0..99, Some(3), 1),
+    ] {
+        let (filter, mut errors) =
+            (LineFilter { times: at(times.start)..at(times.end), tail, ..everything() }, 0);
+        let mut count =
+            |_: &LogOrigin, _: &str, line: io::Result<LogLine>| errors += usize::from(line.is_err());
+        scan(filter).run(vec![source(0, &lines, |_| {})], &mut count).unwrap();
+        assert_eq!(errors, expected, "{times:?}, {tail:?}");
+    }
 }
