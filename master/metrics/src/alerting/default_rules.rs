@@ -61,8 +61,9 @@ const PACK: &[DefaultRuleRow] = &[
      "Service {{ $labels.service }} is missing ready instances: {{ $value }}",
      "The service has had fewer ready instances than desired for 15 minutes. See: skein service ps {{ $labels.service }}"),
     // Rounded, because `increase` extrapolates three crashes to slightly more. The long window holds four crashes at
-    // the longest default backoff. The short one keeps a burst of crashes that has ended from firing.
-    ("ServiceCrashLooping", "round(increase(skein_service_crashes_total[30m])) > 3 and increase(skein_service_crashes_total[5m]) > 0", 6, "warning",
+    // the longest default backoff. The short ones keep a burst of crashes that has ended from firing: the last crash
+    // must be recent, and may be a little older only if the crashes have lasted for 20 minutes.
+    ("ServiceCrashLooping", "round(increase(skein_service_crashes_total[30m])) > 3 and (increase(skein_service_crashes_total[5m]) > 0 or (increase(skein_service_crashes_total[10m]) > 0 and round(increase(skein_service_crashes_total[30m])) > round(increase(skein_service_crashes_total[20m]))))", 6, "warning",
      "Service {{ $labels.service }} is crash looping",
      "{{ $value }} restarts in 30 minutes. See: skein service ps {{ $labels.service }}, skein logs {{ $labels.service }}"),
     ("ServiceRequestsFailing", "skein_service_error_ratio > 0.25 and skein_service_request_rate > 0.1", 10, "critical",

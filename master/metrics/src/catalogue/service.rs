@@ -172,10 +172,7 @@ fn write_rollout(
     service: &Service,
     labels: &MetricLabels,
 ) {
-    // The rollout of a stopped service is not stuck: it continues with the start.
-    let rollout =
-        service.rollout.as_ref().filter(|rollout| rollout.is_in_progress() && !service.is_stopped());
-    let Some(rollout) = rollout else { return };
+    let Some(rollout) = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) else { return };
     let phase = match rollout.phase {
         RolloutPhase::Running => "running",
         RolloutPhase::AwaitingPromotion => "awaiting_promotion",
@@ -183,7 +180,8 @@ fn write_rollout(
         RolloutPhase::Completed => return,
     };
     samples.put("skein_service_rollout", &labels.with("phase", phase), 1.0);
-    let age = seconds_since(facts.now, rollout.changed_at);
+    // The rollout of a stopped service is not stuck. Unlike a missing sample, zero resolves its alert immediately.
+    let age = if service.is_stopped() { 0.0 } else { seconds_since(facts.now, rollout.changed_at) };
     samples.put("skein_service_rollout_age_seconds", labels, age);
 }
 

@@ -259,6 +259,19 @@ fn a_crash_loop_keeps_firing_at_the_longest_backoff_and_under_a_new_leader() {
 }
 
 #[test]
+fn crashes_every_seven_minutes_are_a_crash_loop() {
+    let mut monitor = Monitor::new();
+    monitor.rules.rules.retain(|one| one.spec.name == "ServiceCrashLooping");
+    let fires = (0..MAX_PASSES / 2).any(|pass| {
+        if pass % 28 == 1 {
+            monitor.world.restart(1, false);
+        }
+        monitor.pass().get("ServiceCrashLooping") == Some(&AlertPhase::Firing)
+    });
+    assert!(fires);
+}
+
+#[test]
 fn an_oom_kill_that_no_sample_shows_fires_for_ten_minutes() {
     let mut monitor = Monitor::new();
     let victim = monitor.world.cluster.live(monitor.world.service("web"))[0].id;
