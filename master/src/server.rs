@@ -302,7 +302,6 @@ impl BoundMaster {
     async fn assemble(self) -> Result<MasterHandle, StartError> {
         let me = self.member();
         let (security, others) = self.security().await?;
-        let is_listed = self.config.initial_masters.iter().any(|(name, _)| *name == self.config.name);
         let store = Store::open(self.store_options(&me, &security)).await?;
         security.enforce_tls_requirement(store.snapshot().access());
         let [stop_roles, stop_servers, stop_cluster] = [(); 3].map(|()| CancellationToken::new());
@@ -317,11 +316,7 @@ impl BoundMaster {
         tracker.spawn(leaderless::run(store.clone(), notifier, stop_servers.clone()).boxed());
         let roles = tokio::spawn(keeper.run(stop_roles.clone()).boxed());
         let is_joining = !others.is_empty();
-        if store.status().waits_to_be_added && is_joining {
-            let joining = joining::request_membership(me.clone(), others, security.trust());
-            tracker.spawn(run_until(joining, stop_servers.clone()).boxed());
-        }
-        tracker.spawn(leadership::announce(store.clone(), me, is_listed, stop_servers.clone()).boxed());
+        self.spawn_membership(&store, &security, others, &tracker, &stop_servers);
         self.spawn_upkeep(&store, &security, &leader, &tracker, &stop_servers);
         let watches = self.watch_spawner(&store, &tracker, &stop_servers);
         let api = Api::new(ApiParts::new(
@@ -373,6 +368,23 @@ impl BoundMaster {
             stop_servers,
             stop_cluster,
         })
+    }
+
+    /// Asks the `others` to add this master if it is new, and announces its addresses.
+    fn spawn_membership(
+        &self,
+        store: &Store,
+        security: &Security,
+        others: Vec<String>,
+        tracker: &TaskTracker,
+        stop: &CancellationToken,
+    ) {
+        if store.status().waits_to_be_added && !others.is_empty() {
+            let joining = joining::request_membership(self.member(), others, security.trust());
+            tracker.spawn(run_until(joining, stop.clone()).boxed());
+        }
+        let is_listed = self.config.initial_masters.iter().any(|(name, _)| *name == self.config.name);
+        tracker.spawn(leadership::announce(store.clone(), self.member(), is_listed, stop.clone()).boxed());
     }
 
     /// Keeps the certificates current, and serves `/metrics`.

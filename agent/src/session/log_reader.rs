@@ -208,7 +208,7 @@ impl InstanceLogReader<'_> {
             Ok(()) => self.continue_with(start.attempt.saturating_add(1)),
             // The stream has worked, even if it had no lines, so this outage is a new one.
             Err(RuntimeError::Unavailable(_)) if follow && opened.elapsed() >= OUTAGE_GRACE => {
-                self.reached_end = false
+                self.reached_end = false;
             }
             Err(error) => {
                 self.reached_end &= !follow;

@@ -106,7 +106,7 @@ pub async fn pull(app: &App, stack: &Stack, args: &PullArgs) -> Result<(), Failu
             Err(error)
                 if args.ignore_pull_failures || is_buildable(&image) || is_pushed(&response.reference) =>
             {
-                app.terminal.print_stderr(&format!("warning: {error}"))
+                app.terminal.print_stderr(&format!("warning: {error}"));
             }
             Err(error) => errors.push(error),
         }

@@ -143,7 +143,7 @@ impl StoredFile {
             match (key.as_str(), value) {
                 ("depends_on", Json::Object(entries)) => entries.retain(|name, _| is_known(name)),
                 ("depends_on" | "links", Json::Array(items)) => {
-                    items.retain(|item| item.as_str().is_none_or(is_known))
+                    items.retain(|item| item.as_str().is_none_or(is_known));
                 }
                 _ => {}
             }

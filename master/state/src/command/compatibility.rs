@@ -216,6 +216,15 @@ fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
     }
 }
 
+fn level_of_recovery(command: &RecoveryCommand) -> FeatureLevel {
+    match command {
+        RecoveryCommand::Open { .. } | RecoveryCommand::Finish { .. } => FeatureLevel::SECOND,
+        RecoveryCommand::MarkAhead { .. }
+        | RecoveryCommand::ResetIncarnation { .. }
+        | RecoveryCommand::ResetTime { .. } => FeatureLevel::FIFTH,
+    }
+}
+
 /// Fields are listed one by one, so that a new one does not compile before its level is decided.
 fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     match kind {
@@ -239,15 +248,10 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::Access(AccessCommand::SetUser { user }) => {
             user.privileges.iter().copied().map(level_of_privilege).fold(FeatureLevel::SECOND, Ord::max)
         }
-        CommandKind::Recovery(
-            RecoveryCommand::MarkAhead { .. }
-            | RecoveryCommand::ResetIncarnation { .. }
-            | RecoveryCommand::ResetTime { .. },
-        ) => FeatureLevel::FIFTH,
-        CommandKind::Access(_)
-        | CommandKind::Recovery(_)
-        | CommandKind::Volumes(_)
-        | CommandKind::CompareStates { replaced: _ } => FeatureLevel::SECOND,
+        CommandKind::Recovery(command) => level_of_recovery(command),
+        CommandKind::Access(_) | CommandKind::Volumes(_) | CommandKind::CompareStates { replaced: _ } => {
+            FeatureLevel::SECOND
+        }
         CommandKind::Certificate(_) | CommandKind::Network(_) | CommandKind::VolumeTask(_) => {
             FeatureLevel::THIRD
         }

@@ -106,10 +106,10 @@ impl ClusterState {
         self.retained_volumes =
             retained.map(|one| VolumeRecord { last: one.last.min(Some(now)), ..one }).collect();
         edit_shared(&mut self.volume_tasks.tasks, |task| {
-            reset.period(&mut task.created_at, [&mut task.deadline])
+            reset.period(&mut task.created_at, [&mut task.deadline]);
         });
         edit_shared(&mut self.acme.hosts, |host| {
-            reset.deadlines(host.failure.as_mut().map(|one| &mut one.retry_at))
+            reset.deadlines(host.failure.as_mut().map(|one| &mut one.retry_at));
         });
         edit_shared(&mut self.images, |image| reset.past([&mut image.pushed_at]));
         edit(&mut self.data, |records| reset.past(records.iter_mut().map(|one| &mut one.used_at)));

@@ -79,7 +79,7 @@ impl SimCluster {
                     self.lifecycle.completed.insert(key);
                 }
                 Some(old) if old.is_live() && instance.desired > DesiredState::Run => {
-                    self.check_stop_order(service)
+                    self.check_stop_order(service);
                 }
                 _ => {}
             }
