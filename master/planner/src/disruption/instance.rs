@@ -118,7 +118,7 @@ impl Assessment<'_> {
     }
 }
 
-/// Whether the instance has exited for good, and only its record, which is deleted with its node, prevents another run.
+/// Whether the instance has exited permanently, and only its record, which is deleted with its node, prevents a rerun.
 pub(super) fn is_only_record_of_exit(state: &ClusterState, instance: &Instance) -> bool {
     let (Some(service), Some(spec)) = (state.service(instance.service), state.spec_of(instance)) else {
         return false;
