@@ -350,9 +350,11 @@ pub enum ContainerResolver {
     /// The engine's own.
     #[default]
     Engine,
-    /// The agent's name server, which is not listening yet. Container creation briefly waits for it, because a
-    /// container's name server cannot be changed later.
+    /// The agent's name server, which is not listening yet. Container creation waits for it, because a container's name
+    /// server cannot be changed later.
     Expected,
+    /// The engine's own, because the engine runs without its default bridge.
+    NoBridge,
     Agent(Ipv4Addr),
 }
 

@@ -17,7 +17,8 @@ use base64::{
 };
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use skein_agent::runtime::{
-    ContainerConfig, ContainerIdentity, ContainerRuntime, LogQuery, Owner, RuntimeError, RuntimeEvent,
+    ContainerConfig, ContainerIdentity, ContainerResolver, ContainerRuntime, LogQuery, Owner, RuntimeError,
+    RuntimeEvent,
     docker::{DockerCredentialStore, DockerRuntime, EngineTimeouts},
 };
 use skein_common::{
@@ -475,6 +476,20 @@ async fn name_conflict_without_a_container_is_retryable() {
     });
     let error = daemon.runtime().create(owner(), &config()).await;
     assert!(matches!(error, Err(RuntimeError::Unavailable(_))), "{error:?}");
+}
+
+/// When a cluster returns to host ports, an assignment can arrive long before the settings that start the name server.
+#[tokio::test]
+async fn no_container_is_created_before_its_name_server_listens() {
+    let daemon = healthy_but(|_| json(&format!(r#"{{"Id":"{ID}","Warnings":[]}}"#)));
+    let runtime = daemon.runtime();
+    runtime.resolve_with(ContainerResolver::Expected);
+    let early = runtime.create(owner(), &config()).await;
+    assert!(matches!(early, Err(RuntimeError::NetworkPending(_))), "{early:?}");
+    assert!(!daemon.asked().iter().any(|request| request.contains("/create")), "{:?}", daemon.asked());
+
+    runtime.resolve_with(ContainerResolver::Agent(std::net::Ipv4Addr::LOCALHOST));
+    assert_eq!(runtime.create(owner(), &config()).await.expect("created"), ID);
 }
 
 #[tokio::test]

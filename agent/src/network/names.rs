@@ -80,7 +80,7 @@ impl NameServer {
                 self.runtime.resolve_with(ContainerResolver::Expected);
                 result = result.and(self.listen(&mut bridge, None).await);
             } else {
-                result = result.and(self.serve_bridge(&mut bridge).await);
+                result = result.and(self.serve_bridge(&mut bridge, &stop).await);
             }
             let text = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
             match result {
@@ -105,15 +105,25 @@ impl NameServer {
     }
 
     /// Containers on the bridge are configured to use the server only once it listens.
-    async fn serve_bridge(&self, listener: &mut Option<RunningListener>) -> io::Result<()> {
-        let listening = match self.bridge_address(listener.as_ref().map(|listener| listener.address)) {
-            Ok(address) => self.listen(listener, Some(address)).await.map(|()| address),
-            Err(error) => Err(error),
+    async fn serve_bridge(
+        &self,
+        listener: &mut Option<RunningListener>,
+        stop: &CancellationToken,
+    ) -> io::Result<()> {
+        let current = listener.as_ref().map(|listener| listener.address);
+        let engine_responds = async { self.runtime.version().await.is_ok() };
+        let found = stop.run_until_cancelled(find_bridge(|| self.bridge_address(current), engine_responds));
+        let listening = match found.await.flatten() {
+            Some(Ok(address)) => self.listen(listener, Some(address)).await.map(|()| address),
+            Some(Err(error)) => Err(error),
+            None => {
+                self.runtime.resolve_with(ContainerResolver::Expected);
+                return Ok(());
+            }
         };
         self.runtime.resolve_with(match &listening {
             Ok(address) => ContainerResolver::Agent(*address),
-            // An engine without a network cannot create containers yet either.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => ContainerResolver::Expected,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => ContainerResolver::NoBridge,
             Err(_) => ContainerResolver::Engine,
         });
         listening.map(drop)
@@ -127,9 +137,11 @@ impl NameServer {
         match (current.filter(|address| !is_gone(*address)), self.config.address) {
             (Some(address), _) => Ok(address),
             (None, Some(address)) => self.loopback.add_address(address).map(|()| address),
-            (None, None) => self.loopback.address_of(BRIDGE)?.or(current).ok_or_else(|| {
-                io::Error::new(io::ErrorKind::NotFound, format!("{BRIDGE} has no address yet"))
-            }),
+            (None, None) => {
+                self.loopback.address_of(BRIDGE)?.or(current).ok_or_else(|| {
+                    io::Error::new(io::ErrorKind::NotFound, format!("{BRIDGE} has no address"))
+                })
+            }
         }
     }
 
@@ -153,6 +165,18 @@ impl NameServer {
     }
 }
 
+/// Looks up the bridge's address; `None` = the engine is not running. The engine configures its bridge before it serves
+/// requests, so a missing address is a fault only after a response.
+async fn find_bridge(
+    look_up: impl Fn() -> io::Result<Ipv4Addr>,
+    engine_responds: impl Future<Output = bool>,
+) -> Option<io::Result<Ipv4Addr>> {
+    match look_up() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => engine_responds.await.then(look_up),
+        found => Some(found),
+    }
+}
+
 /// Removes the firewall tables and all addresses that this node has added. Returns the number of addresses.
 ///
 /// # Errors
@@ -164,4 +188,23 @@ pub fn uninstall(node: skein_common::NodeId) -> io::Result<usize> {
     FirewallTable::SERVICES.remove()?;
     FirewallTable::PORTS.remove()?;
     Ok(held.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_missing_bridge_is_a_fault_only_once_the_engine_responds() {
+        let bridge = Cell::new(None);
+        let look_up = || bridge.get().ok_or_else(|| io::ErrorKind::NotFound.into());
+        assert!(find_bridge(look_up, async { false }).await.is_none());
+        assert!(find_bridge(look_up, async { true }).await.unwrap().is_err());
+
+        let address = Ipv4Addr::new(172, 17, 0, 1);
+        let engine_starts = async { bridge.replace(Some(address)).is_none() };
+        assert_eq!(find_bridge(look_up, engine_starts).await.unwrap().unwrap(), address);
+    }
 }

@@ -188,18 +188,21 @@ impl DockerRuntime {
         Self { volume_watch: Some(Arc::new(VolumeWatch::new(directory.into()))), ..self }
     }
 
-    /// Returns the address of the agent's name server; `None` if it is disabled or does not start listening in time.
-    async fn name_server(&self) -> Option<Ipv4Addr> {
+    /// Returns the address of the agent's name server; `None` if it is disabled or cannot listen.
+    async fn name_server(&self) -> Result<Option<Ipv4Addr>, RuntimeError> {
         let mut resolver = self.resolver.subscribe();
         // After a change of Docker's `bip`, the name server has to move to the bridge's new address first.
         let known = resolver.wait_for(|resolver| match resolver {
             ContainerResolver::Agent(address) => is_local_address(address),
-            other => *other == ContainerResolver::Engine,
+            other => *other != ContainerResolver::Expected,
         });
         drop(time::timeout(NAMES_WITHIN, known).await);
         match *self.resolver.borrow() {
-            ContainerResolver::Agent(address) => Some(address),
-            ContainerResolver::Engine | ContainerResolver::Expected => None,
+            ContainerResolver::Agent(address) => Ok(Some(address)),
+            ContainerResolver::Engine | ContainerResolver::NoBridge => Ok(None),
+            ContainerResolver::Expected => {
+                Err(RuntimeError::NetworkPending("waiting for the node's name server".to_owned()))
+            }
         }
     }
 
@@ -240,7 +243,7 @@ impl DockerRuntime {
                 body.host_config.get_or_insert_default().network_mode = Some("none".to_owned());
             }
             InstanceNetwork::HostPorts => {
-                let name_server = self.name_server().await;
+                let name_server = self.name_server().await?;
                 let addresses = BindAddresses::of(&self.address, has_services).await.beside(name_server);
                 body = body::body(owner, config, &self.devices, name_server);
                 if config.container.dns_options.is_empty() {
