@@ -1,7 +1,7 @@
 # Builds, tests and demonstrates Skein on a Debian machine with Rust. `make` lists the targets.
 #
-# `make test` compiles the binaries and the tests in one invocation, so that nothing is compiled
-# twice. `make demo` compiles only the binaries that it runs. The binaries are in
+# `make demo`, `make test` and `make build` select the same features of all dependencies, so that each
+# of them reuses what the others have compiled. The binaries are in
 # $CARGO_TARGET_DIR/debug (default: target/debug). A test finds them relative to its own path:
 # current_exe()/../../skein-master.
 
@@ -12,6 +12,11 @@ CARGO ?= cargo
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 # In CI a stale lock file is an error; elsewhere cargo updates it.
 LOCKED := $(if $(CI),--locked)
+# Incremental compilation slows a first build down; CARGO_INCREMENTAL=1 speeds up the builds after an edit.
+export CARGO_INCREMENTAL ?= 0
+# Huge pages reduce the compiler's page faults.
+export MALLOC_CONF ?= thp:always
+MACHINES := --features skein-tests/machines
 PROGRAMS := -p skein-master -p skein-agent -p skein-volumes -p skein-cli
 # Extra arguments: make test ARGS='-p skein-master-planner', make bench ARGS='writes'.
 ARGS ?=
@@ -27,7 +32,7 @@ setup: ## Install Docker if it is missing, start its daemon, build the sample im
 
 .PHONY: build
 build: ## Build the binaries and the tests (debug)
-	$(CARGO) build --workspace $(LOCKED) --bins --tests
+	$(CARGO) build --workspace $(LOCKED) --bins --tests $(MACHINES)
 
 .PHONY: release
 release: ## Build optimised and stripped binaries (target/release)
@@ -59,7 +64,8 @@ packages: ## Build a release: Debian package, RPM, tarball, dependency list and 
 	@packaging/build.sh all $(TARGET)/dist $(TARGET)/packages
 
 .PHONY: test
-test: build ## Run the tests that need only Rust: unit, simulator, CLI, tidy and in-process clusters
+test: ## Run the tests that need only Rust: unit, simulator, CLI, tidy and in-process clusters
+	$(CARGO) build --workspace $(LOCKED) --bins --tests $(if $(SKEIN_TEST_ALL),$(MACHINES))
 	@tests/run.sh $(ARGS)
 
 .PHONY: test-system
@@ -149,7 +155,7 @@ upgrade-test: setup build ## Upgrade a cluster from the last release to this bui
 .PHONY: lint
 lint: ## Check the formatting and run clippy (and cargo-deny where installed)
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets $(LOCKED) -- -D warnings
+	$(CARGO) clippy --workspace --all-targets $(LOCKED) $(MACHINES) -- -D warnings
 	@if $(CARGO) deny --version >/dev/null 2>&1; then \
 		advisories=; ls -d "$${CARGO_HOME:-$$HOME/.cargo}"/advisory-dbs/* &>/dev/null && advisories=advisories; \
 		set -x; $(CARGO) deny --offline check bans licenses sources $$advisories; fi

@@ -26,7 +26,7 @@ if is_selected deploy; then tests/setup.sh compose; fi
 # Built separately, so that the features of the tests do not change the measured binaries. Selecting the whole
 # workspace reuses most of their libraries.
 make --no-print-directory "$profile"
-"${CARGO:-cargo}" build ${CI:+--locked} --profile "$profile" --workspace --bin harness
+"${CARGO:-cargo}" build ${CI:+--locked} --profile "$profile" --workspace --bin harness --features skein-tests/machines
 
 # A leader holds a connection for every agent.
 ulimit -n "$(ulimit -Hn)"

@@ -13,8 +13,10 @@ cargo="${CARGO:-cargo}"
 PATH="$PATH:$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools/nextest/bin"
 
 # Always the whole workspace, so that Cargo selects the features of `make build` and compiles nothing again.
+export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 targets=(--workspace --bins --tests)
 [ "${1:-}" != --e2e ] || targets=(--workspace --test e2e)
+[[ ! "${1:-}" =~ ^--(system|e2e)$ && -z "${SKEIN_TEST_ALL:-}" ]] || targets+=(--features skein-tests/machines)
 # In CI, the log omits passing tests, because it may be truncated.
 nextest=("$cargo" nextest run "${targets[@]}" --test-threads $((6 * $(nproc))) ${CI:+--locked --status-level fail})
 

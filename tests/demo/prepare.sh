@@ -16,13 +16,11 @@ prepare() {
     command -v cc >/dev/null || tests/setup.sh docker
     if ! { tests/setup.sh docker && tests/setup.sh images; }; then touch "$home/setup-failed"; fi >"$setup_log" 2>&1 &
     setup=$!
-    # The progress bar is read from the log. Only the binaries are built, because the tests take longer to compile.
-    # Debug assertions and incremental compilation would take a quarter of the time, and so would unwinding, so the
-    # demo's binaries abort on panic. Huge pages reduce the compiler's page faults.
-    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_PANIC=abort \
-        CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false MALLOC_CONF=thp:always \
-        CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
-        "${CARGO:-cargo}" build ${CI:+--locked} --bins -p skein-master -p skein-agent -p skein-cli >"$compiler_log" 2>&1 &
+    # The progress bar is read from the log. With one small test among the targets, Cargo selects the features of
+    # `make test`, which then reuses this build.
+    CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
+        "${CARGO:-cargo}" build ${CI:+--locked} --workspace --bin skein --bin skein-master --bin skein-agent \
+        --test sample >"$compiler_log" 2>&1 &
     compiler=$!
     trap 'jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true' EXIT
     while runs "$setup" || runs "$compiler"; do

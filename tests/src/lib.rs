@@ -3,18 +3,26 @@
 //! Invariant: the harness makes no decisions for the cluster. It only starts it, sends requests, causes faults and
 //! waits. Only `wait` sleeps. Everything that a test starts is stopped when the test finishes.
 
+#[cfg(feature = "machines")]
 pub mod bench;
+#[cfg(feature = "machines")]
 pub mod chaos;
 pub mod client;
 pub mod cluster;
+#[cfg(feature = "machines")]
 pub mod deployment;
 pub mod hosted;
+#[cfg(feature = "machines")]
 pub mod http;
+#[cfg(feature = "machines")]
 pub mod machines;
 pub mod ports;
 pub mod process;
+#[cfg(feature = "machines")]
 pub mod soak;
 pub mod tools;
+#[cfg(feature = "machines")]
 pub mod traffic;
+#[cfg(feature = "machines")]
 pub mod upgrade;
 pub mod wait;

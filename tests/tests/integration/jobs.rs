@@ -54,7 +54,8 @@ async fn each_due_time_is_run_once_although_leaders_die() -> Result<()> {
     let made = cluster.client.apply(scheduled("tick", &format!("*/{EVERY} * * * * *"))).await?;
     let next = made.schedule.and_then(|schedule| schedule.next).context("a first due time")?;
     let first = u64::try_from(next.seconds)?;
-    for kill in 0..KILLS {
+    let stride = if std::env::var_os("SKEIN_TEST_ALL").is_some() { 1 } else { 4 };
+    for kill in (0..KILLS).step_by(usize::try_from(stride)?) {
         // The kills are spread from shortly before a due time to shortly after it.
         let next = (now_ms() / (EVERY * 1000) + 1) * EVERY * 1000;
         let at = next - 100 + kill * 40;
@@ -66,7 +67,7 @@ async fn each_due_time_is_run_once_although_leaders_die() -> Result<()> {
     }
     let last = now_ms() / 1000 / EVERY * EVERY;
     let expected: Vec<u64> = (first..=last).step_by(usize::try_from(EVERY)?).collect();
-    ensure!(expected.len() as u64 >= KILLS, "{} due times", expected.len());
+    ensure!(expected.len() as u64 >= KILLS / stride, "{} due times", expected.len());
     let seen = wait::until("every due time was run", LIMIT, async || {
         let runs = runs(&cluster, "tick").await?;
         let of_interest: Vec<_> = runs.iter().filter(|run| due(run) <= last).collect();

@@ -53,7 +53,7 @@ fn an_hourly_task_moves_its_replicas_only_until_it_is_recognized() {
 
 #[test]
 fn constant_usage_ends_in_no_further_moves_or_machines() {
-    for seed in 0..20 {
+    for seed in 0..if std::env::var_os("SKEIN_TEST_ALL").is_some() { 20 } else { 2 } {
         let mut random = SplitMix64::new(seed);
         let mut size = |most: usize| {
             let scale = 1 + random.index(most);

@@ -62,10 +62,23 @@ const FOUND_IN_THE_MIXTURE: &[(u64, &str)] = &[
     (190, "an agent that lost its data began to count restarts anew"),
 ];
 
-/// Runs all seeds. Reports the first failure in full, and each of the others in one line.
+/// `make test` runs every tenth seed or step. CI and `make test-all` run all of them.
+fn stride() -> usize {
+    if std::env::var_os("SKEIN_TEST_ALL").is_some() { 1 } else { 10 }
+}
+
+/// Checks that the seeds cover these events, if all of them have run.
+#[track_caller]
+fn assert_covers(survey: &Survey, events: &[&str]) {
+    for event in events.iter().filter(|_| stride() == 1) {
+        assert!(survey.happened.contains_key(*event), "no story has {event}: {:?}", survey.happened);
+    }
+}
+
+/// Runs the seeds. Reports the first failure in full, and each of the others in one line.
 #[track_caller]
 fn run_all(workload: Workload, seeds: impl Iterator<Item = u64>) -> Survey {
-    let survey = workload.survey(seeds);
+    let survey = workload.survey(seeds.step_by(stride()));
     if let Some((promise, seeds)) = survey.violations.first_key_value() {
         panic!("{}\n{promise:?} is broken by: {seeds:#?}", workload.explain(seeds[0].0, *promise, false));
     }
@@ -80,7 +93,7 @@ fn passed(outcome: SimOutcome) {
 #[test]
 fn stories_keep_the_promises() {
     let survey = run_all(Workload::Story, 0..SEEDS / 4);
-    for reason in [
+    let events = [
         "MachineOmitted",
         "MasterAdded",
         "StateRestored",
@@ -92,9 +105,8 @@ fn stories_keep_the_promises() {
         "RunStarted",
         "VolumesRestored",
         "TrafficMoved",
-    ] {
-        assert!(survey.happened.contains_key(reason), "no story has {reason}: {:?}", survey.happened);
-    }
+    ];
+    assert_covers(&survey, &events);
 }
 
 #[test]
@@ -105,14 +117,12 @@ fn further_stories_keep_the_promises() {
 #[test]
 fn alerts_fire_during_outages_and_only_then() {
     let survey = run_all(Workload::Unattended, 0..3);
-    for reason in ["LongOutage", "HealthyHour"] {
-        assert!(survey.happened.contains_key(reason), "no story has {reason}: {:?}", survey.happened);
-    }
+    assert_covers(&survey, &["LongOutage", "HealthyHour"]);
 }
 
 #[test]
 fn rolling_reboots_survive_the_loss_of_the_leader_at_any_step() {
-    for proposals in (1..).step_by(3) {
+    for proposals in (1..).step_by(3 * stride()) {
         let steps = [
             (Action::DeployStack(Release::default()), 60),
             (Action::RebootAll { allow_interruption: true }, 2),
@@ -131,7 +141,7 @@ fn rolling_reboots_survive_the_loss_of_the_leader_at_any_step() {
 
 #[test]
 fn stops_and_removals_survive_the_loss_of_the_leader_at_every_step() {
-    for proposals in 1.. {
+    for proposals in (1..).step_by(stride()) {
         let mut steps =
             vec![(Action::DeployStack(Release::default()), 60), (Action::CrashLeaderAfter(proposals), 0)];
         steps.extend(
@@ -156,7 +166,7 @@ fn stops_and_removals_survive_the_loss_of_the_leader_at_every_step() {
 fn deployments_survive_the_loss_of_the_leader_at_every_step() {
     let renamed = Release { is_green: true, changes_port: true, ..Release::default() };
     let faulty = Release { defect: Some(Defect::Crashes), rolls_back: true, ..Release::default() };
-    for proposals in 1.. {
+    for proposals in (1..).step_by(stride()) {
         let steps = [
             (Action::DeployStack(Release::default()), 60),
             (Action::CrashLeaderAfter(proposals), 0),
@@ -210,7 +220,7 @@ fn regression_seeds_converge() {
 /// When masters and agents die and streams break, the same containers must keep running.
 #[test]
 fn control_plane_faults_do_not_affect_containers() {
-    for seed in 0..20 {
+    for seed in (0..20).step_by(stride()) {
         let settings =
             SimSettings { hostile: false, illness: false, faults: CONTROL_PLANE, ..SimSettings::drawn(seed) };
         let mut world = SimCluster::new(seed, settings);
@@ -236,7 +246,7 @@ fn simulation_runs_are_deterministic() {
 /// They once had the same generation, and the agent dropped the second as a duplicate.
 #[test]
 fn all_updates_from_one_revision_reach_the_agent() {
-    for seed in 0..20 {
+    for seed in (0..20).step_by(stride()) {
         let settings = SimSettings { hostile: false, faults: &[], ..SimSettings::drawn(seed) };
         let mut world = SimCluster::new(seed, settings);
         world.run_fault_phase(60_000);
