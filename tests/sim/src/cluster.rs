@@ -12,6 +12,7 @@ mod balancers;
 mod chaos;
 mod check;
 mod data;
+mod driver;
 mod engine;
 mod event;
 mod interruptions;
@@ -53,6 +54,7 @@ use self::{
     event::SimEvent,
     interruptions::InterruptionLedger,
     jobs::JobLedger,
+    masters::SimLeader,
     network::{Direction, SimMessage, SimNetwork, StreamId},
     node::SimNode,
     raft::{SimMaster, SimRaft},
@@ -411,10 +413,7 @@ impl SimCluster {
 #[derive(Debug, Clone)]
 pub enum ProposalOrigin {
     Nobody,
-    Planner,
-    Reports,
-    Judge,
-    Pools,
+    Controller { index: usize },
     Volumes { call: Option<Arc<VolumeTask>> },
     Registration { stream: StreamId },
     User { sequence: u64 },

@@ -1,6 +1,8 @@
-//! Runs the masters' decisions with agents and a provider that never fail.
+//! Drives the leader's sizing and pool controllers, and a dry run of its planner, with agents and a provider that
+//! never fail.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -15,25 +17,52 @@ use skein_common::{
     pool::{ExecProvider, MAX_POOL_NODES, NodeTemplate, PoolPhase, PoolSpec, ProviderSpec, VERIFIED_LABEL},
     service::{ContainerSpec, ServiceSpec},
 };
-use skein_master_autoscaler::sizing::{SizeLearner, UsageSamples};
+use skein_master_leader::{
+    controller::{LeaderTime, Runner},
+    effect::{Effect, Event},
+    inputs::Inputs,
+    pools, sizing,
+};
 use skein_master_planner::{
     disruption::MOVABLE_LABEL,
-    node_pools::{Machine, MachineState, NodeOperation, PoolController, ProviderListing},
+    node_pools::{Machine, MachineState, NodeFailures, NodeOperation, ProviderCall, ProviderListing},
     orchestrator::dry_run::DryRun,
 };
 use skein_master_state::{ClusterState, CommandKind, FeatureLevel, command::Rejection};
 
 const POOL: &str = "pool";
+const SIZING: usize = 0;
+const POOLS: usize = 1;
 
 pub(super) struct ReplayedCluster {
     run: DryRun,
-    learner: SizeLearner,
-    pools: PoolController,
+    /// At [`SIZING`] and [`POOLS`].
+    controllers: [Runner; 2],
     /// In ascending order, which is the order of the input.
     services: Vec<ServiceId>,
     capacity: Resources,
     pub(super) machines: BTreeSet<String>,
-    last_id: u64,
+    last_id: Cell<u64>,
+}
+
+struct StepInputs<'a> {
+    services: &'a [ServiceId],
+    usage: &'a [Option<Resources>],
+    now: Timestamp,
+    last_id: &'a Cell<u64>,
+}
+
+impl Inputs for StepInputs<'_> {
+    fn random(&self) -> u64 {
+        self.last_id.update(|id| id + 1);
+        self.last_id.get()
+    }
+
+    fn usage(&self, one: &Instance) -> Option<InstanceUsage> {
+        let Resources { cpu_millis, memory_bytes } =
+            self.usage[self.services.binary_search(&one.service).ok()?]?;
+        Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, self.now) })
+    }
 }
 
 impl ReplayedCluster {
@@ -67,16 +96,16 @@ impl ReplayedCluster {
             spec.labels.insert(MOVABLE_LABEL.to_owned(), "true".to_owned());
             run.command(CommandKind::CreateService { id, spec: Arc::new(spec) })?;
         }
-        let (learner, pools) =
-            (SizeLearner::default(), PoolController::new(Timestamp::default(), Duration::ZERO));
         let mut cluster = Self {
             run,
-            learner,
-            pools,
+            controllers: [
+                sizing::runner(|normal, _| normal),
+                pools::runner(Timestamp::default(), Duration::ZERO),
+            ],
             services,
             capacity,
             machines: [format!("{POOL}-first")].into(),
-            last_id: 0,
+            last_id: Cell::new(0),
         };
         cluster.boot_machines()?;
         cluster.run.settle();
@@ -108,14 +137,17 @@ impl ReplayedCluster {
         for minute in 0..5 {
             let now = start + Duration::from_mins(minute);
             self.run.pass_time(now);
-            self.measure(now, usage)?;
+            self.drive(SIZING, now, usage)?;
             // An overload needs two measurements.
             if minute == 0 {
                 continue;
             }
             self.boot_machines()?;
             self.run.settle();
-            self.scale_pool(now)?;
+            // In the skipped minutes, the leader would have listed the machines.
+            let listing = self.listing(now);
+            self.controllers[POOLS].send(listing);
+            self.drive(POOLS, now, usage)?;
             let state = &self.run.state;
             let is_changing = state.pools().any(|pool| pool.count(|phase| phase != PoolPhase::Joined) > 0);
             if !is_changing && state.overloaded_nodes().next().is_none() {
@@ -125,49 +157,56 @@ impl ReplayedCluster {
         Ok(())
     }
 
-    fn measure(&mut self, now: Timestamp, usage: &[Option<Resources>]) -> Result<(), Rejection> {
-        let instance = |one: &Instance| {
-            let Resources { cpu_millis, memory_bytes } =
-                usage[self.services.binary_search(&one.service).ok()?]?;
-            Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, now) })
-        };
-        let samples = UsageSamples { now, instance: &instance, hosts: &BTreeMap::new() };
-        let changes = self.learner.pass(&self.run.state, &samples);
-        self.run.command(CommandKind::Sizing(changes))
+    /// Runs a controller until it waits for a later time.
+    fn drive(&mut self, index: usize, now: Timestamp, usage: &[Option<Resources>]) -> Result<(), Rejection> {
+        let elapsed = now.since(Timestamp::default());
+        while self.controllers[index].next_pass().is_some_and(|at| at <= elapsed) {
+            let inputs = StepInputs { services: &self.services, usage, now, last_id: &self.last_id };
+            let output = self.controllers[index].pass(&self.run.state, LeaderTime { now, elapsed }, &inputs);
+            for effect in output.effects {
+                let event = match effect {
+                    Effect::List(_, at) => self.listing(at),
+                    Effect::Call(provider, calls) => {
+                        calls.into_iter().try_for_each(|call| self.call_provider(call))?;
+                        Event::CallsFinished(provider.pool)
+                    }
+                    _ => continue,
+                };
+                self.controllers[index].send(event);
+            }
+            for kind in output.commands {
+                self.run.command(kind)?;
+                if index == POOLS {
+                    self.run.settle();
+                }
+            }
+            self.controllers[index].finish(true, Duration::ZERO, elapsed);
+        }
+        Ok(())
     }
 
-    fn scale_pool(&mut self, now: Timestamp) -> Result<(), Rejection> {
+    fn listing(&self, at: Timestamp) -> Event {
         let machine = |name: &String| Machine {
             provider_id: name.clone(),
             name: name.clone(),
             state: MachineState::Running,
         };
-        let machines = self.machines.iter().map(machine).collect();
-        let listings =
-            [(PoolId::from_random(1), ProviderListing { at: now, machines, ..ProviderListing::default() })]
-                .into();
-        loop {
-            let steps = self.pools.next_steps(&self.run.state, &listings, now, &mut || {
-                self.last_id += 1;
-                self.last_id
-            });
-            if steps.is_empty() {
-                break;
-            }
-            self.run.command(CommandKind::PoolSteps { steps })?;
-            self.run.settle();
-        }
-        for call in self.pools.due(&self.run.state, &listings, now, |_| true) {
-            for record in call.nodes {
-                if call.verb == NodeOperation::Create {
-                    self.machines.insert(record.name);
-                } else if self.machines.remove(&record.name)
-                    && let Some(id) = record.node.filter(|id| self.run.state.node(*id).is_some())
-                {
-                    self.run.command(CommandKind::DeleteNode { id, expected: None, force: true })?;
-                }
+        let listing =
+            ProviderListing { machines: self.machines.iter().map(machine).collect(), ..Default::default() };
+        Event::Listed(PoolId::from_random(1), at, Ok(Box::new(listing)))
+    }
+
+    fn call_provider(&mut self, call: ProviderCall) -> Result<(), Rejection> {
+        for record in &call.nodes {
+            if call.verb == NodeOperation::Create {
+                self.machines.insert(record.name.clone());
+            } else if self.machines.remove(&record.name)
+                && let Some(id) = record.node.filter(|id| self.run.state.node(*id).is_some())
+            {
+                self.run.command(CommandKind::DeleteNode { id, expected: None, force: true })?;
             }
         }
+        self.controllers[POOLS].send(Event::Called(call, NodeFailures::new()));
         Ok(())
     }
 
@@ -193,8 +232,8 @@ impl ReplayedCluster {
                 balances: false,
                 pids: 0,
             });
-            self.last_id += 1;
-            let id = NodeId::from_random(self.last_id);
+            self.last_id.update(|id| id + 1);
+            let id = NodeId::from_random(self.last_id.get());
             self.run.command(CommandKind::RegisterNode {
                 id,
                 description,

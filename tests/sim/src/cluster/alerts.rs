@@ -5,16 +5,17 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use skein_common::{ServiceId, Timestamp, alert::NO_SEVERITY, alert::SEVERITY};
+use skein_master_leader::controller::Signal;
 use skein_master_metrics::{
-    alerting::{RecordingSince, RuleSet, evaluate_rules},
+    alerting::RecordingSince,
     catalogue::{self, ClusterFacts},
     instance_counters::InstanceCounters,
     series::{RECORD_EVERY, SeriesStore},
 };
 use skein_master_planner::disruption::relief_blockers;
-use skein_master_state::{CommandKind, alerts::AlertPass, state::Service};
+use skein_master_state::state::Service;
 
-use super::{ProposalOrigin, SimCluster, SimEvent, user::is_bad};
+use super::{SimCluster, SimEvent, user::is_bad};
 use crate::promise::Promise;
 
 const PERIOD: u64 = RECORD_EVERY.as_secs() * 1_000;
@@ -23,36 +24,29 @@ const HOUR: u64 = 60 * 60_000;
 
 #[derive(Debug, Default)]
 pub struct AlertModel {
-    leader: LeaderMetrics,
     unavailable_since: BTreeMap<ServiceId, u64>,
 }
 
 /// What a leader loses with its term.
 #[derive(Debug, Default)]
-struct LeaderMetrics {
-    term: u64,
-    recording_since: Timestamp,
-    rules: RuleSet,
-    store: SeriesStore,
+pub struct LeaderMetrics {
+    pub recording: Option<(Timestamp, RecordingSince)>,
+    pub store: SeriesStore,
     counters: InstanceCounters,
 }
 
 impl SimCluster {
     pub(super) fn watch_alerts(&mut self) {
         self.at(self.now + PERIOD, SimEvent::EvaluateAlerts);
-        self.evaluate_alerts();
+        self.record_metrics();
         self.check_outages();
     }
 
-    fn evaluate_alerts(&mut self) {
+    fn record_metrics(&mut self) {
         let Some(master) = self.raft.leader else { return };
-        let Some(leader) = self.masters[master].leads.as_deref() else { return };
-        let (now, state, term) = (self.master_time(master), &leader.state, leader.term);
-        let metrics = &mut self.alerts.leader;
-        if metrics.term != term {
-            let rules = RuleSet::of(state.alerts().config());
-            *metrics = LeaderMetrics { term, recording_since: now, rules, ..LeaderMetrics::default() };
-        }
+        let now = self.master_time(master);
+        let Some(leader) = self.masters[master].leads.as_deref_mut() else { return };
+        let (state, term, metrics) = (&leader.state, leader.term, &mut leader.metrics);
         metrics.counters.update_from_state(state);
         let facts = ClusterFacts {
             now,
@@ -74,15 +68,9 @@ impl SimCluster {
             certificate_expiry: &BTreeMap::new(),
         };
         metrics.store.record(now, catalogue::of_cluster(&facts, 0));
-        let since = RecordingSince { recording_since: metrics.recording_since };
-        let result = evaluate_rules(state.alerts(), &metrics.rules, &metrics.store, now, since);
-        if let Some(problem) = result.problems.first() {
-            self.fail(format!("a default rule cannot be evaluated: {problem:?}"));
-        }
-        if !result.steps.is_empty() {
-            let pass = CommandKind::Alerts(AlertPass { steps: result.steps, ..AlertPass::default() });
-            self.propose_as("alerts", master, term, pass, ProposalOrigin::Nobody);
-        }
+        let since = metrics.recording.map_or(RecordingSince { recording_since: now }, |(_, since)| since);
+        metrics.recording = Some((now, since));
+        self.signal(master, term, Signal::Recording, None);
     }
 
     /// The working and the desired containers of a service. One that is about to crash does not work.
@@ -143,10 +131,14 @@ impl SimCluster {
 #[cfg(test)]
 mod tests {
     use skein_common::alert::{AlertConfig, AlertRule};
-    use skein_master_state::{Command, command::Actor};
+    use skein_master_state::{Command, CommandKind, command::Actor};
 
     use super::*;
-    use crate::{SimSettings, cluster::user::UserCommand, story::LastingOutage};
+    use crate::{
+        SimSettings,
+        cluster::{ProposalOrigin, user::UserCommand},
+        story::LastingOutage,
+    };
 
     fn cluster_with(config: AlertConfig) -> SimCluster {
         let mut cluster = SimCluster::new(1, SimSettings::of_story(1));

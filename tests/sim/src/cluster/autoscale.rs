@@ -1,15 +1,10 @@
-//! Simulates the autoscaler: an external metric that rises and falls, the passes of the leader, and the invariants of
-//! scaling.
+//! Simulates the autoscaler: an external metric that rises and falls, and the invariants of scaling.
 //!
 //! Invariant: the real autoscaler (`skein_master_autoscaler`) makes the decisions. Its memory belongs to the leader and
 //! is lost with it.
 //! Policies and forecasts are tested in `skein-master-autoscaler`. Metric sources and balancer load are not simulated.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::{
     Revision, ServiceId, Timestamp,
@@ -19,14 +14,13 @@ use skein_common::{
         ServiceSpec,
     },
 };
-use skein_master_autoscaler::Observations;
+use skein_master_leader::{LeaderSettings, inputs::Load};
 use skein_master_state::{AppliedCommand, ClusterState, Command, CommandKind, state::Service};
 
-use super::{ProposalOrigin, SimCluster, SimEvent, user::UserCommand};
-use crate::story::AUTOSCALED as NAME;
+use super::{SimCluster, SimEvent, SimLeader, user::UserCommand};
+use crate::{rng::SimRng, story::AUTOSCALED as NAME};
 
 const QUEUE: &str = "queue";
-const PERIOD: u64 = 5_000;
 const MIN: u32 = 1;
 const MAX: u32 = 6;
 /// Target value of the external metric for each instance.
@@ -80,41 +74,14 @@ impl SimCluster {
         (self.scaling.demand, self.scaling.changed) = (replicas * EACH, self.now);
     }
 
-    /// Runs a pass of the leader, sometimes twice, as when the leader does not learn the result of the first one.
-    pub(super) fn scale(&mut self, master: usize, term: u64) {
-        self.decide(master, term);
-        if !self.calm && self.dice.percent(10) {
-            self.decide(master, term);
-        }
-        if self.leader(master, term).is_some() {
-            self.after(PERIOD, PERIOD + 1, SimEvent::Scale { master, term });
-        }
-    }
-
-    fn decide(&mut self, master: usize, term: u64) {
-        let now = self.master_time(master);
-        let is_read = self.calm || !self.dice.percent(15);
-        let (demand, ids): (_, Vec<_>) =
-            (self.scaling.demand, self.nodes.iter().map(|node| node.id).collect());
-        let Some(leader) = self.leader(master, term) else { return };
-        let state = leader.state.clone();
-        let service = state.service_by_name(NAME).filter(|_| is_read);
-        let external: BTreeMap<_, _> =
-            service.map(|service| ((service.id, QUEUE.to_owned()), demand * 1000)).into_iter().collect();
+    /// Sometimes the external metric cannot be read.
+    pub(super) fn load(&self, leader: &SimLeader, now: Timestamp, dice: &mut SimRng) -> Load {
+        let service = leader.state.service_by_name(NAME).filter(|_| self.calm || !dice.percent(15));
+        let metric = service.map(|service| ((service.id, QUEUE.to_owned()), self.scaling.demand * 1000));
         let report =
-            Arc::new(LoadReport { at: now, interval: Duration::from_millis(PERIOD), ports: Vec::new() });
-        let reports: Vec<_> = leader.sessions.keys().map(|node| (ids[*node], report.clone())).collect();
-        let sight = Observations { now, reports: &reports, usage: &|_| None, external: &external };
-        let decisions = leader.autoscaler.pass(&state, &sight);
-        if !decisions.is_empty() {
-            self.propose_as(
-                "autoscaler",
-                master,
-                term,
-                CommandKind::Autoscale { decisions },
-                ProposalOrigin::Nobody,
-            );
-        }
+            Arc::new(LoadReport { at: now, interval: LeaderSettings::AUTOSCALE_EVERY, ports: Vec::new() });
+        let reports = leader.sessions.keys().map(|node| (self.nodes[*node].id, report.clone())).collect();
+        Load { reports, external: metric.into_iter().collect(), has_clock_jumped: false }
     }
 
     /// Checks that only the autoscaler and the user change the replica count, that each decision is applied once, and

@@ -6,6 +6,7 @@ use skein_agent_core::{
     ActionOutput, ContainerCheck, ContainerList, EngineAction, FinishedAction, ProbeResult, RuntimeError,
 };
 use skein_common::InstanceId;
+use skein_master_leader::effect::Effect;
 use skein_master_state::volume_tasks::VolumeTask;
 
 use super::{
@@ -35,7 +36,6 @@ pub enum SimEvent {
     AgentStarts { node: usize },
     NodeBoots { node: usize },
     ShutDown { node: usize },
-    DriveReboots { master: usize, term: u64 },
     NodeHeals { node: usize },
     EngineHeals { node: usize },
     StreamResets,
@@ -45,15 +45,13 @@ pub enum SimEvent {
     MasterStarts { master: usize },
     MasterHeals { master: usize },
     Tick { master: usize, term: u64 },
-    PlanAll { master: usize, term: u64 },
+    RunController { master: usize, term: u64, index: usize },
+    LeaderEffect { master: usize, term: u64, index: usize, effect: Box<Effect> },
     Inbox { master: usize, term: u64, node: usize, instance: InstanceId },
     Tell { master: usize, term: u64, node: usize },
     Feed { master: usize, term: u64 },
     Release { master: usize, term: u64 },
-    Scale { master: usize, term: u64 },
     MachineReclaimed { node: usize },
-    LearnSizes { master: usize, term: u64 },
-    ScalePool { master: usize, term: u64 },
     DriveVolumes { master: usize, term: u64 },
     VolumeStep { master: usize, term: u64, task: Arc<VolumeTask> },
     Observe,
@@ -100,7 +98,6 @@ impl SimCluster {
             SimEvent::AgentStarts { node } => self.start_agent(node),
             SimEvent::NodeBoots { node } => self.boot(node),
             SimEvent::ShutDown { node } => self.continue_shutdown(node),
-            SimEvent::DriveReboots { master, term } => self.drive_reboots(master, term),
             SimEvent::NodeHeals { node } => self.nodes[node].cut = [false; 2],
             SimEvent::EngineHeals { node } => self.heal_engine(node),
             SimEvent::StreamResets => {
@@ -113,15 +110,15 @@ impl SimCluster {
             SimEvent::MasterStarts { master } => self.masters[master].up = true,
             SimEvent::MasterHeals { master } => self.masters[master].cut = false,
             SimEvent::Tick { master, term } => self.tick(master, term),
-            SimEvent::PlanAll { master, term } => self.plan_all(master, term),
+            SimEvent::RunController { master, term, index } => self.run_controller(master, term, index),
+            SimEvent::LeaderEffect { master, term, index, effect } => {
+                self.finish_effect(master, term, index, *effect)
+            }
             SimEvent::Inbox { master, term, node, instance } => self.inbox(master, term, node, instance),
             SimEvent::Tell { master, term, node } => self.send_session_updates(master, term, node),
             SimEvent::Feed { master, term } => self.fed(master, term),
             SimEvent::Release { master, term } => self.release(master, term),
-            SimEvent::LearnSizes { master, term } => self.learn_sizes(master, term),
-            SimEvent::Scale { master, term } => self.scale(master, term),
             SimEvent::MachineReclaimed { node } => self.destroy(node),
-            SimEvent::ScalePool { master, term } => self.scale_pool(master, term),
             SimEvent::DriveVolumes { master, term } => self.drive_volumes(master, term),
             SimEvent::VolumeStep { master, term, task } => self.finish_volume_step(master, term, &task),
             SimEvent::EvaluateAlerts => self.watch_alerts(),

@@ -1,12 +1,11 @@
-//! Simulates the work of the leader: planning, detecting failed nodes, collecting reports and updating agents.
+//! Simulates a leader's term and its sessions with agents.
 //!
-//! Invariant: the simulated leader works like `skein-master`. It has at most one plan and one batch of reports in
-//! flight, everything else is level-triggered, and all of its memory is discarded with the term.
-//! See `skein-master-planner` for the decisions and `raft` for the log.
+//! Invariant: all of the leader's memory is discarded with the term.
+//! See `driver` for its controllers and `raft` for the log.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
@@ -16,20 +15,14 @@ use skein_common::{
     instance::{InstanceReport, assignment::AssignmentUpdate},
     node::Liveness,
 };
-use skein_master_autoscaler::{Autoscaler, sizing::SizeLearner};
-use skein_master_planner::{
-    deployments::DeploymentJudge,
-    liveness::{FailureDetector, LivenessConfig},
-    monitored::{MonitoredInstance, withhold_unconfirmed},
-    node_pools::PoolController,
-    orchestrator::{self, PlanScope},
-    withdrawal::WithdrawalJudge,
-};
+use skein_master_autoscaler::Autoscaler;
+use skein_master_leader::{LeaderSettings, controller::Signal, inputs::Contacts, report_queue::ReportQueue};
+use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, FeatureLevel,
     access::AccessCommand,
     assignment_sync::{SentAssignments, affected_instances},
-    command::{Actor, AgentInstanceReport, LivenessChange},
+    command::{Actor, AgentInstanceReport},
     drain::ConnectionDrains,
     endpoints::{EndpointBook, SentEndpoints},
     state::StateChange,
@@ -38,18 +31,20 @@ use skein_master_state::{
 use super::{
     ProposalOrigin, SimCluster, SimEvent,
     admission::is_admitted,
+    alerts::LeaderMetrics,
     backups::VolumeDriver,
-    check,
+    driver::SimController,
     network::{Direction, SimMessage, StreamId},
-    rules,
+    sizing::has_moves,
 };
 
 const SILENCE: u64 = 6_000;
 /// Agents report a machine that has been silent for this long.
 const REPORTED_SILENCE: std::ops::Range<u64> = 2_500..10_000;
 const TICK: u64 = 500;
+const MOVES_EVERY: u64 = 10_000;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SimLeader {
     pub term: u64,
     /// Start of the term, used to check its verdicts on nodes.
@@ -66,25 +61,19 @@ pub struct SimLeader {
     /// Changes that the dispatcher has not processed yet.
     feed: Vec<StateChange>,
     hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
-    liveness: FailureDetector,
+    pub(super) controllers: Vec<SimController>,
+    pub(super) contacts: RefCell<Contacts>,
+    pub(super) reports: RefCell<ReportQueue>,
+    pub(super) autoscaler: RefCell<Autoscaler>,
+    pub(super) metrics: LeaderMetrics,
     pub(super) held: BTreeSet<NodeId>,
-    pub(super) withdrawals: WithdrawalJudge,
-    pub(super) autoscaler: Autoscaler,
-    pub(super) sizes: SizeLearner,
-    pub(super) deployments: DeploymentJudge,
-    pub(super) pools: PoolController,
-    pub(super) is_scaling_pool: bool,
     pub(super) volumes: VolumeDriver,
-    /// When each node last sent a message. Kept separately from `liveness`, to check it.
+    /// When each node last sent a message. Kept separately from `contacts`, to check it.
     pub heard: BTreeMap<NodeId, u64>,
     /// Nodes that were late when the term began.
     pub late: BTreeSet<NodeId>,
-    scope: PlanScope,
-    planning: bool,
-    awaits_confirmation: bool,
-    reports: Vec<AgentInstanceReport>,
-    reporting: bool,
-    judging: bool,
+    /// Half of all leaders run no periodic pass, because that would hide a missing wake-up of the planner.
+    lacks_periodic_pass: bool,
 }
 
 #[derive(Debug)]
@@ -102,18 +91,6 @@ pub struct SimSession {
     told: SentAssignments,
     /// Instances whose changes the session has not processed yet.
     inbox: BTreeSet<InstanceId>,
-}
-
-impl SimLeader {
-    /// `now` is the leader's clock at the simulator's time `elapsed`.
-    pub(super) fn confirms(&self, instances: &[MonitoredInstance], now: Timestamp, elapsed: u64) -> bool {
-        instances.iter().all(|(instance, end)| {
-            let heard = instance.node.and_then(|node| self.heard.get(&node));
-            !self.reporting
-                && self.reports.is_empty()
-                && heard.is_some_and(|at| now - Duration::from_millis(elapsed - at) >= *end)
-        })
-    }
 }
 
 impl SimCluster {
@@ -144,39 +121,24 @@ impl SimCluster {
     /// Starts the term of a leader.
     pub(super) fn lead(&mut self, master: usize) {
         let (term, state) = (self.raft.term, self.raft.state.clone());
-        let now = Duration::from_millis(self.now);
-        let liveness = FailureDetector::new(LivenessConfig::default(), now, state.nodes().map(Arc::as_ref));
+        let (time, lacks_periodic_pass) = (self.leader_time(master), self.dice.percent(50));
+        let settings = LeaderSettings {
+            liveness: LivenessConfig::default(),
+            autoscale_every: LeaderSettings::AUTOSCALE_EVERY,
+            full_pass_every: if lacks_periodic_pass {
+                Duration::from_hours(24)
+            } else {
+                LeaderSettings::FULL_PASS_EVERY
+            },
+            scan_interval: |normal, _| normal,
+        };
+        let mut runners = settings.observing_controllers(&state, time);
+        runners.extend(settings.deciding_controllers(&state, time));
         let late =
             state.nodes().filter(|node| node.liveness == Liveness::Unknown).map(|node| node.id).collect();
-        self.masters[master].leads = Some(Box::new(SimLeader {
-            term,
-            since: self.now,
-            state,
-            sessions: BTreeMap::new(),
-            book: EndpointBook::default(),
-            drains: ConnectionDrains::default(),
-            released: BTreeSet::new(),
-            number: 0,
-            feed: Vec::new(),
-            hellos: BTreeMap::new(),
-            liveness,
-            held: BTreeSet::new(),
-            withdrawals: WithdrawalJudge::default(),
-            autoscaler: Autoscaler::default(),
-            sizes: SizeLearner::default(),
-            deployments: DeploymentJudge::default(),
-            pools: PoolController::new(self.master_time(master), LivenessConfig::default().grace),
-            is_scaling_pool: false,
-            volumes: VolumeDriver::default(),
-            heard: BTreeMap::new(),
-            late,
-            scope: PlanScope::All,
-            planning: false,
-            awaits_confirmation: false,
-            reports: Vec::new(),
-            reporting: false,
-            judging: false,
-        }));
+        let leader =
+            SimLeader { term, since: self.now, state, late, lacks_periodic_pass, ..SimLeader::default() };
+        self.masters[master].leads = Some(Box::new(leader));
         if self.raft.state.cluster_id().is_none() {
             let id = skein_common::ClusterId::from_random(self.dice.bits());
             let form =
@@ -188,17 +150,11 @@ impl SimCluster {
             self.propose_as("bootstrap", master, term, secure, ProposalOrigin::Nobody);
         }
         if self.settings.story {
-            self.scale_pool(master, term);
-            self.drive_reboots(master, term);
             self.drive_volumes(master, term);
         }
         self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
-        if self.settings.mixed {
-            self.after(0, 5_000, SimEvent::Scale { master, term });
-        }
-        self.after(5_000, 5_001, SimEvent::LearnSizes { master, term });
         self.look_at_all_endpoints(master, term);
-        self.plan(master, term);
+        self.start_controllers(master, term, runners);
     }
 
     pub(super) fn committed(&mut self, origin: ProposalOrigin, applied: AppliedCommand) {
@@ -208,14 +164,11 @@ impl SimCluster {
             leader.state = state;
         }
         self.feed(master, term, &applied.changes);
-        let Some(leader) = self.leader(master, term) else { return };
-        applied.changes.iter().for_each(|change| leader.scope.add(change));
+        self.signal(master, term, Signal::Changes, Some(&applied.changes));
+        self.signal(master, term, Signal::Commit, None);
         match origin {
             ProposalOrigin::Nobody => {}
-            ProposalOrigin::Planner => leader.planning = false,
-            ProposalOrigin::Reports => leader.reporting = false,
-            ProposalOrigin::Judge => leader.judging = false,
-            ProposalOrigin::Pools => leader.is_scaling_pool = false,
+            ProposalOrigin::Controller { index } => self.controller_committed(master, term, index),
             ProposalOrigin::Volumes { call } => {
                 self.transition_committed(master, term, call.filter(|_| applied.outcome.is_ok()));
             }
@@ -226,68 +179,6 @@ impl SimCluster {
             ProposalOrigin::StackClient { version } => self.stack_client_answered(version, &applied),
         }
         self.close_removed_node_sessions(master, term);
-        self.plan(master, term);
-        self.pass_on_reports(master, term);
-    }
-
-    pub(super) fn plan(&mut self, master: usize, term: u64) {
-        let now = self.master_time(master);
-        let (mut dice, elapsed) = (self.dice.clone(), self.now);
-        let Some(leader) = self.leader(master, term) else { return };
-        if leader.planning || leader.scope.is_nothing() {
-            return;
-        }
-        let scope = std::mem::take(&mut leader.scope);
-        let mut ids = || InstanceId::from_random(dice.bits());
-        let mut planned = orchestrator::plan(&leader.state, &scope, now, &mut ids);
-        let withheld =
-            withhold_unconfirmed(&leader.state, &mut planned.plan, &|all| leader.confirms(all, now, elapsed));
-        leader.awaits_confirmation |= !withheld.is_empty();
-        let empty = planned.plan.is_empty();
-        leader.planning = !empty;
-        let baseless = check::unjustified_stops(&leader.state, &planned.plan)
-            .or_else(|| check::disruption(&leader.state, &planned.plan, now))
-            .or_else(|| rules::released_too_early(&leader.state, &planned.plan))
-            .or_else(|| rules::premature_rollout_step(&leader.state, &planned.plan, now));
-        self.dice = dice;
-        self.check_extra_replicas(master, &planned.plan);
-        if let Some(baseless) = baseless {
-            self.fail(baseless);
-        }
-        if let Some(at) = planned.wake_at {
-            let wait = at.unix_ms().saturating_sub(now.unix_ms());
-            self.after(wait, wait + 1, SimEvent::PlanAll { master, term });
-        }
-        if !empty {
-            self.propose_as(
-                "planner",
-                master,
-                term,
-                CommandKind::Plan(planned.plan),
-                ProposalOrigin::Planner,
-            );
-            self.lose_commit_result(master, term);
-        }
-    }
-
-    /// Simulates a plan whose commit is uncertain. The planner examines everything again, and the first plan may be
-    /// committed before or after the second.
-    fn lose_commit_result(&mut self, master: usize, term: u64) {
-        if !self.settings.mixed || self.calm || !self.dice.percent(4) {
-            return;
-        }
-        if let Some(leader) = self.leader(master, term) {
-            leader.planning = false;
-            leader.scope = PlanScope::All;
-        }
-        self.after(1, 12, SimEvent::PlanAll { master, term });
-    }
-
-    pub(super) fn plan_all(&mut self, master: usize, term: u64) {
-        if let Some(leader) = self.leader(master, term) {
-            leader.scope = PlanScope::All;
-            self.plan(master, term);
-        }
     }
 
     pub(super) fn tick(&mut self, master: usize, term: u64) {
@@ -296,12 +187,13 @@ impl SimCluster {
         let silent: Vec<_> =
             leader.sessions.values().filter(|s| now - s.heard > SILENCE).map(|s| s.stream).collect();
         silent.into_iter().for_each(|stream| self.end_session(master, stream));
-        self.judge_withdrawals(master, term);
         self.hear_witnesses(master);
-        self.evaluate_liveness(master, term);
-        self.judge_deployments(master, term);
-        if self.leader(master, term).is_some_and(|leader| std::mem::take(&mut leader.awaits_confirmation)) {
-            self.plan_all(master, term);
+        // Only these moves may depend on the planner's periodic pass.
+        let time = self.master_time(master);
+        let is_due = |leader: &&mut SimLeader| leader.lacks_periodic_pass && now % MOVES_EVERY < TICK;
+        let state = self.leader(master, term).filter(is_due).map(|leader| &leader.state);
+        if state.is_some_and(|state| state.settings().rebalance.is_none() && has_moves(state, time)) {
+            self.signal(master, term, Signal::Changes, None);
         }
         self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
     }
@@ -316,34 +208,12 @@ impl SimCluster {
         for witness in
             leader.sessions.keys().map(|node| &self.nodes[*node]).filter(|node| node.is_connected())
         {
-            leader.liveness.record_silent_machines(
-                witness.id,
-                silent.clone(),
-                Duration::from_millis(self.now),
-            );
+            leader
+                .contacts
+                .get_mut()
+                .witnesses
+                .insert(witness.id, (silent.clone(), Duration::from_millis(self.now)));
         }
-    }
-
-    fn evaluate_liveness(&mut self, master: usize, term: u64) {
-        let now = Duration::from_millis(self.now);
-        let Some(leader) = self.leader(master, term).filter(|leader| !leader.judging) else { return };
-        let evaluation = leader.liveness.judge(&leader.state, now);
-        leader.held = evaluation.held.into_iter().collect();
-        let verdicts: Vec<LivenessChange> = evaluation.verdicts;
-        if verdicts.is_empty() {
-            return;
-        }
-        leader.judging = true;
-        if let Some(rash) = self.premature_down_verdicts(master, &verdicts) {
-            self.fail(rash);
-        }
-        self.propose_as(
-            "liveness",
-            master,
-            term,
-            CommandKind::JudgeNodes { verdicts },
-            ProposalOrigin::Judge,
-        );
     }
 
     pub(super) fn master_receives(&mut self, stream: StreamId, message: SimMessage) {
@@ -376,7 +246,7 @@ impl SimCluster {
             SimMessage::Closed => self.forget_session(master, stream),
             SimMessage::Heartbeat(status) => {
                 if self.in_session(master, node, stream) {
-                    self.record_node_contact(master, node);
+                    self.record_node_contact(master, node, true);
                     self.record_tunnel(master, term, node);
                     let orders = self.exchange_status(master, term, node, status);
                     self.send(stream, Direction::ToAgent, SimMessage::HeartbeatAnswer(orders));
@@ -384,14 +254,14 @@ impl SimCluster {
             }
             SimMessage::Report(reports) => {
                 if self.in_session(master, node, stream) {
-                    self.record_node_contact(master, node);
+                    self.record_node_contact(master, node, false);
                     self.collect(master, term, node, reports);
                 }
             }
             SimMessage::Resync => self.resync(master, term, node, stream),
             SimMessage::EndpointsApplied { generation, busy } => {
                 if self.in_session(master, node, stream) {
-                    self.record_node_contact(master, node);
+                    self.record_node_contact(master, node, true);
                     self.on_endpoints_applied(master, node, generation, busy);
                 }
             }
@@ -411,11 +281,13 @@ impl SimCluster {
         true
     }
 
-    fn record_node_contact(&mut self, master: usize, node: usize) {
-        let (id, now) = (self.nodes[node].id, self.now);
+    /// `is_current`: the node has nothing more to report now.
+    fn record_node_contact(&mut self, master: usize, node: usize, is_current: bool) {
+        let (id, now, time) = (self.nodes[node].id, self.now, self.master_time(master));
         if let Some(leader) = &mut self.masters[master].leads {
             leader.heard.insert(id, now);
-            leader.liveness.record_heartbeat(id, Duration::from_millis(now));
+            leader.contacts.get_mut().heartbeats.insert(id, Duration::from_millis(now));
+            leader.reports.get_mut().reported_until.extend(is_current.then_some((id, time)));
         }
     }
 
@@ -453,7 +325,7 @@ impl SimCluster {
         if !accepted {
             return self.send(stream, Direction::ToAgent, SimMessage::Closed);
         }
-        self.record_node_contact(master, node);
+        self.record_node_contact(master, node, false);
         let Some(leader) = self.leader(master, term) else { return };
         let mut told = SentAssignments::new(id, term);
         let update = told.full_update(&leader.state, &leader.drains);
@@ -513,19 +385,8 @@ impl SimCluster {
         let Some(leader) = self.leader(master, term) else { return };
         let reports =
             reports.into_iter().map(|r| AgentInstanceReport { node: id, instance: r.instance, news: r.news });
-        leader.reports.extend(reports);
-        self.pass_on_reports(master, term);
-    }
-
-    /// Sends the reports that arrived while the last batch was in flight as the next batch.
-    fn pass_on_reports(&mut self, master: usize, term: u64) {
-        let Some(leader) = self.leader(master, term) else { return };
-        if leader.reporting || leader.reports.is_empty() {
-            return;
-        }
-        leader.reporting = true;
-        let reports = std::mem::take(&mut leader.reports);
-        self.propose_as("reports", master, term, CommandKind::Observe { reports }, ProposalOrigin::Reports);
+        reports.for_each(|report| leader.reports.get_mut().push(&leader.state, report));
+        self.signal(master, term, Signal::Reports, None);
     }
 
     /// Passes applied changes to the dispatcher after a short delay, as the real feed does. Without balancers, stops do
@@ -613,6 +474,7 @@ impl SimCluster {
             sessions.retain(|node, session| {
                 if session.stream == stream {
                     drains.balancer_disconnected(ids[*node]);
+                    leader.reports.get_mut().reported_until.remove(&ids[*node]);
                 }
                 session.stream != stream
             });

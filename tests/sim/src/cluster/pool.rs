@@ -1,7 +1,6 @@
-//! Simulates a cloud provider, and the leader's loop that scales its pool.
+//! Simulates a cloud provider.
 //!
-//! Invariant: the real controller (`skein_master_planner::node_pools`) makes the decisions. A machine's disk is
-//! destroyed with it.
+//! Invariant: a machine's disk is destroyed with it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,9 +14,7 @@ use skein_common::{
     },
     service::{ContainerSpec, ServiceSpec},
 };
-use skein_master_planner::node_pools::{
-    Machine, MachineState, NodeOperation, ProviderListing, ProviderListings, log_keepers,
-};
+use skein_master_planner::node_pools::{Machine, MachineState, ProviderListing, log_keepers};
 use skein_master_state::{CommandKind, command::PoolControl};
 
 use super::{
@@ -32,7 +29,6 @@ use crate::{
 
 pub const NAME: &str = "cloud";
 pub const OVERSIZED: &str = "oversized";
-const PERIOD: u64 = 2_000;
 const PRICE: HourlyCost = HourlyCost(5_600);
 const INTERRUPTION_NOTICE: u64 = 120_000;
 /// After this time, a hung machine must be gone, or an alert must ask for an operator.
@@ -192,13 +188,6 @@ impl SimCluster {
         }
     }
 
-    pub(super) fn scale_pool(&mut self, master: usize, term: u64) {
-        if self.leader(master, term).is_some() {
-            self.after(PERIOD, PERIOD + 1, SimEvent::ScalePool { master, term });
-            self.reconcile_pool(master, term);
-        }
-    }
-
     pub(super) fn listing(&self, at: Timestamp) -> ProviderListing {
         let machines = self
             .pool_machines()
@@ -213,37 +202,7 @@ impl SimCluster {
         ProviderListing { at, machines, cost: Some(PRICE), ..ProviderListing::default() }
     }
 
-    fn reconcile_pool(&mut self, master: usize, term: u64) {
-        let now = self.master_time(master);
-        let listing = self.listing(now);
-        let leader = self.masters[master].leads.as_deref_mut();
-        let Some(leader) = leader.filter(|leader| !leader.is_scaling_pool) else { return };
-        let Some(pool) = leader.state.pool_by_name(NAME) else { return };
-        let now = now.max(leader.state.time() + Duration::from_millis(1));
-        let listing = ProviderListing { at: now, ..listing };
-        let listings = ProviderListings::from([(pool.id, listing)]);
-        let steps = leader.pools.next_steps(&leader.state, &listings, now, &mut || self.dice.bits());
-        if !steps.is_empty() {
-            leader.is_scaling_pool = true;
-            return self.propose_as(
-                "pools",
-                master,
-                term,
-                CommandKind::PoolSteps { steps },
-                ProposalOrigin::Pools,
-            );
-        }
-        for call in leader.pools.due(&leader.state, &listings, now, |_| true) {
-            for record in call.nodes {
-                match call.verb {
-                    NodeOperation::Create => self.create_machine(record.name),
-                    NodeOperation::Delete => self.delete_machine(&record.name),
-                }
-            }
-        }
-    }
-
-    fn create_machine(&mut self, name: String) {
+    pub(super) fn create_machine(&mut self, name: String) {
         // Like most providers, this one does not reuse a name.
         if self.nodes.iter().any(|node| node.name == name) {
             return;
@@ -284,7 +243,7 @@ impl SimCluster {
         Some(node)
     }
 
-    fn delete_machine(&mut self, name: &str) {
+    pub(super) fn delete_machine(&mut self, name: &str) {
         if let Some(node) = self.check_deletion(name) {
             self.check_logs_move(node);
             self.destroy(node);

@@ -35,6 +35,11 @@ pub struct SimRaft {
 }
 
 impl SimRaft {
+    /// Delays the commit of later proposals.
+    pub fn stall(&mut self, until: u64) {
+        self.commits_at = self.commits_at.max(until);
+    }
+
     pub const fn crash_after(&mut self, proposals: u64) {
         self.last_proposal = self.proposed + proposals;
     }

@@ -7,7 +7,7 @@ use skein_agent_core::{
     shutdown::ORDER_LIMIT,
 };
 use skein_common::node::maintenance::{MachineOrders, MachineStatus, RebootOptions};
-use skein_master_planner::reboots::{MasterHealth, RebootPlanner};
+use skein_master_planner::reboots::MasterHealth;
 use skein_master_state::{CommandKind, maintenance::MaintenanceCommand};
 
 use super::{ProposalOrigin, SimCluster, SimEvent};
@@ -56,21 +56,14 @@ impl SimCluster {
         Some(format!("reboot all nodes{}", if allow_interruption { ", allowing interruptions" } else { "" }))
     }
 
-    /// Does not wait for earlier proposals, so that duplicate and stale steps occur.
-    pub(super) fn drive_reboots(&mut self, master: usize, term: u64) {
+    pub(super) fn master_health(&self, master: usize) -> Vec<MasterHealth> {
         let health = self.masters.iter().enumerate().map(|(index, one)| MasterHealth {
             name: format!("m{index}"),
             host: String::new(),
             is_leader: index == master,
             is_caught_up: one.up && !one.cut,
         });
-        let (masters, now) = (health.collect::<Vec<_>>(), self.master_time(master));
-        let Some(leader) = self.leader(master, term) else { return };
-        let command = RebootPlanner { state: &leader.state, masters: &masters, now }.next_command();
-        self.after(PERIOD / 10, PERIOD * 4, SimEvent::DriveReboots { master, term });
-        if let Some(command) = command {
-            self.propose_maintenance(master, term, command);
-        }
+        health.collect()
     }
 
     /// The leader's part of a heartbeat.

@@ -1,4 +1,4 @@
-//! Simulates the usage of instances, and the leader's loop that learns from it.
+//! Simulates the usage of instances.
 //!
 //! Invariant: the replicas of the autoscaled service share its demand, so sizes, replica counts and pools affect each
 //! other. `Promise::Settles` checks that they do not oscillate.
@@ -8,14 +8,12 @@ use std::collections::BTreeMap;
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp, instance::Instance, metric::usage::InstanceUsage,
 };
-use skein_master_autoscaler::sizing::UsageSamples;
 use skein_master_planner::{PlanScope, plan};
-use skein_master_state::{ClusterState, CommandKind, command::Plan};
+use skein_master_state::{ClusterState, command::Plan};
 
-use super::{ProposalOrigin, SimCluster, SimEvent};
+use super::{SimCluster, SimLeader};
 use crate::{promise::Promise, story::AUTOSCALED};
 
-const PERIOD: u64 = 10_000;
 /// At its target, a replica uses over a third of a machine.
 const CPU_PER_DEMAND: u64 = 300;
 
@@ -63,32 +61,20 @@ impl SimCluster {
         Some(())
     }
 
-    pub(super) fn learn_sizes(&mut self, master: usize, term: u64) {
-        let (now, demand, is_story) = (self.master_time(master), self.scaling.demand, self.settings.story);
-        let Some(leader) = self.masters[master].leads.as_deref_mut().filter(|leader| leader.term == term)
-        else {
-            return;
-        };
+    pub(super) fn usage_of(
+        &self,
+        leader: &SimLeader,
+        one: &Instance,
+        now: Timestamp,
+    ) -> Option<InstanceUsage> {
         let state = &leader.state;
-        let instance = |one: &Instance| {
-            leader.sessions.keys().find(|node| is_story && Some(self.nodes[**node].id) == one.node)?;
-            let serving = state.instances_of(one.service).filter(|other| state.is_serving(other)).count();
-            let cpu_millis = match state.spec_of(one)?.name.as_str() {
-                AUTOSCALED => (demand * CPU_PER_DEMAND / serving.max(1) as u64).min(8_000),
-                _ => one.service.get() % 1_000,
-            };
-            let memory_bytes = memory_of(one.service);
-            Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, now) })
+        leader.sessions.keys().find(|node| self.settings.story && Some(self.nodes[**node].id) == one.node)?;
+        let serving = state.instances_of(one.service).filter(|other| state.is_serving(other)).count();
+        let cpu_millis = match state.spec_of(one)?.name.as_str() {
+            AUTOSCALED => (self.scaling.demand * CPU_PER_DEMAND / serving.max(1) as u64).min(8_000),
+            _ => one.service.get() % 1_000,
         };
-        let changes =
-            leader.sizes.pass(state, &UsageSamples { now, instance: &instance, hosts: &BTreeMap::new() });
-        // Only these moves may depend on the planner's periodic pass.
-        if state.settings().rebalance.is_none() && has_moves(state, now) {
-            self.after(0, 1, SimEvent::PlanAll { master, term });
-        }
-        if !changes.is_empty() {
-            self.propose_as("sizing", master, term, CommandKind::Sizing(changes), ProposalOrigin::Nobody);
-        }
-        self.after(PERIOD, PERIOD + 1, SimEvent::LearnSizes { master, term });
+        let memory_bytes = memory_of(one.service);
+        Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, now) })
     }
 }

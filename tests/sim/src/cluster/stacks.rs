@@ -79,18 +79,6 @@ impl SimCluster {
         }
     }
 
-    pub(super) fn judge_deployments(&mut self, master: usize, term: u64) {
-        let (now, id_seed) = (self.master_time(master), self.raft.state.revision().0 << 32);
-        let elapsed = self.now;
-        let Some(leader) = self.leader(master, term) else { return };
-        let mut drafts = leader.deployments.pass(&leader.state, now, id_seed);
-        drafts.retain(|draft| leader.confirms(&draft.monitored, now, elapsed));
-        for draft in drafts {
-            let kind = CommandKind::ConcludeDeployment(Arc::new(draft.verdict));
-            self.propose_as("masters", master, term, kind, ProposalOrigin::Nobody);
-        }
-    }
-
     /// Deploys a version that works, if the last one has failed or a stop has cut it short. Returns whether it had.
     pub(super) fn repair_stack(&mut self) -> bool {
         let latest = self.raft.state.deployments(STACK).last();

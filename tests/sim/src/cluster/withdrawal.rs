@@ -1,22 +1,18 @@
 //! Simulates the withdrawal of nodes whose disks are full.
 
-use skein_common::routed::HostFault;
+use std::collections::BTreeMap;
+
+use skein_common::{NodeId, routed::HostFault};
 use skein_master_planner::node_conditions::NodeChecks;
 use skein_master_state::{AppliedCommand, ClusterState, state::StateChange};
 
-use super::{ProposalOrigin, SimCluster};
+use super::{SimCluster, SimLeader};
 
 impl SimCluster {
-    pub(super) fn judge_withdrawals(&mut self, master: usize, term: u64) {
-        let full = self.nodes.iter().enumerate().filter(|(_, node)| node.engine.is_full);
-        let full: Vec<_> = full.map(|(index, node)| (index, node.id)).collect();
-        let Some(leader) = self.leader(master, term) else { return };
+    pub(super) fn node_checks(&self, leader: &SimLeader) -> BTreeMap<NodeId, NodeChecks> {
         let fault = NodeChecks { disk_fault: Some(HostFault::new("full", "")), ..NodeChecks::default() };
-        let connected = full.into_iter().filter(|(index, _)| leader.sessions.contains_key(index));
-        let checks = connected.map(|(_, id)| (id, fault.clone())).collect();
-        for command in leader.withdrawals.pass(&leader.state, &checks) {
-            self.propose_as("withdrawal", master, term, command, ProposalOrigin::Nobody);
-        }
+        let connected = leader.sessions.keys().map(|node| &self.nodes[*node]);
+        connected.filter(|node| node.engine.is_full).map(|node| (node.id, fault.clone())).collect()
     }
 }
 

@@ -1,0 +1,71 @@
+//! The I/O that controllers request, and the events that report its results.
+//!
+//! Invariant: a driver sends each event to the controller that requested the effect, unless the term has ended.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use skein_common::{ConfigId, NodeId, PoolId, Timestamp, pool::PoolSpec};
+use skein_master_metrics::alerting::{AlertFacts, DueNotification};
+use skein_master_planner::{
+    deployments::DraftVerdict,
+    node_pools::{NodeFailures, ProviderCall, ProviderListing, ProviderListings},
+    orchestrator::PullKey,
+    reboots::MasterHealth,
+};
+use skein_master_state::deployments::DeploymentVerdict;
+
+#[derive(Debug)]
+pub enum Effect {
+    /// Ends with [`Event::Pulled`].
+    Pull(PullKey),
+    /// Ends with [`Event::LogsAttached`], even if the logs cannot be read.
+    AttachLogs(Box<DraftVerdict>),
+    /// Ends with [`Event::MastersQueried`].
+    QueryMasters,
+    /// Ends with [`Event::Listed`], which repeats the time.
+    List(Arc<ProviderSettings>, Timestamp),
+    /// Makes the calls in order, each followed by [`Event::Called`], and ends with [`Event::CallsFinished`]. A deletion
+    /// needs a new `DeletionPermit` from a linearized state, and is skipped without one.
+    Call(Arc<ProviderSettings>, Vec<ProviderCall>),
+    /// Ends with [`Event::Notified`].
+    Notify(Box<DueNotification>),
+    /// The remaining effects replace what the API and the metrics show.
+    PublishHeldNodes(Vec<NodeId>),
+    PublishPools(PoolStatus),
+    PublishAlerts(AlertFacts),
+}
+
+#[derive(Debug)]
+pub enum Event {
+    /// `None` = the node is unreachable.
+    Pulled(PullKey, Option<Result<(), String>>),
+    LogsAttached(Box<DeploymentVerdict>),
+    MastersQueried(Vec<MasterHealth>),
+    Listed(PoolId, Timestamp, Result<Box<ProviderListing>, String>),
+    Called(ProviderCall, NodeFailures),
+    CallsFinished(PoolId),
+    Notified(Box<DueNotification>, Result<(), DeliveryFailure>),
+}
+
+/// When any of this changes, the provider's client must be created again.
+#[derive(Debug, PartialEq)]
+pub struct ProviderSettings {
+    pub pool: PoolId,
+    pub spec: Arc<PoolSpec>,
+    pub masters: Vec<String>,
+    /// The latest version of each secret that the spec uses.
+    pub secrets: Vec<ConfigId>,
+}
+
+#[derive(Debug, Default)]
+pub struct PoolStatus {
+    pub listings: ProviderListings,
+    /// What each pool is waiting for.
+    pub notes: BTreeMap<PoolId, String>,
+}
+
+#[derive(Debug)]
+pub struct DeliveryFailure {
+    pub message: String,
+    pub may_have_been_delivered: bool,
+}
