@@ -19,7 +19,8 @@ mod protocol;
 pub mod registry;
 mod routing;
 mod routing_log;
-pub mod session;
+pub mod saved_revision;
+mod session;
 mod succession;
 mod transfer_turns;
 

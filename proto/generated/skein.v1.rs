@@ -4248,7 +4248,8 @@ pub struct DeleteNodeRequest {
     /// ID or name.
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
-    /// Remove the node even if it is up or has instances. The instances are replaced.
+    /// Remove the node even if it is up or has instances. The instances are replaced, with empty volumes. A replica waits
+    /// for RestoreVolumeBackup instead during a recovery, or if it has backups and no other replica of its service has data.
     #[prost(bool, tag = "2")]
     pub force: bool,
     /// If set, the call fails with ABORTED if the object has changed since this etag was returned.
@@ -9979,6 +9980,9 @@ pub struct ResolveImageResponse {
     /// this name. Masters before version 0.5 record nothing.
     #[prost(string, tag = "20")]
     pub remembered: ::prost::alloc::string::String,
+    /// Whether one of the queried nodes lacks an image with this tag. Masters before version 0.5 never set it.
+    #[prost(bool, tag = "21")]
+    pub missing_on_nodes: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10996,6 +11000,10 @@ pub struct StreamLogsRequest {
     /// Ignored with `all` or `previous`, and before version 0.5.
     #[prost(message, optional, tag = "11")]
     pub resume: ::core::option::Option<LogProgress>,
+    /// Limits `stack` to the services with these names, and their scheduled runs. Cannot be combined with all or previous.
+    /// Ignored before version 0.5.
+    #[prost(string, repeated, tag = "12")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The source of the logs. Required.
     #[prost(oneof = "stream_logs_request::Source", tags = "1, 2, 7")]
     pub source: ::core::option::Option<stream_logs_request::Source>,
@@ -13516,6 +13524,10 @@ pub struct Heartbeat {
     /// Unset before version 0.3.
     #[prost(message, optional, tag = "10")]
     pub checks: ::core::option::Option<NodeChecks>,
+    /// The HeartbeatAnswer.revision that the agent has written to its disk. A later Hello with a lower revision shows that
+    /// the node was restored from a snapshot. 0 before version 0.5.
+    #[prost(uint64, tag = "90")]
+    pub saved_revision: u64,
 }
 /// The state of an agent's machine. A change triggers an early heartbeat.
 #[derive(Debug)]

@@ -434,7 +434,7 @@ impl SessionLoop<'_> {
         let changed = self.certificates.as_mut().filter(|served| served.has_changed().unwrap_or(false));
         let certificates = changed.map(|served| served.borrow_and_update().clone());
         let checks = Some(v1::NodeChecks { certificates, ..self.parts.checks.report() });
-        let machine = self.machine.status();
+        let (machine, saved_revision) = (self.machine.status(), self.parts.revision.saved());
         let usage = &mut self.parts.usage;
         if !usage.has_changed().unwrap_or(false) {
             return v1::Heartbeat {
@@ -443,6 +443,7 @@ impl SessionLoop<'_> {
                 checks,
                 network,
                 machine,
+                saved_revision,
                 ..v1::Heartbeat::default()
             };
         }
@@ -455,6 +456,7 @@ impl SessionLoop<'_> {
             checks,
             network,
             machine,
+            saved_revision,
         }
     }
 

@@ -2,7 +2,11 @@
 
 mod reboot;
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::HashMap,
+    io::{self, IsTerminal as _},
+    time::Duration,
+};
 
 use clap_complete::ArgValueCompleter;
 use skein_output::node::{describe_data, name, needed_data};
@@ -150,8 +154,8 @@ Examples:
 pub struct RmArgs {
     #[command(flatten)]
     pub nodes: NodesArgs,
-    /// Remove nodes even if they are up, have instances, or hold the only copy of data; instances are
-    /// replaced on other nodes without that data
+    /// Remove nodes even if they are up, have instances, or hold the only copy of data. Instances are replaced without
+    /// that data, unless they wait for a restore. On a terminal, you must confirm the loss
     #[arg(long)]
     pub force: bool,
 }
@@ -232,6 +236,9 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
             each(app, &args.nodes.nodes, |node| async move {
                 // Read before the removal, because the record of the node lists its volumes.
                 let known = if args.force { app.api.node(&node).await.ok() } else { None };
+                if let Some(known) = &known {
+                    confirm_loss(app, known).await?;
+                }
                 app.api.delete_node(&node, args.force).await?;
                 let lost = known.map(|node| lost_volumes(&node)).unwrap_or_default();
                 app.report(&format!("{node} removed{lost}\n"))
@@ -240,6 +247,26 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
             Ok(())
         }
     }
+}
+
+/// `--force` is also needed for other reasons, so a user may not know of the data. For a script, it is the confirmation.
+async fn confirm_loss(app: &App, node: &Node) -> Result<(), Failure> {
+    let (data, name) = (needed_data(node), name(node));
+    if data.is_empty() {
+        return Ok(());
+    }
+    app.terminal.print_stderr(&format!(
+        "warning: {name} has the only copy of {}\nIts replicas start with empty volumes, unless skein service ps shows that they \
+         wait for skein volume restore.",
+        data.join(", ")
+    ));
+    let is_interactive = io::stdin().is_terminal() && app.terminal.err_is_terminal;
+    if is_interactive && !app.terminal.confirm(&format!("Remove {name} and abandon this data?")).await {
+        return Err(Failure::Failed(format!(
+            "the removal of {name} was not confirmed\nnext: if there are backups, run skein volume restore --node {name}"
+        )));
+    }
+    Ok(())
 }
 
 /// The drain itself reports a node that cannot be read.

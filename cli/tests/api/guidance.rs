@@ -50,6 +50,11 @@ async fn node_removal_lists_lost_volumes() {
     let ended = skein(&[&a], "node rm n3 --force").await;
     let said = "n3 removed; its services have lost this data: shop_db.1 (volume shop_data)\n";
     assert_eq!((ended.code, ended.out.as_str()), (0, said), "{}", ended.err);
+    assert!(
+        ended.err.starts_with("warning: n3 has the only copy of shop_db.1 (volume shop_data)"),
+        "{}",
+        ended.err
+    );
     assert_eq!(world.lock().unwrap().keys("delete_node"), ["n3 force true"]);
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn accept(
     if conditions.detect_duplicate(hello.node_id, process, heartbeat).await {
         return Err(SessionError::DuplicateNode.into());
     }
-    register(context, &hello).await?;
+    register(context, &hello, revision).await?;
     Ok((hello, routing))
 }
 
@@ -72,7 +72,7 @@ async fn receive_hello(
 
 /// Registers the agent's description of its machine, unless the state already has it. After a change of leader all
 /// agents reconnect, mostly with nothing new.
-async fn register(context: &SessionContext, hello: &Hello) -> Result<(), CallError> {
+async fn register(context: &SessionContext, hello: &Hello, seen: Revision) -> Result<(), CallError> {
     let state = context.store.snapshot();
     let name = &hello.description.name;
     if let Some(key) = state.access().node_keys.get(&hello.node_id).filter(|key| !key.allows_name(name)) {
@@ -87,7 +87,7 @@ async fn register(context: &SessionContext, hello: &Hello) -> Result<(), CallErr
             && node.liveness == Liveness::Ready
             && node.description == hello.description
     });
-    if known {
+    if known && !state.is_rolled_back(hello.node_id, seen) {
         return Ok(());
     }
     let replaces = succession::predecessor(&state, context.cluster_id, hello);
@@ -98,7 +98,7 @@ async fn register(context: &SessionContext, hello: &Hello) -> Result<(), CallErr
         contacts.reject(owner.id, AgentRejection::NameTaken);
     }
     let connected = |node| context.dispatch.registry.of(node).is_some();
-    let preparation = succession::preparation(&state, hello, replaces, connected);
+    let preparation = succession::preparation(&state, hello, seen, replaces, connected);
     drop(state);
     if let Some(kind) = preparation {
         let proposed = context.store.propose(Command::by(Actor::Agent(hello.node_id), kind)).await;

@@ -12,7 +12,7 @@ use std::{
 };
 
 use skein_common::{
-    ClusterId, InstanceId, NodeId, SessionId,
+    ClusterId, InstanceId, NodeId, Revision, SessionId,
     endpoint::EndpointsUpdate,
     instance::{
         DesiredState, InstanceReport, ReportedStatus,
@@ -41,7 +41,7 @@ use tokio::{
 
 use super::{
     SessionCloseReason, SessionContext, SessionRequestStream, handshake, machine, network::SessionNetwork,
-    redirect, registry::Mailbox, routing::SessionRouting, succession,
+    redirect, registry::Mailbox, routing::SessionRouting, saved_revision::SavedRevision, succession,
 };
 use crate::{
     measurements::node_conditions::AgentProcess,
@@ -76,6 +76,7 @@ struct Session<'a> {
     told_endpoints: SentEndpoints,
     network: SessionNetwork,
     routing: SessionRouting,
+    saved_revision: SavedRevision,
     /// The agent can reassemble a set of assignments that is sent in several parts.
     joins_parts: bool,
     /// The sampling intervals.
@@ -157,6 +158,7 @@ impl<'a> Session<'a> {
             told_endpoints: SentEndpoints::new(term),
             network: SessionNetwork::new(hello.network.clone()),
             routing,
+            saved_revision: SavedRevision::default(),
             joins_parts: hello.joins_parts,
             monitoring: context.dispatch.monitoring.subscribe(),
             heard_number: 0,
@@ -357,6 +359,9 @@ impl<'a> Session<'a> {
         }
         let status = wire.network.map(NetworkStatus::try_from).transpose()?;
         self.network.record(&self.context, &self.entry.mailbox, status).await?;
+        self.saved_revision
+            .record(&self.context, self.entry.mailbox.node, Revision(wire.saved_revision))
+            .await?;
         let host = wire.host.map(HostUsage::try_from).transpose()?;
         let instances = wire.instances.into_iter().map(InstanceUsage::try_from);
         let instances = instances.collect::<Result<Vec<_>, InvalidMessage>>()?;

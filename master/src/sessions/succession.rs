@@ -6,7 +6,7 @@
 //!
 //! See `RegisterNode` in `skein-master-state` for what happens to the previous node.
 
-use skein_common::{ClusterId, NodeId, node::Liveness};
+use skein_common::{ClusterId, NodeId, Revision, node::Liveness};
 use skein_master_state::{
     ClusterState, CommandKind,
     command::{LivenessChange, RecoveryCommand},
@@ -23,28 +23,30 @@ pub(super) fn predecessor(state: &ClusterState, cluster: ClusterId, hello: &Hell
     is_replaced.then_some(owner.id)
 }
 
-/// The command that lets the agent take the place of an earlier one, which must be unresponsive and disconnected.
+/// The command that lets the agent take the place of an earlier one, which must be unresponsive and disconnected unless
+/// the agent would be admitted anyway. `seen` is the last revision that the agent knows.
 pub(super) fn preparation(
     state: &ClusterState,
     hello: &Hello,
+    seen: Revision,
     predecessor: Option<NodeId>,
     is_connected: impl Fn(NodeId) -> bool,
 ) -> Option<CommandKind> {
     let known = state.node(predecessor.unwrap_or(hello.node_id))?;
     let (node, drawn_from) = (known.id, known.modified_revision);
-    if known.liveness == Liveness::Ready || is_connected(node) {
-        return None;
-    }
+    let is_absent = known.liveness != Liveness::Ready && !is_connected(node);
     if predecessor.is_some() {
         // The failure detector withholds this verdict if the instances have nowhere to go, as on the only node.
         let reason = "a new agent runs on its machine".to_owned();
         let verdicts = vec![LivenessChange { node, liveness: Liveness::Down, reason, drawn_from }];
-        return (known.liveness != Liveness::Down).then_some(CommandKind::JudgeNodes { verdicts });
+        return (is_absent && known.liveness != Liveness::Down)
+            .then_some(CommandKind::JudgeNodes { verdicts });
     }
     let (before, now) = (&known.description, &hello.description);
     let has_moved = (&before.name, &before.address) != (&now.name, &now.address);
-    let is_restored =
+    let is_outdated =
         hello.incarnation < known.incarnation || (hello.incarnation == known.incarnation && has_moved);
+    let is_restored = if is_outdated { is_absent } else { state.is_rolled_back(node, seen) };
     is_restored.then_some(CommandKind::Recovery(RecoveryCommand::ResetIncarnation { node, drawn_from }))
 }
 
@@ -91,8 +93,11 @@ mod tests {
         let found = |cluster: &Cluster, hello: &Hello| predecessor(&cluster.state, ours, hello);
         assert_eq!(found(&cluster, &hello), None, "it may be alive");
         cluster.judge(n1, Liveness::Unknown);
-        assert!(preparation(&cluster.state, &hello, Some(n1), |_| true).is_none(), "only its engine hangs");
-        cluster.accept(preparation(&cluster.state, &hello, Some(n1), |_| false).unwrap());
+        assert!(
+            preparation(&cluster.state, &hello, Revision(0), Some(n1), |_| true).is_none(),
+            "only its engine hangs"
+        );
+        cluster.accept(preparation(&cluster.state, &hello, Revision(0), Some(n1), |_| false).unwrap());
         assert_eq!(cluster.state.node(n1).unwrap().liveness, Liveness::Down);
         assert_eq!(found(&cluster, &hello), Some(n1));
         let elsewhere = Hello { neighbours: vec![(ours, n2)], ..hello.clone() };
@@ -110,11 +115,20 @@ mod tests {
         };
         cluster.accept(register(4));
         assert!(
-            preparation(&cluster.state, &restored, None, |_| false).is_none(),
+            preparation(&cluster.state, &restored, Revision(0), None, |_| false).is_none(),
             "the original may reconnect"
         );
         cluster.judge(n2, Liveness::Unknown);
-        cluster.accept(preparation(&cluster.state, &restored, None, |_| false).unwrap());
+        cluster.accept(preparation(&cluster.state, &restored, Revision(0), None, |_| false).unwrap());
         cluster.accept(register(restored.incarnation));
+
+        // The count of starts cannot tell this from a reboot.
+        let rebooted = Hello { incarnation: restored.incarnation + 1, ..restored };
+        cluster.accept(CommandKind::Recovery(RecoveryCommand::MarkSaved { node: n2, revision: Revision(5) }));
+        let reset =
+            |cluster: &Cluster, seen| preparation(&cluster.state, &rebooted, Revision(seen), None, |_| false);
+        assert_eq!([0, 4, 5].map(|seen| reset(&cluster, seen).is_some()), [false, true, false]);
+        cluster.accept(reset(&cluster, 4).unwrap());
+        assert!(reset(&cluster, 4).is_none(), "the rollback is reported once");
     }
 }

@@ -25,6 +25,7 @@ mod generation;
 mod idempotent_requests;
 mod images;
 mod job;
+mod lost_data;
 mod lost_instances;
 mod maintenance;
 mod networks;

@@ -30,7 +30,11 @@ pub mod volume;
 mod volume_identity;
 pub(crate) mod written_objects;
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    sync::Arc,
+};
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -133,6 +137,8 @@ pub struct ClusterState {
     /// Empty below [`FeatureLevel::FOURTH`], like `pressures`.
     pub(crate) sizes: OrdMap<ServiceId, Arc<ServiceSizing>>,
     pub(crate) pressures: OrdMap<NodeId, NodePressure>,
+    /// The last revision that the agent of each node with data is known to have on its disk.
+    pub(crate) saved_revisions: OrdMap<NodeId, Revision>,
     pub(crate) pools: OrdMap<PoolId, Arc<Pool>>,
     pub(crate) acme: AcmeState,
     pub(crate) alerts: Arc<AlertingState>,
@@ -162,6 +168,9 @@ pub struct ClusterSettings {
     /// The nodes that run changes which the masters have lost, each with the last revision that both can have in common.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes_ahead: BTreeMap<NodeId, Revision>,
+    /// The global services that had data on a node which was removed during a recovery, until a node takes its name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lost_global_replicas: BTreeMap<String, BTreeSet<ServiceId>>,
 }
 
 /// A network that an operator has created.

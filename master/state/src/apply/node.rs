@@ -18,7 +18,7 @@ use skein_common::{
 use super::{
     ApplyCommandResult, ApplyContext,
     access::node_keys,
-    check_etag, job, maintenance, networks,
+    check_etag, job, lost_data, maintenance, networks,
     observe::progress::{self, ProgressEvent, ProgressOutcome},
     pool_verification, precondition, rebalance,
 };
@@ -99,6 +99,7 @@ fn join(step: &mut ApplyContext<'_>, id: NodeId, description: &NodeDescription, 
     let message = format!("node {} joined at {}", description.name, description.address);
     step.put_node(node.clone());
     step.node_event(EventSeverity::Info, "NodeJoined", &node, message);
+    lost_data::on_node_joined(step, &node);
     rebalance::on_node_available(step, id, "joined");
 }
 
@@ -212,9 +213,7 @@ pub(super) fn delete(
         check_idle(step.state, &node)?;
     }
     pool_verification::on_node_removed(step, &node);
-    if step.state.guards_data() && step.state.recovery().is_some() {
-        super::volume_backups::await_restore(step, &node);
-    }
+    lost_data::on_node_removed(step, &node);
     forget_instances(step, id);
     let volumes = step.state.volumes_on(id);
     let given_up = if volumes.is_empty() {

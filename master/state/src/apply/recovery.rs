@@ -19,8 +19,8 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, completions, maintenance, networks, node_data, pool_verification,
-    stops, volume_backups, volume_tasks,
+    ApplyCommandResult, ApplyContext, completions, lost_data, maintenance, networks, node_data,
+    pool_verification, stops, volume_tasks,
 };
 use crate::{
     command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
@@ -48,6 +48,10 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             nodes_ahead.extend(common.map(|common| (*node, common)));
             step.put_settings(ClusterSettings { nodes_ahead, ..settings });
         }
+        RecoveryCommand::MarkSaved { node, .. } if step.state.node(*node).is_none() => {}
+        RecoveryCommand::MarkSaved { node, revision } => {
+            _ = step.state.saved_revisions.insert(*node, *revision)
+        }
         RecoveryCommand::ResetIncarnation { node, drawn_from } => reset_incarnation(step, *node, *drawn_from),
         RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}
         RecoveryCommand::ResetTime { to } => {
@@ -64,7 +68,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             let count = adopted.iter().filter(|new| adopt(step, new, specs)).count();
             let services: BTreeSet<ServiceId> = adopted.iter().map(|new| new.service).collect();
             services.into_iter().for_each(|service| keep_slots(step, service));
-            volume_backups::await_unknown_data(step);
+            lost_data::await_unknown_data(step);
             pool_verification::on_restore(step);
             step.put_settings(ClusterSettings { recovery: None, ..settings });
             completions::record_all(step);
@@ -84,7 +88,8 @@ fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revisi
         node.description.name
     );
     step.put_node(node.clone());
-    volume_backups::suspend(step, id);
+    step.state.saved_revisions.remove(&id);
+    lost_data::suspend_backups(step, id);
     step.node_event(EventSeverity::Warning, "NodeRolledBack", &node, message);
 }
 
@@ -151,7 +156,7 @@ fn adopt(
 /// The service was started after the backup, whatever that says. Only a stop during the recovery is more recent.
 fn keep_running(step: &mut ApplyContext<'_>, instance: &Instance) {
     completions::forget(step, instance.service, instance.slot);
-    volume_backups::stop_awaiting(step, instance);
+    lost_data::stop_awaiting(step, instance);
     let stop = step.state.service(instance.service).and_then(|service| service.lifecycle.stop);
     if stop.zip(step.state.recovery()).is_some_and(|(stop, recovery)| stop.since < recovery.since) {
         stops::resume(step, instance.service);

@@ -10,14 +10,13 @@ use skein_common::{
     NodeId, ServiceId,
     event::EventSeverity,
     instance::{DesiredState, Instance, InstancePhase, Slot},
-    node::Node,
 };
 
 use super::{ApplyCommandResult, ApplyContext, job, plan, precondition};
 use crate::{
     command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
     command_runs::RunPurpose,
-    state::{ClusterState, Service},
+    state::Service,
     volume_backups::{BackupFailure, ReplicaBackups, StopCause, VolumeChange, VolumeCommand},
 };
 
@@ -37,82 +36,6 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &VolumeCommand) -> App
         step.put_service(Service::clone(&service));
     }
     Ok(CommandOutcome::Service(id))
-}
-
-/// The replicas with named volumes on the node, and those with a backup policy that keep their data there in any form.
-fn replicas_with_data(state: &ClusterState, node: NodeId) -> Vec<(Arc<Service>, Slot)> {
-    let mut found = Vec::new();
-    for service in state.services() {
-        let has_policy = service.spec.backup.is_some() && service.owner.is_none();
-        let mut slots = state.known_slots(service.id);
-        slots.extend(state.data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
-        let is_there = |slot: &Slot| {
-            let latest = || Some(state.latest_data(service, service.generation, *slot)?.node);
-            (service.spec.has_local_volumes() && state.home(service.id, *slot) == Some(node))
-                || (has_policy
-                    && matches!(slot, Slot::Number(1..))
-                    && state.data_node(service.id, *slot).or_else(latest) == Some(node))
-        };
-        found.extend(slots.into_iter().filter(is_there).map(|slot| (service.clone(), slot)));
-    }
-    found
-}
-
-/// Keeps a replica from starting with empty volumes, as after a failed restore. Replicas with an equal cause share their
-/// data, and are released together.
-fn hold(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId, problem: &str) {
-    let volumes = step.state.volume_names(service, slot);
-    let problem = match volumes.is_empty() {
-        true => format!("{problem} ({})", step.state.slot_name(service, slot)),
-        false => problem.to_owned(),
-    };
-    let stopped_for = Some(StopCause::Restore { backup: String::new(), volumes, node, lost: None, problem });
-    let known = step.state.backups_of(service.id, slot);
-    put(step, service.id, slot, ReplicaBackups { stopped_for, incomplete: true, ..known });
-}
-
-/// This includes replicas without a recorded backup, because a restored state may be older than their first one.
-pub(super) fn await_restore(step: &mut ApplyContext<'_>, lost: &Node) {
-    let problem = format!("they were lost with {}", lost.description.name);
-    for (service, slot) in replicas_with_data(step.state, lost.id) {
-        hold(step, &service, slot, lost.id, &problem);
-    }
-}
-
-/// A service that was deployed again during a recovery may have had data of which the restored state knows nothing.
-pub(super) fn await_unknown_data(step: &mut ApplyContext<'_>) {
-    let state = step.state.clone();
-    let Some(open) = state.recovery().filter(|_| state.guards_data()) else { return };
-    for service in state.services().filter(|one| one.created_revision > open.since) {
-        let has_policy = service.spec.backup.is_some() && !service.spec.mode.is_job();
-        for slot in (1..=service.spec.replicas().filter(|_| has_policy).unwrap_or(0)).map(Slot::Number) {
-            if state.data_node(service.id, slot).is_none() && state.data_records(service, slot).is_empty() {
-                let problem = "they are newer than the cluster backup, and no node has them";
-                hold(step, service, slot, NodeId::from_random(0), problem);
-            }
-        }
-    }
-}
-
-/// The replica of an adopted instance has left its lost node after the cluster backup, so it does not lack data.
-pub(super) fn stop_awaiting(step: &mut ApplyContext<'_>, adopted: &Instance) {
-    let known = step.state.backups_of(adopted.service, adopted.slot);
-    if let Some(StopCause::Restore { backup, node, .. }) = &known.stopped_for
-        && backup.is_empty()
-        && step.state.guards_data()
-        && step.state.node(*node).is_none()
-    {
-        let known = ReplicaBackups { stopped_for: None, incomplete: false, ..known };
-        put(step, adopted.service, adopted.slot, known);
-    }
-}
-
-/// Keeps the older data of a node that was rolled back from superseding its backups.
-pub(super) fn suspend(step: &mut ApplyContext<'_>, node: NodeId) {
-    for (service, slot) in replicas_with_data(step.state, node) {
-        let known = step.state.backups_of(service.id, slot);
-        put(step, service.id, slot, ReplicaBackups { last: None, ..known });
-    }
 }
 
 /// Returns the updated backup record.
@@ -346,38 +269,6 @@ mod tests {
             cluster.accept(change(service, VolumeChange::Loaded { problem: problem.to_owned() }));
             let known = cluster.state.backups_of(service, SLOT);
             assert_eq!((known.unread.as_deref(), known.lacks_data()), (None, lacks_data));
-        }
-    }
-
-    #[test]
-    fn a_replica_whose_node_is_removed_during_a_recovery_waits_for_its_data() {
-        use skein_common::service::{Mount, MountKind};
-
-        use crate::{FeatureLevel, command::RecoveryCommand};
-
-        for (level, is_recovery, waits) in [
-            (FeatureLevel::FIFTH, true, true),
-            (FeatureLevel::FIFTH, false, false),
-            (FeatureLevel::FOURTH, true, false),
-        ] {
-            let (mut cluster, mut db) = (Cluster::new(1), spec("db"));
-            cluster.state.level = level;
-            let (source, target) = ("data".to_owned(), "/data".to_owned());
-            db.container.mounts.push(Mount {
-                kind: MountKind::Volume,
-                source,
-                target,
-                read_only: false,
-                options: Default::default(),
-            });
-            let service = cluster.create(db);
-            cluster.settle();
-            if is_recovery {
-                cluster.accept(CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: EPOCH }));
-            }
-            cluster.accept(CommandKind::DeleteNode { id: cluster.node("n1"), expected: None, force: true });
-            let known = cluster.state.backups_of(service, SLOT);
-            assert_eq!((known.stopped_for.is_some(), known.lacks_data()), (waits, waits), "{level:?}");
         }
     }
 

@@ -220,6 +220,7 @@ fn level_of_recovery(command: &RecoveryCommand) -> FeatureLevel {
     match command {
         RecoveryCommand::Open { .. } | RecoveryCommand::Finish { .. } => FeatureLevel::SECOND,
         RecoveryCommand::MarkAhead { .. }
+        | RecoveryCommand::MarkSaved { .. }
         | RecoveryCommand::ResetIncarnation { .. }
         | RecoveryCommand::ResetTime { .. } => FeatureLevel::FIFTH,
     }

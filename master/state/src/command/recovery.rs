@@ -33,6 +33,8 @@ pub enum RecoveryCommand {
     ResetIncarnation { node: NodeId, drawn_from: Revision },
     /// Records that the node's history differs from the masters' after `common`; `None` = it no longer does.
     MarkAhead { node: NodeId, common: Option<Revision> },
+    /// Records that the node's agent has this revision on its disk.
+    MarkSaved { node: NodeId, revision: Revision },
     /// Returns cluster time to a corrected clock. Skipped unless `to` is earlier.
     ResetTime { to: Timestamp },
 }

@@ -64,3 +64,11 @@ fn resets_load() {
     let bytes = golden("reset_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
     assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
 }
+
+#[test]
+fn saved_revisions_load() {
+    let mark = RecoveryCommand::MarkSaved { node: NodeId::from_random(11), revision: Revision(4) };
+    let commands = [Command::by(Actor::User, CommandKind::Recovery(mark))];
+    let bytes = golden("saved_revision_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
+    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+}

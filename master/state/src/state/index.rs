@@ -258,6 +258,7 @@ impl ClusterState {
     pub(crate) fn drop_node(&mut self, id: NodeId) -> Option<Arc<Node>> {
         let node = self.nodes.remove(&id)?;
         self.pressures.remove(&id);
+        self.saved_revisions.remove(&id);
         // The node's local volumes are lost. If it rejoins with them, they are stale.
         for slot in self.slots_at_home(id) {
             self.note_former_copy(slot, id);

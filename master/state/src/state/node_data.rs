@@ -35,7 +35,7 @@ pub struct DataRecord {
     pub used_at: Timestamp,
     /// See [`skein_common::instance::ObservedVolume::origin`]; `None` = not known yet.
     pub origin: Option<String>,
-    /// When the volume turned out to have been deleted outside Skein.
+    /// When the volume turned out to have been deleted or rolled back outside Skein.
     pub recreated_at: Option<Timestamp>,
 }
 
@@ -74,6 +74,22 @@ impl ClusterState {
     #[must_use]
     pub fn tracks_data(&self) -> bool {
         self.level >= FeatureLevel::FOURTH
+    }
+
+    /// Whether to record that the node's agent has saved this revision. An agent can be ahead of restored masters.
+    #[must_use]
+    pub fn needs_saved_revision(&self, node: NodeId, saved: Revision) -> bool {
+        self.guards_data()
+            && saved <= self.revision
+            && saved > self.saved_revisions.get(&node).copied().unwrap_or_default()
+            && self.data.values().flatten().any(|record| record.node == node)
+    }
+
+    /// Whether an agent that knows only this revision has lost one that it had saved. Agents before version 0.5 report
+    /// none.
+    #[must_use]
+    pub fn is_rolled_back(&self, node: NodeId, seen: Revision) -> bool {
+        seen != Revision::default() && self.saved_revisions.get(&node).is_some_and(|saved| seen < *saved)
     }
 
     /// All data on the node, most urgent first.

@@ -72,6 +72,8 @@ pub(super) struct Stored {
     sizes: Vec<(ServiceId, Arc<ServiceSizing>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pressures: Vec<(NodeId, NodePressure)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    saved_revisions: Vec<(NodeId, Revision)>,
     #[serde(default)]
     pools: Vec<Arc<Pool>>,
     #[serde(default)]
@@ -148,6 +150,7 @@ impl From<ClusterState> for Stored {
             demand: state.demand.iter().map(|((service, _), demand)| (*service, demand.clone())).collect(),
             sizes: state.sizes.into_iter().collect(),
             pressures: state.pressures.into_iter().collect(),
+            saved_revisions: state.saved_revisions.into_iter().collect(),
             pools: state.pools.values().cloned().collect(),
             alerts: state.alerts,
             acme: state.acme,
@@ -192,6 +195,7 @@ impl From<Stored> for ClusterState {
         state.specs.extend(stored.specs.into_iter().map(|s| ((s.service, s.generation), s.spec)));
         state.sizes.extend(stored.sizes);
         state.pressures.extend(stored.pressures);
+        state.saved_revisions.extend(stored.saved_revisions);
         state.created_networks.extend(stored.networks);
         state.retained_owners.0.extend(stored.owners);
         state.pools.extend(stored.pools.into_iter().map(|pool| (pool.id, pool)));

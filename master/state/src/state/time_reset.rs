@@ -66,9 +66,16 @@ impl ClusterState {
         self.guards_data() && now.since(self.time) > MIN_ERROR / 2
     }
 
+    /// Whether a time must come from a wrong clock. Only a cluster that [keeps its time current](Self::needs_time) can
+    /// tell.
+    #[must_use]
+    pub fn is_in_future(&self, at: Timestamp) -> bool {
+        self.guards_data() && at.since(self.time) > MIN_ERROR
+    }
+
     /// Backups keep their dates after a reset. One from the future would postpone the next backup until then.
     pub(crate) fn plausible_time(&self, at: Timestamp) -> Timestamp {
-        if self.guards_data() && at.since(self.time) > MIN_ERROR { self.time } else { at }
+        if self.is_in_future(at) { self.time } else { at }
     }
 
     /// Whether the masters' clocks show that a recent jump of cluster time was an error.

@@ -1,0 +1,42 @@
+//! Records which revision the agent of a node with data has on its disk, so that a later Hello reveals a snapshot.
+//!
+//! Invariant: only a revision that the agent has reported as durable is recorded, so a power failure is no rollback.
+
+use std::time::{Duration, Instant};
+
+use skein_common::{NodeId, Revision};
+use skein_master_state::{
+    Command, CommandKind,
+    command::{Actor, RecoveryCommand},
+};
+
+use super::SessionContext;
+use crate::status::CallError;
+
+/// Limits the commands during a deployment, when an agent saves after each change of its assignments.
+const MIN_INTERVAL: Duration = Duration::from_mins(1);
+
+#[derive(Default)]
+pub(super) struct SavedRevision {
+    /// The report that was last considered, and when.
+    checked: Option<(Revision, Instant)>,
+}
+
+impl SavedRevision {
+    pub(super) async fn record(
+        &mut self,
+        context: &SessionContext,
+        node: NodeId,
+        revision: Revision,
+    ) -> Result<(), CallError> {
+        if self.checked.is_some_and(|(known, at)| known == revision || at.elapsed() < MIN_INTERVAL) {
+            return Ok(());
+        }
+        self.checked = Some((revision, Instant::now()));
+        if context.store.snapshot().needs_saved_revision(node, revision) {
+            let kind = CommandKind::Recovery(RecoveryCommand::MarkSaved { node, revision });
+            context.store.propose(Command::by(Actor::Agent(node), kind)).await?.outcome?;
+        }
+        Ok(())
+    }
+}
