@@ -163,10 +163,8 @@ impl BackupManager {
     pub async fn load_history(&self, plan: &BackupPlan) {
         let cluster = self.0.store.snapshot().cluster_id();
         let mut stored = plan.target.list().await.unwrap_or_default().into_iter();
-        let last = stored.find(|one| one.is_scheduled_for(cluster)).map(|one| one.header.created_at);
         let now = self.0.store.now();
-        // Otherwise a backup taken while the clock was ahead would count as recent until real time caught up with it.
-        let last = last.map(|last| last.min(now));
+        let last = stored.find(|one| one.counts_for(cluster, now)).map(|one| one.header.created_at.min(now));
         *self.history() = BackupHistory { last, since: Some(now), ..BackupHistory::default() };
     }
 
@@ -234,7 +232,7 @@ impl BackupManager {
         let partial = folder::TemporaryBackupFile::write(folder, &header, key, &state).map_err(failed)?;
         warn_of_violations(partial.verify(key)?);
         partial.finish(&header).map_err(failed)?;
-        if let Err(error) = folder::delete_expired(folder, header.cluster) {
+        if let Err(error) = folder::delete_expired(folder, &header) {
             let folder = folder.display();
             tracing::warn!(%folder, error = &error as &dyn Error, "cannot delete old backups");
         }
@@ -267,7 +265,7 @@ impl BackupManager {
             }
         }
         stored.push(StoredBackup { file, bytes, header: header.clone() });
-        for old in stored::expired(stored, header.cluster) {
+        for old in stored::expired(stored, header.cluster, header.created_at) {
             if let Err(error) = folder.delete(&old.file).await {
                 tracing::warn!(error = &error as &dyn Error, "cannot delete old backups");
                 break;

@@ -9,7 +9,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_common::ClusterId;
 use skein_master_backup::{BackupError, Header, file};
 use skein_master_state::ClusterState;
 use skein_os::durable_file::StagedFile;
@@ -43,9 +42,9 @@ pub(super) fn list(folder: &Path) -> io::Result<Vec<StoredBackup>> {
     Ok(newest_first(found))
 }
 
-/// Deletes the scheduled backups of this cluster that are no longer needed.
-pub(super) fn delete_expired(folder: &Path, cluster: Option<ClusterId>) -> io::Result<()> {
-    for one in expired(list(folder)?, cluster) {
+/// Deletes the scheduled backups that the latest one of their cluster has made unnecessary.
+pub(super) fn delete_expired(folder: &Path, latest: &Header) -> io::Result<()> {
+    for one in expired(list(folder)?, latest.cluster, latest.created_at) {
         fs::remove_file(folder.join(one.file))?;
     }
     Ok(())
@@ -88,7 +87,7 @@ impl TemporaryBackupFile {
 mod tests {
     use std::time::Duration;
 
-    use skein_common::Timestamp;
+    use skein_common::{ClusterId, Timestamp};
 
     use super::*;
 
@@ -117,7 +116,7 @@ mod tests {
         let mut own: Vec<String> = (2..42).map(|day| save(&folder, &header(1, day, true))).collect();
         // The file name is irrelevant.
         fs::rename(folder.join(&own[0]), folder.join("renamed")).unwrap();
-        delete_expired(&folder, Some(ClusterId::from_random(1))).unwrap();
+        delete_expired(&folder, &header(1, 41, true)).unwrap();
         own.reverse();
         let kept: Vec<String> = list(&folder).unwrap().into_iter().map(|one| one.file).collect();
         assert_eq!(kept[..7], own[..7]);
@@ -146,5 +145,15 @@ mod tests {
                 .unwrap(),
         );
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn backups_from_the_future_displace_no_others() {
+        let folder = tempfile::tempdir().unwrap();
+        for day in (0..7).chain(100..140) {
+            save(folder.path(), &header(1, day, true));
+        }
+        delete_expired(folder.path(), &header(1, 6, true)).unwrap();
+        assert_eq!(list(folder.path()).unwrap().len(), 47);
     }
 }

@@ -69,7 +69,7 @@ pub(super) async fn run(
     now: Timestamp,
 ) -> Result<(), RestoreTestError> {
     let stored = target.list().await?;
-    let newest = stored.into_iter().find(|one| one.is_scheduled_for(cluster));
+    let newest = stored.into_iter().find(|one| one.counts_for(cluster, now));
     let newest = newest.ok_or_else(|| RestoreTestError::Missing { target: target.to_string() })?;
     let content = target.read(&newest).await?;
     let StoredBackup { file, .. } = newest;

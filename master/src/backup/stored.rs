@@ -3,12 +3,18 @@
 //! Invariant: a file's header is authoritative, not its name. Only scheduled backups of the same cluster are ever
 //! deleted.
 
-use std::io::{Read, Seek};
+use std::{
+    io::{Read, Seek},
+    time::Duration,
+};
 
-use skein_common::ClusterId;
+use skein_common::{ClusterId, Timestamp};
 use skein_master_backup::{BackupError, Header, file, retention};
 use skein_master_state::invariant;
 use skein_security::ClusterKey;
+
+/// How far the clocks of successive leaders may differ.
+const CLOCK_TOLERANCE: Duration = Duration::from_mins(10);
 
 /// A backup in a directory or bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +31,11 @@ impl StoredBackup {
     pub fn is_scheduled_for(&self, cluster: Option<ClusterId>) -> bool {
         self.header.scheduled && self.header.cluster == cluster
     }
+
+    /// A backup from the future was taken while a clock was wrong, so it neither is the latest nor displaces others.
+    pub(super) fn counts_for(&self, cluster: Option<ClusterId>, now: Timestamp) -> bool {
+        self.is_scheduled_for(cluster) && self.header.created_at.since(now) <= CLOCK_TOLERANCE
+    }
 }
 
 pub(super) fn newest_first(mut found: Vec<StoredBackup>) -> Vec<StoredBackup> {
@@ -33,8 +44,12 @@ pub(super) fn newest_first(mut found: Vec<StoredBackup>) -> Vec<StoredBackup> {
 }
 
 /// Returns the scheduled backups of this cluster that are no longer needed.
-pub(super) fn expired(mut stored: Vec<StoredBackup>, cluster: Option<ClusterId>) -> Vec<StoredBackup> {
-    stored.retain(|one| one.is_scheduled_for(cluster));
+pub(super) fn expired(
+    mut stored: Vec<StoredBackup>,
+    cluster: Option<ClusterId>,
+    now: Timestamp,
+) -> Vec<StoredBackup> {
+    stored.retain(|one| one.counts_for(cluster, now));
     let expired = retention::expired(stored.iter().map(|one| one.header.created_at));
     stored.retain(|one| expired.contains(&one.header.created_at));
     stored

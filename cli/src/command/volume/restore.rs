@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use clap::builder::NonEmptyStringValueParser;
@@ -14,6 +14,9 @@ use skein_proto::v1::{
 
 use super::{ProgressMeter, ended_early};
 use crate::{app::App, command::each, completion, failure::Failure, time_argument};
+
+/// A backup that is dated further in the future was taken while a clock was wrong.
+const CLOCK_TOLERANCE: Duration = Duration::from_mins(10);
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
@@ -121,7 +124,10 @@ async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Resu
     let joined = app.api.node(node).await?;
     let (node, joined) = (skein_output::node::name(&joined), text::instant(joined.created_at.as_ref()));
     let mut backups = app.api.volume_backups("", false).await?.backups;
-    backups.sort_by_key(|backup| text::instant(backup.created_at.as_ref()));
+    let limit = Some(skein_os::clock::now() + CLOCK_TOLERANCE);
+    let true_date =
+        |backup: &VolumeBackup| text::instant(backup.created_at.as_ref()).filter(|at| Some(*at) <= limit);
+    backups.sort_by_key(true_date);
     let replica = |backup: &VolumeBackup| match backup.slot {
         0 => format!("{}.{}", backup.service, backup.node),
         slot => format!("{}.{slot}", backup.service),
@@ -137,7 +143,7 @@ async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Resu
     );
     latest.retain(|name, backup| {
         backup.node == node
-            && text::instant(backup.created_at.as_ref()) < joined
+            && true_date(backup) < joined
             && !settled.contains(name)
             && services.iter().any(|service| skein_output::service::name(service) == backup.service)
     });

@@ -82,14 +82,16 @@ pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapsh
         return None;
     }
     let own = snapshots.iter().filter(|one| one.is_of_replica(state, replica));
-    let latest = own.max_by_key(|one| (one.is_local(state), one.created_at))?;
+    let has_true_date = |one: &Snapshot| !state.is_in_future(one.created_at);
+    let latest = own.max_by_key(|one| (one.is_local(state), has_true_date(one), one.created_at))?;
     // An agent may have saved these very volumes without the masters learning of it.
     let node = state.data_node(service, slot).filter(|node| state.node_name(*node) == latest.node);
     let mut there = state.instances_in(service, slot).filter(|one| node.is_some() && one.node == node);
     let mut records = state.data_records(state.service(service)?, slot).iter();
     let was_recreated =
         records.any(|record| Some(record.node) == node && record.recreated_at > Some(latest.created_at));
-    if latest.is_local(state) && !was_recreated && there.any(|one| one.created_at < latest.created_at) {
+    let was_running = has_true_date(latest) && there.any(|one| one.created_at < latest.created_at);
+    if latest.is_local(state) && !was_recreated && was_running {
         return None;
     }
     let name = state.slot_name(state.service(service)?, slot);

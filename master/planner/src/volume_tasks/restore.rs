@@ -224,9 +224,10 @@ impl VolumePlanner {
     ) -> Result<Transition, String> {
         let (state, replica) = (&*self.state, (restore.service, restore.slot));
         let own = snapshots.iter().filter(|one| one.is_local(state) && one.is_of_replica(state, replica));
-        let (latest, service) = choose(own, "", None)
+        // The age of a backup from the future is unknown.
+        let (latest, service) = choose(own.filter(|one| !state.is_in_future(one.created_at)), "", None)
             .zip(state.service(restore.service))
-            .ok_or("the repository has no backup of it")?;
+            .ok_or("the repository has no backup of it, or only ones that are dated in the future")?;
         let since = restore.lost.and_then(|lost| state.node(lost)).map_or(self.now, |node| node.liveness_at);
         if !self.policy(service.id).is_some_and(|policy| policy.allows_restore_from(since, latest.created_at))
         {

@@ -81,7 +81,7 @@ impl RestoreRequest<'_> {
             "" => one.is_local(state),
             cluster => one.cluster == cluster,
         });
-        let Some(whole) = choose(of_cluster, self.backup_id, self.at) else {
+        let Some(whole) = choose(of_cluster.clone(), self.backup_id, self.at) else {
             return Err(
                 match choose(backups.iter().filter(|one| !one.is_local(state)), self.backup_id, self.at) {
                     Some(other) => RestoreError::OtherCluster { name, cluster: other.cluster.clone() },
@@ -89,6 +89,14 @@ impl RestoreRequest<'_> {
                 },
             );
         };
+        let is_implied = self.backup_id.is_empty() && self.at.is_none() && of_cluster.count() > 1;
+        if is_implied && state.is_in_future(whole.created_at) {
+            let (id, at) = (whole.id.get(..8).unwrap_or(&whole.id), whole.created_at);
+            return Err(RestoreError::Rejected(format!(
+                "backup {id} of {name} is dated in the future ({at}), so the latest one is unknown: add --at 0s to \
+                 ignore such backups, or select one from skein volume backups {name} with --backup ID"
+            )));
+        }
         let exact = whole.volumes.iter().find(|name| *name == self.volume).cloned();
         let wanted = exact.unwrap_or_else(|| format!("{}_{}", whole.stack, self.volume));
         let mut backup = whole.clone();

@@ -13,6 +13,7 @@ use skein_master_state::{
 
 use super::{
     catalog::{choose, unrestored},
+    restore_request::{RestoreError, RestoreRequest},
     *,
 };
 use crate::testing::{Cluster, EPOCH, Planning as _, replicated};
@@ -266,4 +267,71 @@ fn a_backup_is_chosen_by_time_or_id() {
     assert_eq!(chosen("", Some(9)), None);
     assert_eq!(chosen("x", None), Some("x"));
     assert_eq!(chosen("ab", None), None, "the prefix is ambiguous");
+}
+
+fn from_the_future() -> Snapshot {
+    Snapshot { id: "future".to_owned(), created_at: EPOCH + Duration::from_hours(720), ..snapshot() }
+}
+
+#[test]
+fn a_backup_from_the_future_is_restored_only_on_request() {
+    let (leader, backups) = (Leader::new(), [from_the_future(), snapshot()]);
+    let select = |request: RestoreRequest<'_>, backups| {
+        request.select(&leader.0.state, "db.1".to_owned(), backups, true).map(|backup| backup.id)
+    };
+    let implied = select(RestoreRequest::default(), &backups);
+    assert!(matches!(&implied, Err(RestoreError::Rejected(why)) if why.contains("--at 0s")), "{implied:?}");
+    assert_eq!(
+        select(RestoreRequest { at: Some(leader.0.now), ..Default::default() }, &backups).unwrap(),
+        "b"
+    );
+    assert_eq!(select(RestoreRequest { backup_id: "fu", ..Default::default() }, &backups).unwrap(), "future");
+    assert_eq!(select(RestoreRequest::default(), &backups[..1]).unwrap(), "future", "there is no other");
+}
+
+#[test]
+fn a_failover_ignores_a_backup_from_the_future() {
+    let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data"]));
+    let rule = skein_common::service::NodeLossRestore {
+        after: Duration::from_mins(10),
+        max_age: Some(Duration::from_hours(1)),
+    };
+    spec.backup = Some(Box::new(BackupPolicy {
+        cron: "@hourly".to_owned(),
+        on_node_loss: Some(rule),
+        ..BackupPolicy::default()
+    }));
+    let service = leader.deploy(spec);
+    leader.complete(TaskStep::Opening);
+    leader.complete(TaskStep::Saving);
+    let (volumes, path) = (Vec::new(), String::new());
+    let work = RestoreWork { service, slot: SLOT, backup: None, volumes, path, lost: None };
+    leader.submit(VolumeWork::Restore(work), leader.runs_on(service).unwrap()).unwrap();
+    let planner = leader.planner();
+    let task = planner.tasks.active().find(|task| task.step == TaskStep::Opening).unwrap();
+    let done = StepResult::Done { snapshots: vec![from_the_future(), snapshot()], warnings: Vec::new() };
+    let next = planner.report(task.id, task.version, done).unwrap().update.task.unwrap();
+    assert!(
+        matches!(&next.work, VolumeWork::Restore(work) if work.backup == Some(snapshot().source())),
+        "{next:?}"
+    );
+}
+
+#[test]
+fn an_older_instance_proves_nothing_after_a_wrong_clock_or_a_rollback() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(with_volumes("db", &["data"]));
+    let node = leader.runs_on(db).unwrap();
+    let name = leader.0.state.node_name(node);
+    let is_suspended = |leader: &Leader, created_at| {
+        unrestored(&leader.0.state, (db, SLOT), &[Snapshot { node: name.clone(), created_at, ..snapshot() }])
+            .is_some()
+    };
+    let taken_at = leader.0.now + Duration::from_mins(1);
+    assert!(!is_suspended(&leader, taken_at) && is_suspended(&leader, from_the_future().created_at));
+    leader.0.pass(Duration::from_mins(2));
+    let drawn_from = leader.0.state.node(node).unwrap().modified_revision;
+    let reset = skein_master_state::command::RecoveryCommand::ResetIncarnation { node, drawn_from };
+    leader.0.accept(CommandKind::Recovery(reset));
+    assert!(is_suspended(&leader, taken_at));
 }
