@@ -78,15 +78,19 @@ impl NodeContacts {
     pub fn reject(&self, node: NodeId, rejection: AgentRejection) {
         let mut rejections = self.rejections.lock();
         match (rejections.get(&node), rejection) {
-            (Some(AgentRejection::OutdatedMasters { .. }), _) | (Some(_), AgentRejection::UnknownKey) => {}
+            (Some(AgentRejection::OutdatedMasters { .. }), _)
+            | (Some(_), AgentRejection::UnknownKey | AgentRejection::RenewedKey) => {}
             _ => _ = rejections.insert(node, rejection),
         }
     }
 
     pub fn reject_key_from(&self, source: IpAddr, state: &ClusterState) {
-        let source = source.to_canonical().to_string();
-        for node in state.nodes().filter(|node| node.description.address == source) {
-            self.reject(node.id, AgentRejection::UnknownKey);
+        for node in state.nodes() {
+            let key = state.access().node_keys.get(&node.id);
+            let key_left = key.map_or(Duration::MAX, |key| key.expires_at.since(state.time()));
+            if let Some(rejection) = AgentRejection::of_unknown_key(node, key_left, source) {
+                self.reject(node.id, rejection);
+            }
         }
     }
 
