@@ -28,6 +28,7 @@ use crate::{
     plan::{LocalFacts, NodePlan, literal},
     routes,
     saved::SavedNetwork,
+    tunnel::Tunnel,
 };
 
 const LOCK: &str = "/run/skein-network.lock";
@@ -288,10 +289,22 @@ fn route_mtu(plan: Option<&NodePlan>) -> u16 {
 /// # Errors
 /// The checkpoint cannot be read, or the kernel rejects a change.
 pub fn uninstall(data_dir: &Path, node: NodeId, stop_containers: impl FnOnce()) -> io::Result<bool> {
+    let Some((plan, _lock)) = installed_plan(data_dir, node)? else { return Ok(false) };
+    stop_containers();
+    DataPath::remove(&plan).map(|()| true)
+}
+
+/// Removes only the tunnel of the stopped agent with this data directory.
+///
+/// # Errors
+/// The checkpoint cannot be read, or the kernel rejects the change.
+pub fn disconnect(data_dir: &Path, node: NodeId) -> io::Result<()> {
+    installed_plan(data_dir, node)?.map_or(Ok(()), |_locked| Tunnel::remove())
+}
+
+fn installed_plan(data_dir: &Path, node: NodeId) -> io::Result<Option<(NodePlan, File)>> {
     let saved = SavedNetwork::load(data_dir)?;
     let plan = saved.and_then(|saved| NodePlan::new(&saved.view, node, &LocalFacts::default()));
     // Without the lock, the kernel's state belongs to another agent, or this user cannot have created it.
-    let Some((plan, _lock)) = plan.and_then(|plan| Some((plan, lock().ok()?))) else { return Ok(false) };
-    stop_containers();
-    DataPath::remove(&plan).map(|()| true)
+    Ok(plan.and_then(|plan| Some((plan, lock().ok()?))))
 }

@@ -34,7 +34,7 @@ mod tunnel;
 mod veth;
 
 pub use self::{
-    controller::{NetworkConfig, NetworkController, uninstall},
+    controller::{NetworkConfig, NetworkController, disconnect, uninstall},
     data_path::DataPath,
     handle::{NetworkHandle, NetworkProgress, NetworkTask},
     host_ports::{HostPorts, is_port_taken},

@@ -1,11 +1,11 @@
 //! Takes a machine out of service that the masters have rejected as a copy of a running node.
 //!
-//! Invariant: containers are stopped, but nothing is deleted. The rejection outlasts a reboot, so the copy neither
-//! restarts them from its checkpoint nor takes the node over while the original is disconnected.
+//! Invariant: the tunnel and the containers are stopped, but no data is deleted. The rejection outlasts a reboot, so the
+//! copy neither restarts them from its checkpoint nor takes the node over while the original is disconnected.
 
 use std::{
     error::Error,
-    fmt,
+    fmt, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -13,6 +13,7 @@ use std::{
 use futures_util::future::join_all;
 use skein_common::{ClusterId, NodeId, service::DEFAULT_STOP_GRACE};
 use skein_os::durable_file;
+use tokio::task::spawn_blocking;
 
 use crate::runtime::{ContainerRuntime, Owner, RuntimeError};
 
@@ -51,6 +52,12 @@ impl DuplicateFence {
         if let Some(Err(error)) = directory.map(|directory| durable_file::replace(directory, MARKER, b"")) {
             tracing::warn!(error = &error as &dyn Error, "failed to record that this node is a duplicate");
         }
+        if let Err(error) = self.remove_tunnel().await {
+            tracing::error!(
+                error = &error as &dyn Error,
+                "failed to remove the tunnel of this duplicate node"
+            );
+        }
         if let Some(cluster) = cluster
             && let Err(error) = self.stop_containers(Owner { cluster, node: self.node }).await
         {
@@ -60,6 +67,12 @@ impl DuplicateFence {
             );
         }
         DuplicateNode { marker: directory.unwrap_or(Path::new("")).join(MARKER) }
+    }
+
+    /// The tunnel has the original's key. Each packet, even a keepalive, would divert the original's traffic to the copy.
+    async fn remove_tunnel(&self) -> io::Result<()> {
+        let (Some(directory), node) = (self.directory.clone(), self.node) else { return Ok(()) };
+        spawn_blocking(move || skein_agent_network::disconnect(&directory, node)).await?
     }
 
     async fn stop_containers(&self, owner: Owner) -> Result<(), RuntimeError> {
