@@ -1,6 +1,7 @@
 //! Keeps the logs of removed containers in the agent's data directory, one file for each container.
 //!
-//! Invariant: the archive never keeps a container from being removed, and holds nothing in memory while it is idle.
+//! Invariant: the archive never keeps a container from being removed, and holds nothing in memory while it is idle. An
+//! empty file stands for a log that could not be archived, because it needs no space.
 //!
 //! See `log_archive` in `agent/core` for retention, and `session/log_tasks` for the requests of masters.
 
@@ -22,6 +23,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use skein_agent_core::log_archive::{ArchiveName, LogOrigin, retain, size_within_disk_limit};
 use skein_common::{
+    Timestamp,
     logs::{LogsConfig, SCAN_LIMIT},
     monitoring::SamplingSettings,
 };
@@ -52,6 +54,9 @@ const COPY_LIMIT: Duration = Duration::from_secs(10);
 const QUEUE_LIMIT: Duration = Duration::from_secs(30);
 /// The removal of a container does not wait longer, even if the disk hangs.
 const SAVE_LIMIT: Duration = Duration::from_secs(60);
+const MARK_LIMIT: Duration = Duration::from_secs(5);
+/// The separate size limit for empty files, which allows about 2,000 of them.
+const MAX_MARKER_BYTES: u64 = 64 << 20;
 /// Shorter than the interval of the image cleanup, so that logs are deleted before images.
 const PRUNE_EVERY: Duration = Duration::from_secs(30);
 /// The minimum time between two passes over the directory.
@@ -106,10 +111,10 @@ impl LogArchive {
         spawn_blocking(move || work(&this)).await?
     }
 
-    /// Archives a container's log, or logs why it cannot. Returns `false` if the agent is stopping, in which case the
+    /// Archives a container's log, or marks it as missing. Returns `false` if the agent is stopping, in which case the
     /// container must remain for the next run.
     pub(crate) async fn save(self: &Arc<Self>, log: ContainerLog) -> bool {
-        let LogOrigin { service, instance, attempt, .. } = log.origin.clone();
+        let (origin, times) = (log.origin.clone(), log.possible_times());
         let queued_at = tokio::time::Instant::now();
         let saving = timeout(SAVE_LIMIT, async {
             let _permit = self.copies.acquire().await;
@@ -117,10 +122,20 @@ impl LogArchive {
             self.blocking(move |archive| archive.write(log, within)).await
         });
         if let Err(error) = saving.await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            let error = &error as &dyn Error;
-            tracing::warn!(service, %instance, attempt, error, "failed to archive a container's log");
+            let LogOrigin { service, instance, attempt, .. } = origin.clone();
+            tracing::warn!(service, %instance, attempt, error = &error as &dyn Error, "failed to archive a container's log");
+            let marking = self.blocking(move |archive| archive.mark_missing(origin, times));
+            let _disk_is_broken = timeout(MARK_LIMIT, marking).await;
         }
         !self.stop.is_cancelled()
+    }
+
+    /// A copy of the same log takes precedence, because it is larger.
+    fn mark_missing(&self, origin: LogOrigin, (first, last): (Timestamp, Timestamp)) -> io::Result<()> {
+        if self.stop.is_cancelled() {
+            return Ok(());
+        }
+        self.commit(self.directory()?.stage()?, &ArchiveName { origin, first, last, archived_at: now() })
     }
 
     fn write(&self, log: ContainerLog, within: Duration) -> io::Result<()> {
@@ -179,7 +194,7 @@ impl LogArchive {
         let mut sources = Vec::new();
         for name in self.list(&selects)? {
             let path = self.path(&name)?;
-            let open = || Ok(Box::new(ArchiveReader::new(File::open(path)?)?) as Box<dyn LineReader>);
+            let open = move || Ok(open_archive(&path)? as Box<dyn LineReader>);
             sources.push(LogSource {
                 origin: name.origin,
                 first: name.first,
@@ -240,15 +255,27 @@ impl LogArchive {
         let within_limit = disk_limit
             .map_or(u64::MAX, |percent| size_within_disk_limit(stored, disk.used, disk.free, percent));
         let max_bytes = limits.max_size().min(within_limit).min(disk.capacity(stored));
-        let (_, deleted) = retain(files, limits.keep(), max_bytes, now());
+        let (markers, copies) = files.into_iter().partition(|(_, bytes)| *bytes == 0);
+        let (_, mut deleted) = retain(copies, limits.keep(), max_bytes, now());
+        deleted.extend(retain(markers, limits.keep(), MAX_MARKER_BYTES, now()).1);
         deleted.iter().try_for_each(|(name, _)| directory.remove(&name.to_string()))
     }
+}
+
+fn open_archive(path: &Path) -> io::Result<Box<ArchiveReader<File>>> {
+    let file = File::open(path)?;
+    if file.metadata()?.len() == 0 {
+        return Err(io::Error::other(
+            "a container's log was not archived, because the node's disk was full or failing",
+        ));
+    }
+    ArchiveReader::new(file).map(Box::new)
 }
 
 /// Streams an archived log. It occupies no thread while its reader is stalled.
 pub(crate) fn archived_lines(path: PathBuf) -> Lines {
     let read_batch = |(path, reader): (PathBuf, Option<Box<ArchiveReader<File>>>)| {
-        let mut reader = reader.map_or_else(|| ArchiveReader::new(File::open(&path)?).map(Box::new), Ok)?;
+        let mut reader = reader.map_or_else(|| open_archive(&path), Ok)?;
         let lines = Some(reader.next_lines()?).filter(|lines| !lines.is_empty());
         io::Result::Ok(lines.map(|lines| (lines, (path, Some(reader)))))
     };

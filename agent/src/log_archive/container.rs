@@ -41,6 +41,7 @@ pub(crate) type Lines = BoxStream<'static, Result<LogLine, RuntimeError>>;
 pub(crate) struct ContainerLog {
     pub(crate) origin: LogOrigin,
     pub(crate) is_running: bool,
+    finished_at: Option<Timestamp>,
     id: String,
     runtime: Arc<dyn ContainerRuntime>,
 }
@@ -60,12 +61,20 @@ impl ContainerLog {
             instance: identity.instance,
             attempt: identity.attempt,
         };
+        let finished_at =
+            if let ContainerStatus::Exited { finished_at, .. } = status { Some(finished_at) } else { None };
         (status != ContainerStatus::Created).then(|| Self {
             origin,
             is_running: status.is_running(),
+            finished_at,
             id,
             runtime: Arc::clone(runtime),
         })
+    }
+
+    /// The times between which its lines must be. The engine does not report the start of an exited container.
+    pub(super) fn possible_times(&self) -> (Timestamp, Timestamp) {
+        (Timestamp::default(), self.finished_at.unwrap_or_else(now))
     }
 
     pub(crate) fn lines(&self, query: LogQuery) -> Lines {

@@ -209,3 +209,20 @@ fn a_gap_fails_only_the_searches_that_it_may_affect() {
         assert_eq!(errors, expected, "{times:?}, {tail:?}");
     }
 }
+
+#[tokio::test]
+async fn a_log_that_was_not_archived_fails_a_search_even_without_space_for_archives() {
+    let (data, log) = (tempfile::tempdir().unwrap(), container(2).await);
+    let archive = LogArchive::open(Some(data.path()), "n1", CancellationToken::new());
+    // The copy cannot create its file.
+    fs::create_dir_all(data.path().join(DIRECTORY).join("0.staged")).unwrap();
+    assert!(archive.save(log.clone()).await);
+    archive.prune(LogsConfig { keep: None, max_size: Some(1) }, None).unwrap();
+    let found = texts(&archive, Vec::new()).await;
+    assert!(
+        matches!(&found[..], [error] if error.starts_with("error: a container's log was not archived")),
+        "{found:?}"
+    );
+    assert!(archive.save(log).await);
+    assert_eq!(texts(&archive, Vec::new()).await.last().unwrap(), "1", "a later copy takes precedence");
+}

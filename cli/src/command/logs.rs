@@ -141,6 +141,18 @@ pub(super) async fn show(
     app.until_stdout_closes(Box::pin(LogStreamReader::new(app, options, source, previous).run())).await
 }
 
+/// Shows the current containers of some services of a stack in one stream, so that their lines are in time order.
+pub(super) async fn show_services(
+    app: &App,
+    options: &LogOptions,
+    stack: &str,
+    services: Vec<String>,
+) -> Result<(), Failure> {
+    let reader =
+        LogStreamReader::new(app, options, Source::Stack(stack.to_owned()), false).limited_to(services);
+    app.until_stdout_closes(Box::pin(reader.run())).await
+}
+
 /// Returns the latest run of a scheduled job, because the job's output is the output of its runs.
 async fn latest_run(app: &App, job: &Service) -> Result<Source, Failure> {
     let runs = app.api.runs(&job.id).await?;

@@ -1,6 +1,6 @@
 //! `skein compose logs`.
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
 use skein_proto::v1::stream_logs_request::Source;
 
 use super::{deploy::find, project::Project};
@@ -63,13 +63,26 @@ pub async fn show(
         return show(&project.stack, Source::Stack(project.stack.clone()), !deployed.is_empty()).await;
     }
     let names: Vec<_> = keys.iter().map(|key| project.service_name(key)).collect();
-    let shown = names.iter().map(async |name| match find(&deployed, name) {
-        // The output of a schedule is that of its latest run.
-        Some(job) if job.schedule.is_some() && !options.follow => {
-            Box::pin(logs::run(app, logs::LogsArgs { target: name.clone(), options: options.clone() })).await
-        }
-        service => show(name, Source::Service(name.clone()), service.is_some()).await,
-    });
+    // The output of a schedule is that of its latest run.
+    let is_latest_run =
+        |name: &str| !options.follow && find(&deployed, name).is_some_and(|job| job.schedule.is_some());
+    let may_merge = names.len() > 1 && !options.reads_archives();
+    let (merged, separate): (Vec<_>, Vec<_>) = names
+        .iter()
+        .cloned()
+        .partition(|name| may_merge && !is_latest_run(name) && find(&deployed, name).is_some());
+    let mut shown: Vec<LocalBoxFuture<'_, _>> = Vec::new();
+    if !merged.is_empty() {
+        shown.push(Box::pin(logs::show_services(app, options, &project.stack, merged)));
+    }
+    for name in &separate {
+        shown.push(match is_latest_run(name) {
+            true => {
+                Box::pin(logs::run(app, logs::LogsArgs { target: name.clone(), options: options.clone() }))
+            }
+            false => Box::pin(show(name, Source::Service(name.clone()), find(&deployed, name).is_some())),
+        });
+    }
     if options.follow {
         return try_join_all(shown).await.map(drop);
     }

@@ -58,6 +58,7 @@ impl<'a> LogStreamReader<'a> {
             until: args.until.map(Into::into),
             pattern: args.grep.clone().unwrap_or_default(),
             resume: None,
+            services: Vec::new(),
         };
         Self {
             app,
@@ -75,6 +76,12 @@ impl<'a> LogStreamReader<'a> {
 
     pub fn failing_if_empty(self, failure: Failure) -> Self {
         Self { if_empty: Some(failure), ..self }
+    }
+
+    /// Reads only these services of the stack.
+    pub fn limited_to(mut self, services: Vec<String>) -> Self {
+        self.request.services = services;
+        self
     }
 
     /// # Errors
@@ -162,6 +169,10 @@ impl<'a> LogStreamReader<'a> {
             self.cursors.extend(cursors.into_iter().map(|cursor| (cursor.instance_id.clone(), cursor)));
             return Ok(());
         }
+        // A master before version 0.5 sends the whole stack.
+        if self.revision.is_none() && !is_of_services(&message, &self.request.services) {
+            return Ok(());
+        }
         if message.mark() == LogMark::End {
             self.cursors.remove(&message.instance_id);
         } else if let Some(cursor) = self.cursors.get_mut(&message.instance_id) {
@@ -193,6 +204,11 @@ impl<'a> LogStreamReader<'a> {
         // Unreachable nodes have been reported, but a mistyped name is the more likely cause of an empty result.
         self.if_empty.filter(|_| is_empty).or(failure).map_or(Ok(()), Err)
     }
+}
+
+fn is_of_services(message: &StreamLogsResponse, services: &[String]) -> bool {
+    let is_own = |service: &String| message.instance_name.starts_with(&format!("{service}."));
+    services.is_empty() || services.iter().any(is_own)
 }
 
 const fn is_transient(code: Code) -> bool {

@@ -105,6 +105,10 @@ fn line_filter(
     if request.all && (request.follow || request.previous) {
         found.add("all", "cannot be combined with follow or previous");
     }
+    let is_stack = matches!(request.source, Some(Source::Stack(_)));
+    if !request.services.is_empty() && (!is_stack || request.all || request.previous) {
+        found.add("services", "requires stack, and cannot be combined with all or previous");
+    }
     let time = |wire: Option<prost_types::Timestamp>| {
         wire.map(|wire| timestamp_from_wire("until", wire)).transpose()
     };

@@ -11,7 +11,7 @@ use skein_common::{
     instance::{DesiredState, Instance},
     logs::LogPosition,
 };
-use skein_master_state::ClusterState;
+use skein_master_state::{ClusterState, state::Service};
 use skein_proto::v1::{self, LogMark, StreamLogsResponse, stream_logs_request::Source};
 
 use super::choice::{self, Candidate};
@@ -24,6 +24,8 @@ const MAX_SOURCES: usize = 1000;
 enum Services {
     One(ServiceId),
     Stack(String),
+    /// The named services of a stack, and their scheduled runs.
+    Named(String, Vec<String>),
 }
 
 impl Services {
@@ -31,6 +33,22 @@ impl Services {
         match self {
             Self::One(id) => vec![*id],
             Self::Stack(name) => state.services_of_stack(name).map(|service| service.id).collect(),
+            Self::Named(stack, names) => {
+                let is_named = |service: &Service| {
+                    let job =
+                        service.owner.filter(|_| service.purpose.is_none()).and_then(|id| state.service(id));
+                    names.contains(job.map_or(&service.spec.name, |job| &job.spec.name))
+                };
+                state.services_of_stack(stack).filter(|one| is_named(one)).map(|one| one.id).collect()
+            }
+        }
+    }
+
+    fn are_deleted(&self, state: &ClusterState) -> bool {
+        match self {
+            Self::One(id) => state.service(*id).is_none(),
+            Self::Stack(_) => false,
+            Self::Named(_, names) => names.iter().all(|name| state.service_by_name(name).is_none()),
         }
     }
 }
@@ -80,7 +98,10 @@ impl Selection {
                 Err(_) if resumed.is_some() => None,
                 service => Some(Services::One(service?.id)),
             },
-            Some(Source::Stack(name)) if !name.is_empty() => Some(Services::Stack(name.clone())),
+            Some(Source::Stack(name)) if !name.is_empty() => Some(match request.services.is_empty() {
+                true => Services::Stack(name.clone()),
+                false => Services::Named(name.clone(), request.services.clone()),
+            }),
             _ => None,
         };
         let v1::StreamLogsRequest { follow, tail, since, previous, .. } = *request;
@@ -160,8 +181,7 @@ impl Selection {
             }
         }
         self.revision = state.revision();
-        self.followed
-            .take_if(|services| matches!(services, Services::One(id) if state.service(*id).is_none()));
+        self.followed.take_if(|services| services.are_deleted(state));
     }
 
     pub(super) fn update(&mut self, state: &ClusterState) -> SelectionUpdate {
@@ -273,5 +293,23 @@ mod tests {
         };
         assert_eq!(limits(&["shop"]), [["shop"]]);
         assert!(limits(&[]).is_empty());
+    }
+
+    #[test]
+    fn a_stack_can_be_limited_to_some_of_its_services() {
+        let mut cluster = Cluster::new(1);
+        for name in ["shop_db", "shop_web", "shop_worker"] {
+            let mut service = spec(name);
+            service.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+            cluster.create(service);
+        }
+        cluster.settle();
+        let (source, services) =
+            (Some(Source::Stack("shop".to_owned())), ["shop_db", "shop_web"].map(String::from));
+        let request =
+            v1::StreamLogsRequest { source, services: services.to_vec(), follow: true, ..Default::default() };
+        let selection = Selection::new(&cluster.state, &request, ReadScope::default()).unwrap();
+        let read = selection.instances.into_values().map(|one| one.cursor.service_name);
+        assert_eq!(read.collect::<std::collections::BTreeSet<_>>(), services.into());
     }
 }
