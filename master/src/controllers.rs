@@ -1,8 +1,8 @@
-//! The leader's control loops. Each observes the state, makes a decision (in `skein-master-planner` or a sibling crate)
-//! and proposes a command.
+//! The memory that the leader's controllers share with sessions and the API, and the loops that consist mostly of I/O.
 //!
-//! Invariant: every loop is idempotent and runs only while this master is the leader. A missed change or a lost command
-//! is detected by reconciling the state again.
+//! Invariant: every loop is idempotent and runs only while this master is the leader.
+//!
+//! See `skein-master-leader` for the controllers, and `leadership/driver.rs` for their driver.
 
 pub mod alerts;
 pub mod autoscaler;
@@ -10,10 +10,7 @@ pub mod backups;
 pub mod certificates;
 pub mod liveness;
 pub mod observer;
-pub mod planner;
 pub mod pools;
 pub mod reboots;
-pub mod sizing;
 pub mod state_comparison;
 pub mod upgrade;
-pub mod withdrawal;

@@ -6,7 +6,10 @@
 //!
 //! See `master/consensus` for elections.
 
-mod deployments;
+mod driver;
+mod effects;
+mod failure_logs;
+mod inputs;
 mod sources;
 mod time_reset;
 
@@ -16,8 +19,10 @@ use skein_common::ClusterId;
 use skein_common::NodeId;
 use skein_master_consensus::{
     shared::ErasedArc,
+    state_scans,
     store::{MemberNode, MembershipError, Store},
 };
+use skein_master_leader::LeaderSettings;
 use skein_master_metrics::alerting::AlertFacts;
 use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{Command, CommandKind, CommandOutcome, access::AccessCommand, command::Actor};
@@ -32,15 +37,8 @@ use crate::{
     agent_streams::{exec::ExecStreams, log_reads::LogReads, log_transfer::LogTransfers, logs::LogStreams},
     backup::BackupManager,
     controllers::{
-        alerts::{self, LeaderAlerts},
-        autoscaler::{self, LeaderAutoscaling},
-        backups,
-        certificates::CertificateLoop,
-        liveness,
-        observer::Observer,
-        planner::{Planner, StartPull},
-        pools::{LeaderPools, PoolLoop},
-        reboots, sizing, state_comparison, upgrade, withdrawal,
+        alerts::LeaderAlerts, autoscaler::LeaderAutoscaling, backups, certificates::CertificateLoop,
+        observer::Observer, pools::LeaderPools, state_comparison, upgrade,
     },
     images::LeaderImages,
     measurements::{
@@ -132,6 +130,27 @@ struct LeaderConfig {
     services: watch::Sender<Option<ErasedArc<LeaderServices>>>,
 }
 
+impl LeaderConfig {
+    fn settings(&self) -> LeaderSettings {
+        LeaderSettings {
+            liveness: self.liveness.clone(),
+            autoscale_every: self.autoscale_period,
+            full_pass_every: LeaderSettings::FULL_PASS_EVERY,
+            scan_interval: state_scans::interval,
+        }
+    }
+
+    fn providers(&self) -> ProviderContext {
+        ProviderContext {
+            folder: self.provider_dir.clone(),
+            cluster: None,
+            masters: Vec::new(),
+            tokens: Some(PoolJoinTokens::new(self.store.clone(), self.security.clone())),
+            credentials: self.notifier.credentials.clone(),
+        }
+    }
+}
+
 /// The Raft role of this master, with its tasks.
 #[derive(Debug)]
 enum LeadershipRole {
@@ -167,7 +186,7 @@ impl LeadershipSupervisor {
             store,
             liveness,
             forms_routed: false,
-            autoscale_period: autoscaler::DEFAULT_PERIOD,
+            autoscale_period: LeaderSettings::AUTOSCALE_EVERY,
             provider_dir: None,
             notifier: Notifier::default(),
             security: Security::default(),
@@ -292,7 +311,6 @@ async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTaskGroup) {
     let cluster_id = form_cluster(&config.store, config.forms_routed).await;
     record_tls(&config, &tasks).await;
     let observer = Arc::new(Observer::new(config.store.clone()));
-    tasks.spawn_vital("observer", |stop| observer.clone().run(stop));
     let sessions = SessionContext {
         cluster_id,
         term,
@@ -355,14 +373,12 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
 /// Starts the control loops, which stop with the leader's term. Loops that change what runs do not start until an open
 /// recovery has finished.
 fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>) {
-    let LeaderServices { sessions, measurements, metrics, alerts, .. } = &**services;
+    let LeaderServices { sessions, measurements, metrics, .. } = &**services;
     let (store, tasks) = (&config.store, &sessions.tasks);
     let dispatcher = Dispatcher::new(store.clone(), sessions.dispatch.clone());
     tasks.spawn_vital("dispatcher", |stop| dispatcher.run(stop));
-    let (heard, limits) = (sessions.receivers.heard.clone(), config.liveness.clone());
-    tasks.spawn_vital("liveness", |stop| liveness::run(store.clone(), heard, limits, stop));
-    let alerting = alerts::run(store.clone(), measurements.history.clone(), alerts.clone(), tasks.clone());
-    tasks.spawn_vital("alerts", |_| alerting);
+    let controllers = config.settings().observing_controllers(&store.snapshot(), driver::time(services));
+    driver::start(controllers, services, &config.providers());
     let backups = config.backups.clone();
     tasks.spawn_vital("backups", |stop| backups::run(store.clone(), backups, stop));
     tasks.spawn_vital("recorder", |stop| recorder::run(metrics.clone(), stop));
@@ -391,49 +407,22 @@ fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>
 }
 
 /// Starts the control loops that decide what runs, and where.
-fn start_deciding_controllers(config: &LeaderConfig, services: &LeaderServices) {
-    let LeaderServices { sessions, measurements, autoscaler, pools, .. } = services;
+fn start_deciding_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>) {
+    let LeaderServices { sessions, measurements, autoscaler, .. } = &**services;
     let (store, period, tasks) = (&config.store, config.autoscale_period, &sessions.tasks);
-    let (usage, autoscaling) = (measurements.usage.clone(), autoscaler.clone());
-    tasks.spawn_vital("autoscaler", |stop| autoscaler::run(store.clone(), usage, autoscaling, period, stop));
-    tasks.spawn_vital("sizing", |stop| sizing::run(store.clone(), measurements.usage.clone(), stop));
+    let controllers = config.settings().deciding_controllers(&store.snapshot(), driver::time(services));
+    driver::start(controllers, services, &config.providers());
     tasks.spawn_vital("sources", |stop| {
         sources::run(store.clone(), autoscaler.clone(), services.exec.clone(), period, stop)
     });
-    let nodes = store.snapshot().node_count();
-    let grace = config.liveness.grace(nodes) + config.liveness.heartbeat(nodes);
-    tasks.spawn_vital("reboots", |stop| reboots::run(store.clone(), grace, stop));
-    let tokens = PoolJoinTokens::new(store.clone(), config.security.clone());
-    let context = ProviderContext {
-        folder: config.provider_dir.clone(),
-        cluster: None,
-        masters: Vec::new(),
-        tokens: Some(tokens),
-        credentials: config.notifier.credentials.clone(),
-    };
     let certificates = CertificateLoop {
         store: store.clone(),
         security: config.security.clone(),
         served: measurements.certificates.clone(),
-        providers: context.clone(),
+        providers: config.providers(),
     };
     tasks.spawn_vital("certificates", |stop| certificates.run(stop));
-    let pools = PoolLoop::new(store.clone(), pools.clone(), services.log_transfers.clone(), context, grace);
-    tasks.spawn_vital("pools", |stop| pools.run(stop));
-    tasks.spawn_vital("withdrawal", |stop| {
-        withdrawal::run(store.clone(), measurements.conditions.clone(), stop)
-    });
     tasks.spawn_vital("images", |stop| services.images.clone().maintain(stop));
-    let images = services.images.clone();
-    let start_pull: StartPull = Box::new(move |key| {
-        let images = images.clone();
-        Box::pin(async move { (key, images.pull(key).await) })
-    });
-    tasks.spawn_vital("deployments", |stop| deployments::run(sessions.clone(), services.logs.clone(), stop));
-    let sessions = sessions.clone();
-    let confirm = Box::new(move |instances: &[_]| sessions.confirm(instances));
-    let planner = Planner::new(store.clone(), measurements.clone(), start_pull, confirm);
-    tasks.spawn_vital("planner", |stop| planner.run(stop));
 }
 
 /// Records that the cluster requires TLS, for a new cluster that has had a cluster key from the start.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each call is a single attempt with a timeout, and its content depends only on its arguments.
 //!
-//! See `skein-master-metrics` for which receiver is notified when, and `controllers/alerts` for retries.
+//! See `skein-master-metrics` for which receiver is notified when, and `skein-master-leader` for retries.
 
 mod email;
 pub mod leaderless;

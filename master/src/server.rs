@@ -26,6 +26,7 @@ use skein_master_consensus::{
         FatalHandler, MasterVersion, MemberNode, OpenError, RaftTiming, Store, StoreOptions, UPGRADE_DELAY,
     },
 };
+use skein_master_leader::LeaderSettings;
 use skein_master_planner::liveness::LivenessConfig;
 use skein_os::{
     scrape::{self, ScrapePages},
@@ -45,7 +46,6 @@ use self::{
 use crate::{
     backup::{BackupManager, BackupPlan},
     certificates::present_console_certificate,
-    controllers::autoscaler::DEFAULT_PERIOD,
     grpc::{Api, ApiParts, response::watch::WatchSpawner},
     leadership::{self, LeaderHandle, LeadershipSupervisor},
     measurements::{
@@ -154,7 +154,7 @@ impl MasterConfig {
             upgrade_delay: UPGRADE_DELAY,
             liveness: LivenessConfig::default(),
             forms_routed: false,
-            autoscale_period: DEFAULT_PERIOD,
+            autoscale_period: LeaderSettings::AUTOSCALE_EVERY,
             limits: ApiLimits::default(),
             provider_dir: None,
             backup: None,

@@ -4,7 +4,7 @@
 //! survive a leader change is replicated ([`AutoscaleState`]). A missing measurement never reduces the replica count.
 //! Memory use grows only with the number of services.
 //!
-//! See `controllers/autoscaler` in the `master` crate for the loop that runs the passes and proposes their results.
+//! See `skein-master-leader` for the controller that runs the passes and proposes their results.
 
 mod forecasts;
 

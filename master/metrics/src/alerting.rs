@@ -3,8 +3,8 @@
 //! Invariant: alerts, notifications and silences are replicated ([`skein_master_state::alerts`]); metrics are not. A
 //! new leader therefore neither loses an alert nor sends its notification twice.
 //!
-//! Results are plain values. See `controllers/alerts` and `notify` in the `master` crate for how they are proposed and
-//! delivered.
+//! Results are plain values. See `skein-master-leader` for how they are proposed, and `notify` in the `master` crate
+//! for their delivery.
 
 mod default_rules;
 mod evaluation;

@@ -21,7 +21,7 @@ use super::{
     AgentStreams, OPENED_WITHIN,
     logs::{AgentLogs, LogStreams, LogTaskError},
 };
-use crate::{controllers::pools::LogMover, sessions::registry::Mailbox, status::CallError};
+use crate::{sessions::registry::Mailbox, status::CallError};
 
 /// The pool makes no other call in this time.
 const TRANSFER_LIMIT: Duration = Duration::from_secs(60);
@@ -121,9 +121,9 @@ impl LogTransfers {
     }
 }
 
-#[tonic::async_trait]
-impl LogMover for LogTransfers {
-    async fn evacuate(&self, from: NodeId) {
+impl LogTransfers {
+    /// Saves as many logs of a node as possible within a time limit, latest first, before its machine is deleted.
+    pub async fn evacuate(&self, from: NodeId) {
         let state = self.store.snapshot();
         self.finished.lock().retain(|node| state.node(*node).is_some());
         if state.settings().config.logs.keep().is_zero() || !self.finished.lock().insert(from) {

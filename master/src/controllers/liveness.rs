@@ -1,32 +1,19 @@
-//! The failure detector loop: determines which unresponsive nodes are late or down, and proposes the result.
-//!
-//! Invariant: the time since a heartbeat is measured with a monotonic clock that starts with the leader's term, so
-//! heartbeats that a previous leader received do not count.
-//!
-//! See `skein_master_planner::liveness` for the rules for late, down and held nodes.
+//! Collects what sessions learn about the nodes' liveness, for the failure detector.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    error::Error,
+    collections::BTreeSet,
     mem,
     net::IpAddr,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
 use skein_common::NodeId;
-use skein_master_consensus::store::Store;
-use skein_master_planner::liveness::{
-    FailureDetector, LivenessConfig, WITNESSES, rejection::AgentRejection, watched_by,
-};
-use skein_master_state::{ClusterState, Command, CommandKind, command::Actor};
+use skein_master_leader::inputs::Contacts;
+use skein_master_planner::liveness::{WITNESSES, rejection::AgentRejection, watched_by};
+use skein_master_state::ClusterState;
 use skein_proto::v1;
-use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
 
-/// Interval between checks, and thus the maximum extra delay before an unresponsive node is marked as down.
-const JUDGE_EVERY: Duration = Duration::from_millis(250);
 /// The port that witnesses probe. It is above Linux's ephemeral ports and the balancer's spare ports, so it is
 /// normally closed, and within the range that firewalls must allow for host ports.
 const CLOSED_PORT: u32 = 65_500;
@@ -35,15 +22,10 @@ const CLOSED_PORT: u32 = 65_500;
 #[derive(Debug)]
 pub struct NodeContacts {
     started: Instant,
-    nodes: Mutex<HashMap<NodeId, Duration>>,
-    /// The machines that each node last reported as silent, and when.
-    silent_machines: Mutex<HashMap<NodeId, (Vec<NodeId>, Duration)>>,
-    /// Nodes whose agents report an unresponsive container engine.
-    silent_engines: Mutex<BTreeSet<NodeId>>,
+    contacts: Mutex<Contacts>,
     /// Unresponsive nodes whose instances are not replaced because too many nodes failed together, as of the last
     /// check.
     held: Mutex<BTreeSet<NodeId>>,
-    rejections: Mutex<BTreeMap<NodeId, AgentRejection>>,
 }
 
 impl NodeContacts {
@@ -52,31 +34,26 @@ impl NodeContacts {
     pub fn new(state: &ClusterState) -> Self {
         let ahead = state.settings().nodes_ahead.iter().filter(|(node, _)| state.node(**node).is_some());
         let rejections = ahead.map(|(node, &common)| (*node, AgentRejection::OutdatedMasters { common }));
-        Self {
-            started: Instant::now(),
-            nodes: Mutex::default(),
-            silent_machines: Mutex::default(),
-            silent_engines: Mutex::default(),
-            held: Mutex::default(),
-            rejections: Mutex::new(rejections.collect()),
-        }
+        let contacts = Mutex::new(Contacts { rejections: rejections.collect(), ..Contacts::default() });
+        Self { started: Instant::now(), contacts, held: Mutex::default() }
     }
 
-    fn now(&self) -> Duration {
+    /// The monotonic time of this term.
+    pub(crate) fn now(&self) -> Duration {
         self.started.elapsed()
     }
 
     /// Records a message from the node.
     pub fn mark(&self, node: NodeId) {
-        let now = self.now();
-        self.nodes.lock().insert(node, now);
-        self.silent_engines.lock().remove(&node);
-        self.rejections.lock().remove(&node);
+        let mut contacts = self.contacts.lock();
+        contacts.heartbeats.insert(node, self.now());
+        contacts.silent_engines.remove(&node);
+        contacts.rejections.remove(&node);
     }
 
     /// Records why the node's agent has no session, until its next message. An unauthenticated hint replaces nothing.
     pub fn reject(&self, node: NodeId, rejection: AgentRejection) {
-        let mut rejections = self.rejections.lock();
+        let rejections = &mut self.contacts.lock().rejections;
         match (rejections.get(&node), rejection) {
             (Some(AgentRejection::OutdatedMasters { .. }), _)
             | (Some(_), AgentRejection::UnknownKey | AgentRejection::RenewedKey) => {}
@@ -96,12 +73,12 @@ impl NodeContacts {
 
     #[must_use]
     pub fn rejection(&self, node: NodeId) -> Option<AgentRejection> {
-        self.rejections.lock().get(&node).copied()
+        self.contacts.lock().rejections.get(&node).copied()
     }
 
     /// Records a message from a node that cannot run anything because its container engine is unresponsive.
     pub fn mark_engine_silent(&self, node: NodeId) {
-        self.silent_engines.lock().insert(node);
+        self.contacts.lock().silent_engines.insert(node);
     }
 
     /// Records the machines that a node reports as silent, and returns those that it is to watch.
@@ -112,7 +89,7 @@ impl NodeContacts {
         state: &ClusterState,
     ) -> Vec<v1::PeerProbe> {
         let silent = checks.silent_node_ids.iter().take(WITNESSES).filter_map(|id| id.parse().ok()).collect();
-        self.silent_machines.lock().insert(node, (silent, self.now()));
+        self.contacts.lock().witnesses.insert(node, (silent, self.now()));
         let targets = watched_by(state, node).into_iter().map(|peer| v1::PeerProbe {
             node_id: peer.id.to_string(),
             address: peer.description.address.clone(),
@@ -128,58 +105,17 @@ impl NodeContacts {
         self.held.lock().clone()
     }
 
-    fn hold(&self, nodes: &[NodeId]) {
+    pub(crate) fn hold(&self, nodes: &[NodeId]) {
         *self.held.lock() = nodes.iter().copied().collect();
+        tracing::warn!(
+            nodes = nodes.len(),
+            "too many nodes are unresponsive at the same time; their instances will not be replaced"
+        );
     }
 
-    fn take(&self) -> HashMap<NodeId, Duration> {
-        mem::take(&mut *self.nodes.lock())
-    }
-}
-
-/// Runs until `stop`.
-pub async fn run(store: Store, heard: Arc<NodeContacts>, config: LivenessConfig, stop: CancellationToken) {
-    tokio::select! {
-        () = detect_failures(store, &heard, config) => {}
-        () = stop.cancelled() => {}
-    }
-}
-
-async fn detect_failures(store: Store, heard: &NodeContacts, config: LivenessConfig) {
-    let state = store.snapshot();
-    let mut liveness = FailureDetector::new(config, heard.now(), state.nodes().map(AsRef::as_ref));
-    drop(state);
-    let mut ticks = interval(JUDGE_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut held = 0;
-    loop {
-        ticks.tick().await;
-        for (node, at) in heard.take() {
-            liveness.record_heartbeat(node, at);
-        }
-        let reports = mem::take(&mut *heard.silent_machines.lock());
-        for (witness, (silent, at)) in reports {
-            liveness.record_silent_machines(witness, silent, at);
-        }
-        let silent_engines = heard.silent_engines.lock().clone();
-        liveness.set_unresponsive_engines(silent_engines);
-        liveness.set_rejections(heard.rejections.lock().clone());
-        let judgement = liveness.judge(&store.snapshot(), heard.now());
-        if mem::replace(&mut held, judgement.held.len()) != held {
-            heard.hold(&judgement.held);
-            tracing::warn!(
-                nodes = held,
-                "too many nodes are unresponsive at the same time; their instances will not be replaced"
-            );
-        }
-        if judgement.verdicts.is_empty() {
-            continue;
-        }
-        let kind = CommandKind::JudgeNodes { verdicts: judgement.verdicts };
-        let actor = Actor::Controller("liveness".to_owned());
-        let command = Command::by(actor, kind);
-        if let Err(error) = store.propose(command).await {
-            tracing::warn!(error = &error as &dyn Error, "node states not committed; retrying");
-        }
+    pub(crate) fn take(&self) -> Contacts {
+        let mut contacts = self.contacts.lock();
+        let (silent_engines, rejections) = (contacts.silent_engines.clone(), contacts.rejections.clone());
+        mem::replace(&mut *contacts, Contacts { silent_engines, rejections, ..Contacts::default() })
     }
 }
