@@ -91,6 +91,16 @@ fn pure_cores_have_no_io_dependencies() {
         ("master/autoscaler/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/metrics/Cargo.toml", &["skein-common", "skein-master-state", "thiserror"]),
         (
+            "master/leader/Cargo.toml",
+            &[
+                "skein-common",
+                "skein-master-state",
+                "skein-master-planner",
+                "skein-master-autoscaler",
+                "skein-master-metrics",
+            ],
+        ),
+        (
             "master/compose/Cargo.toml",
             &[
                 "skein-common",
