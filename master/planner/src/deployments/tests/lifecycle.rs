@@ -223,6 +223,15 @@ fn the_old_owner_of_a_port_neither_outlasts_a_stop_nor_is_mistaken_for_a_rival()
 }
 
 #[test]
+fn a_stopped_service_does_not_hold_the_old_owner_of_its_port() {
+    let front = |name| publishing(service(name, "v1"), 80, PortPublishing::Ingress { port: Some(8080) });
+    let mut test = Test::deployed(stack([front("blue")]));
+    let created = DeployStack { stopped: ["green".to_owned()].into(), ..stack([front("green")]) };
+    assert_eq!(test.finish(created), Succeeded);
+    assert!(test.cluster.state.service_by_name("blue").is_none());
+}
+
+#[test]
 fn a_service_that_a_stop_has_not_reached_does_not_wait_again() {
     let mut test = Test::deployed(stack([
         service("db", "v1"),

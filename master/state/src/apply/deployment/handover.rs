@@ -44,7 +44,8 @@ fn excludes(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 
 pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services: &[DeployedService]) {
     let mut moved = Vec::new();
-    for new in services {
+    // A stopped service would never take over, so the old one would be held forever.
+    for new in services.iter().filter(|new| step.state.service(new.id).is_some_and(|one| !one.is_stopped())) {
         for (frontend, _) in handovers::frontends(&new.spec) {
             let old = server(before, &frontend).filter(|(from, _)| *from != new.id);
             let old = old.and_then(|(from, port)| Some((step.state.service(from)?.clone(), port)));
