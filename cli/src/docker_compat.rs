@@ -81,6 +81,19 @@ const SPELLINGS: &[DockerEquivalent] = &[
 /// Global options that take a value and may precede the command.
 const WITH_VALUE: [&str; 6] = ["-m", "--master", "--context", "-o", "--output", "--timeout"];
 
+/// Rejects the `-m SIZE` of `docker compose build`, which parses as `--master`.
+pub fn check_build_masters(masters: &[String]) -> Result<(), String> {
+    let is_size = |text: &&String| {
+        let unit =
+            text.trim_start_matches(|one: char| one.is_ascii_digit() || one == '.').to_ascii_lowercase();
+        let number = text.get(..text.len() - unit.len()).unwrap_or_default();
+        number.parse::<f64>().is_ok()
+            && ["", "k", "m", "g", "t"].contains(&unit.trim_end_matches("ib").trim_end_matches('b'))
+    };
+    let Some(size) = masters.iter().find(is_size) else { return Ok(()) };
+    Err(format!("-m {size} is not supported: {}", compose::hint(&["build", "--memory"]).unwrap_or_default()))
+}
+
 /// Returns a hint for a command line that is valid for Docker but not for Skein.
 pub fn hint(words: &[String]) -> Option<String> {
     // `--option=value` and `--option value` are equivalent.
@@ -199,6 +212,17 @@ mod tests {
             let found = hint(&words(typed)).unwrap_or_default();
             assert_eq!(found.lines().last(), Some(format!("next: {next}").as_str()), "{typed}");
         }
+    }
+
+    #[test]
+    fn a_memory_size_is_not_taken_for_a_master() {
+        for size in ["512m", "1.5GB", "2GiB", "1073741824"] {
+            assert!(
+                check_build_masters(&words(size)).is_err_and(|error| error.contains("--builder")),
+                "{size}"
+            );
+        }
+        assert_eq!(check_build_masters(&words("10.0.0.1 10.0.0.1:7070 m1 m 1m.example")), Ok(()));
     }
 
     #[test]

@@ -176,6 +176,9 @@ fn connect(
     environment: BTreeMap<String, String>,
     terminal: &Rc<Terminal>,
 ) -> Result<App, Failure> {
+    if matches!(command, Command::Compose(args) if matches!(args.command, Some(ComposeCommand::Build(_)))) {
+        docker_compat::check_build_masters(&global.master).map_err(Failure::Usage)?;
+    }
     let target = match command {
         Command::Login(args) => args.target()?,
         // A locked master responds only on its local socket.

@@ -25,7 +25,7 @@ const COSMETIC: &[(&str, &str)] = &[
     ("run", "--quiet-build --quiet-pull --rm"),
     ("up", "--menu --no-color --quiet-build --quiet-pull -y --yes"),
 ];
-/// Another name of `--no-prefix`; and `--master`, with which a memory size fails as an unreachable address.
+/// Another name of `--no-prefix`; and `--master`, which rejects a memory size once it is parsed.
 const OTHER_NAMES: &[(&str, &str)] = &[("logs", "--no-log-prefix"), ("build", "-m")];
 
 fn run(program: &Path, line: &str) -> Result<Output> {
