@@ -85,10 +85,10 @@ pub async fn images(
         let (cause, error) = match unresolved(service) {
             _ if handled.contains(&name) => continue,
             Some((cause, error)) => (cause, error.as_str()),
-            None if Box::pin(local::is_never_pulled(app, &service.spec, known)).await? => {
-                (Unresolved::NeverPulled, "")
-            }
-            None => continue,
+            None => match Box::pin(local::never_pulled(app, &service.spec, known)).await? {
+                Some(cause) => (cause, ""),
+                None => continue,
+            },
         };
         handled.insert(name.clone());
         if let Some(reference) = Box::pin(local::offer(app, &service.spec, &name, cause)).await? {

@@ -125,11 +125,11 @@ pub(super) async fn start(
     let controls_stops = !options.stopped.is_empty() || options.stop_timeout.is_some();
     if controls_stops && app.api.stop_stack(probe).await?.is_none() {
         return Err(Failure::Failed(
-            "create, --no-start and --timeout require all masters to run 0.5\nnext: skein cluster status"
+            "deploying a stopped service or with --timeout requires all masters to run 0.5\nnext: skein cluster status"
                 .to_owned(),
         ));
     }
-    let request = v1::DeployStackRequest {
+    let mut request = v1::DeployStackRequest {
         prune: options.prune,
         stopped: options.stopped.clone(),
         stop_timeout: options.stop_timeout.map(duration_to_wire),
@@ -141,6 +141,9 @@ pub(super) async fn start(
         validate_only: options.dry_run,
         ..Default::default()
     };
+    if options.if_unchanged {
+        request.plan_etag = Box::pin(transaction::etag_of(app, stack, known, request.clone())).await?;
+    }
     let response = match Box::pin(transaction::submit(app, stack, request)).await? {
         Submission::Accepted(response) => response,
         Submission::Unsupported(why) if controls_stops => return Err(Failure::Failed(why)),

@@ -4,12 +4,16 @@
 //! provides the image, and only for a platform that the service can run on.
 
 use skein_common::{
-    image::{is_pushed, is_unknown_to_registry, with_tag},
+    cause::EngineCause,
+    image::{is_pushed, with_tag},
     service::{PullPolicy, ServiceSpec},
 };
 use skein_compose::stack::image_pins::{DeployedSpecs, ResolvedImage};
-use skein_output::{service::state, text::printable};
-use skein_proto::v1::{ResolveImageRequest, ResolveImageResponse, RunState, Service};
+use skein_output::{
+    service::{is_run, state},
+    text::printable,
+};
+use skein_proto::v1::{Instance, ResolveImageRequest, ResolveImageResponse, RunState, Service};
 
 use super::{docker, platform, push, spec_of};
 use crate::{app::App, failure::Failure};
@@ -27,7 +31,7 @@ pub enum Unresolved {
     LookupFailed,
     /// The stack runs a digest of this repository, whose registry now fails or denies access, as after a token expires.
     Unavailable,
-    /// `pull_policy: never` rules out the registry, and a node may lack the image.
+    /// `pull_policy: never` rules out the registry, and a node lacks the image.
     NeverPulled,
 }
 
@@ -42,14 +46,15 @@ impl Unresolved {
         let mut running = deployed.values().map(|spec| &spec.container.image);
         let was_available =
             running.any(|other| other.contains('@') && repository(other) == repository(image));
-        let is_absent = is_unknown_to_registry(&lookup.error) && !lookup.error.contains("denied");
+        let is_unknown = EngineCause::UnknownImage.matches(&lookup.error);
+        let is_absent = is_unknown && !EngineCause::AccessDenied.matches(&lookup.error);
         match (lookup.on_nodes, lookup.error.as_str()) {
             _ if is_pushed(image) => Some(Self::Pushed),
             _ if image.contains('@') => None,
             (true, "") => Some(Self::OnNode),
             (_, error) if was_available && !error.is_empty() && !is_absent => Some(Self::Unavailable),
             (true, _) | (false, "") => None,
-            (false, error) if is_unknown_to_registry(error) => Some(Self::NotInRegistry),
+            (false, _) if is_unknown => Some(Self::NotInRegistry),
             (false, _) => Some(Self::LookupFailed),
         }
     }
@@ -67,22 +72,22 @@ impl Unresolved {
     }
 }
 
-/// Whether the service is [`Unresolved::NeverPulled`]. `known` are the stack's deployed services.
+/// Why a node cannot get the image of a service with `pull_policy: never`. `known` are the stack's deployed services.
 ///
 /// # Errors
 /// When no master responds.
-pub async fn is_never_pulled(app: &App, service: &ServiceSpec, known: &[Service]) -> Result<bool, Failure> {
+pub async fn never_pulled(
+    app: &App,
+    service: &ServiceSpec,
+    known: &[Service],
+) -> Result<Option<Unresolved>, Failure> {
     let image = &service.container.image;
-    // The local image may differ from the one that these run.
-    let works = |one: &Service| {
-        state(one) != RunState::Failing && spec_of(one).is_some_and(|spec| spec.container.image == *image)
-    };
     if service.container.pull != PullPolicy::Never
         || image.contains('@')
-        || known.iter().any(works)
+        || has_run(app, image, known).await?
         || docker::inspect(&with_tag(image)).await.is_none()
     {
-        return Ok(false);
+        return Ok(None);
     }
     let constraints = service.placement.constraints.iter().map(ToString::to_string).collect();
     let request = ResolveImageRequest {
@@ -91,13 +96,35 @@ pub async fn is_never_pulled(app: &App, service: &ServiceSpec, known: &[Service]
         constraints,
         ..Default::default()
     };
-    Ok(a_node_may_lack(&app.api.resolve_image(request).await?, app.api.nodes().await?.len()))
+    Ok(lack_on_nodes(&app.api.resolve_image(request).await?))
 }
 
-/// An image that was built or loaded on a node is what `pull_policy: never` is for, so it is never replaced.
-fn a_node_may_lack(lookup: &ResolveImageResponse, nodes: usize) -> bool {
-    let is_from_registry = !(lookup.reference.is_empty() && lookup.error.is_empty());
-    is_from_registry && (nodes > 1 || !lookup.on_nodes)
+/// Whether a service works with its node's image of this name, from which the local one may differ.
+async fn has_run(app: &App, image: &str, known: &[Service]) -> Result<bool, Failure> {
+    let uses_image = |one: &&Service| spec_of(one).is_some_and(|spec| spec.container.image == image);
+    let had_container = |one: &Instance| {
+        one.image == image && one.observed.as_ref().is_some_and(|observed| !observed.container_id.is_empty())
+    };
+    for service in known.iter().filter(uses_image).filter(|one| !is_run(one)) {
+        let works = match state(service) {
+            RunState::Failing => false,
+            RunState::Ready | RunState::Completed | RunState::Scheduled => true,
+            _ => app.api.instances(&service.id, "").await?.iter().any(had_container),
+        };
+        if works {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn lack_on_nodes(lookup: &ResolveImageResponse) -> Option<Unresolved> {
+    let is_built_on_node = lookup.on_nodes && lookup.reference.is_empty() && lookup.error.is_empty();
+    lookup.missing_on_nodes.then_some(if is_built_on_node {
+        Unresolved::OnNode
+    } else {
+        Unresolved::NeverPulled
+    })
 }
 
 /// Returns the reference of the pushed image; `None` = the local Docker has none that may be used.
@@ -147,20 +174,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_that_is_never_pulled_is_sent_unless_the_nodes_have_their_own() {
-        for (reference, error, on_nodes, nodes, expected) in [
-            ("", "pull access denied", false, 1, true),
-            ("app:1@sha256:0", "", true, 2, true),
-            ("app:1@sha256:0", "", true, 1, false),
-            ("", "", true, 2, false),
+    fn an_image_that_is_never_pulled_is_offered_only_if_a_node_lacks_it() {
+        for (reference, error, on_nodes, missing_on_nodes, expected) in [
+            ("", "pull access denied", false, true, Some(Unresolved::NeverPulled)),
+            ("app:1@sha256:0", "", true, true, Some(Unresolved::NeverPulled)),
+            ("app:1@sha256:0", "", true, false, None),
+            ("", "", true, true, Some(Unresolved::OnNode)),
+            ("", "", true, false, None),
         ] {
             let lookup = ResolveImageResponse {
                 reference: reference.into(),
                 error: error.into(),
                 on_nodes,
+                missing_on_nodes,
                 ..Default::default()
             };
-            assert_eq!(a_node_may_lack(&lookup, nodes), expected, "{lookup:?} on {nodes}");
+            assert_eq!(lack_on_nodes(&lookup), expected, "{lookup:?}");
         }
     }
 

@@ -54,6 +54,7 @@ impl LeaderImages {
             }
         }
         let (mut response, mut nodes) = (v1::ResolveImageResponse::default(), Vec::new());
+        let mut is_local = false;
         while let Some(inspection) = inspections.next().await {
             let (node, found) = match inspection {
                 (node, Ok(Ok(found))) => (node, found),
@@ -65,10 +66,12 @@ impl LeaderImages {
                 (_, Ok(Err(_))) => continue,
             };
             response.on_nodes |= found.origin() != ImageOrigin::Unspecified;
-            if found.origin() == ImageOrigin::Local {
-                return v1::ResolveImageResponse { on_nodes: true, ..Default::default() };
-            }
+            response.missing_on_nodes |= found.origin() == ImageOrigin::Unspecified;
+            is_local |= found.origin() == ImageOrigin::Local;
             nodes.push(node);
+        }
+        if is_local {
+            return v1::ResolveImageResponse { error: String::new(), ..response };
         }
         let limit = if response.on_nodes { RESOLVE_CACHED_LIMIT } else { RESOLVE_LIMIT };
         for node in nodes.into_iter().take(RESOLVING_NODES) {

@@ -56,6 +56,17 @@ pub async fn a_pull_reaches_runs_first_and_services_with_the_next_up() -> Result
     compose("down").await?;
     compose("pull").await?;
     ensure!(image_after("up -d").await? == second);
+
+    cluster.log_in("ann", &["--role", "operator"]).await?;
+    let push = format!("SKEIN_CONTEXTS=/mnt/ann.toml skein image push --stack shop {LATEST}");
+    cluster
+        .node("n1")?
+        .run(&format!("docker tag skein-sample:v1 {LATEST} && {push} && docker rmi {LATEST}"))
+        .await?;
+    let pushed = image_after("up -d").await?;
+    ensure!(compose("--dry-run up -d --pull always").await?.contains("would be updated"));
+    ensure!(pushed != second && image_after("up -d").await? == pushed);
+    ensure!(image_after("up -d --pull always").await? == second && image_after("up -d").await? == second);
     compose("down").await?;
     cluster.finish(&[]).await
 }

@@ -1,6 +1,6 @@
 //! Tests that the flags of `skein compose` have their effect, with the real CLI and in-memory engines.
 
-use std::{fs, time::Duration};
+use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
 use anyhow::{Result, ensure};
 use skein_agent_core::container::ContainerHealth;
@@ -30,8 +30,10 @@ impl Shop {
     /// Returns the output, or the errors if the command fails.
     async fn run(&self, line: &str) -> Result<Result<String, String>> {
         let (words, master) = (Vec::from_iter(line.split(' ')), self.cluster.api_address(0));
-        let output =
-            process::run("skein", &words, &[("SKEIN_MASTERS", &master)], self.directory.path()).await?;
+        // The only `docker` is the one that a test writes to the directory.
+        let path = self.directory.path().to_string_lossy();
+        let environment = [("SKEIN_MASTERS", master.as_str()), ("PATH", &*path)];
+        let output = process::run("skein", &words, &environment, self.directory.path()).await?;
         Ok(if output.status.success() {
             Ok(String::from_utf8(output.stdout)?)
         } else {
@@ -62,7 +64,7 @@ async fn create_stops_only_services_whose_containers_change() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_recreate_still_removes_orphans_and_waits() -> Result<()> {
-    let shop = Shop::up("db: { image: 'a:1' }, old: { image: 'a:1' }").await?;
+    let shop = Shop::up("db: { image: 'a:1', scale: 2 }, old: { image: 'a:1' }").await?;
     shop.write("db: { image: 'a:2' }")?;
     shop.succeeds("compose up -d --no-recreate --remove-orphans").await?;
     assert_eq!(shop.succeeds("compose ps --format {{.Service}}={{.Image}}").await?, "db=a:1\n");
@@ -76,10 +78,110 @@ async fn no_recreate_still_removes_orphans_and_waits() -> Result<()> {
     shop.cluster.stop().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_recreate_starts_stopped_services_with_their_settings() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.succeeds("compose stop").await?;
+    shop.write("db: { image: 'a:2' }, web: { image: 'a:2', depends_on: [db] }")?;
+    shop.succeeds("compose create --no-recreate db").await?;
+    shop.succeeds("compose --dry-run up --no-recreate").await?;
+    assert_eq!(shop.succeeds("compose ps --services --status running").await?, "");
+    shop.succeeds("compose up -d --no-recreate").await?;
+    let running = shop.succeeds("compose ps --status running --format {{.Service}}={{.Image}}").await?;
+    assert_eq!(running, "db=a:1\nweb=a:2\n");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn attached_up_fails_if_its_service_fails_after_the_deployment() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.write("db: { image: 'a:1' }, check: { image: 'a:1', restart: 'no' }")?;
+    let engine = shop.cluster.engine("n1")?;
+    engine.set_faults(|faults| faults.exit_after = Some((Duration::from_secs(3), 7)));
+    shop.fails("compose up check", "check").await?;
+    engine.set_faults(|faults| faults.exit_after = Some((Duration::from_secs(1), 0)));
+    shop.succeeds("compose up --no-recreate check").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_run_does_not_execute_pre_start_steps() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.write("db: { image: 'a:1' }, web: { image: 'a:1', pre_start: [{ command: migrate }] }")?;
+    shop.succeeds("compose run -d web shell").await?;
+    shop.cluster.containers_running(2).await?;
+    assert!(!shop.succeeds("events").await?.contains("pre-start"));
+    shop.fails("compose up -d --wait-timeout 2", "pre_start step 1").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_run_does_not_switch_off_a_service_that_is_deployed_concurrently() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    let (other, master) = (tempfile::tempdir()?, shop.cluster.api_address(0));
+    let file = shop.directory.path().join("compose.yaml");
+    let (file, environment) = (file.to_string_lossy(), [("SKEIN_MASTERS", master.as_str())]);
+    for round in 0..8 {
+        let key = format!("web{round}");
+        shop.write(&format!("{key}: {{ image: 'a:1' }}"))?;
+        let (run, up) = (["compose", "-f", &file, "run", "-d", &key], format!("compose up -d {key}"));
+        tokio::try_join!(shop.succeeds(&up), process::run("skein", &run, &environment, other.path()))?;
+        shop.cluster.ready(&format!("shop_{key}"), 1).await?;
+    }
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cp_does_not_skip_a_replica_that_has_exited() -> Result<()> {
+    let shop = Shop::up("web: { image: 'a:1', scale: 2, restart: 'no' }").await?;
+    let replicas = shop.cluster.ready("shop_web", 2).await?;
+    for first in replicas.iter().filter(|one| one.slot == 1) {
+        shop.cluster.end_container(first, 1).await?;
+    }
+    wait_for_health(&shop, "").await?;
+    shop.fails("compose cp .env web:/tmp", "shop_web.1 is not running").await?;
+    shop.fails("compose cp web:/etc/hosts .", "shop_web.1 is not running").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_never_pulled_image_is_sent_if_a_node_lacks_it_and_no_service_has_run_it() -> Result<()> {
+    let mut shop = Shop::up("db: { image: 'old:1', pull_policy: never }").await?;
+    shop.succeeds("compose stop").await?;
+    shop.cluster.add_agent(&[]).await?;
+    shop.write(
+        "db: { image: 'old:1', pull_policy: never }, web: { image: 'new:1', pull_policy: never }, \
+         cache: { image: 'everywhere:1', pull_policy: never }",
+    )?;
+    shop.succeeds("compose create web").await?;
+    for image in ["old:1", "new:1"] {
+        shop.cluster.engine("n2")?.remove_image(image);
+    }
+    // This Docker has built every image, and exports none.
+    let docker = shop.directory.path().join("docker");
+    fs::write(&docker, "#!/bin/sh\n[ $1 = image ] && echo '[{\"Id\": \"sha256:0\"}]'")?;
+    fs::set_permissions(&docker, fs::Permissions::from_mode(0o755))?;
+    shop.succeeds("compose create db cache").await?;
+    shop.fails("compose create web", "cannot export new:1").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restart_skips_services_that_are_not_deployed() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.write("db: { image: 'a:1' }, web: { image: 'a:1' }")?;
+    assert_eq!(shop.succeeds("compose restart web").await?, "");
+    shop.fails("compose restart wbe", "did you mean web").await?;
+    shop.fails("compose start web", "has not deployed web").await?;
+    shop.succeeds("compose down").await?;
+    shop.succeeds("compose restart").await?;
+    shop.cluster.stop().await
+}
+
 async fn wait_for_health(shop: &Shop, health: &str) -> Result<()> {
     wait::until("ps shows the health", Duration::from_secs(30), async || {
         let shown =
-            shop.succeeds("compose ps --format {{.Health}}").await.map_err(|error| error.to_string())?;
+            shop.succeeds("compose ps -a --format {{.Health}}").await.map_err(|error| error.to_string())?;
         wait::expect(shown.lines().any(|line| line == health), || shown.clone())
     })
     .await

@@ -44,4 +44,7 @@ pub struct DeploymentOptions {
     pub stopped: Vec<String>,
     #[arg(skip)]
     pub stop_timeout: Option<Duration>,
+    /// Fail if a listed service has changed since the command read it.
+    #[arg(skip)]
+    pub if_unchanged: bool,
 }

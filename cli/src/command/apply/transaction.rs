@@ -1,13 +1,22 @@
 //! Sends a whole stack to the masters in one call.
 
 use prost::Message as _;
-use skein_compose::{Stack, StackFile};
-use skein_output::text::{bytes, printable};
+use skein_compose::{STACK_LABEL, Stack, StackFile};
+use skein_output::{
+    service::name,
+    text::{bytes, printable},
+};
 use skein_proto::{MAX_DEPLOYMENT_BYTES, v1};
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::files;
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::{ApiRejection, Failure},
+};
+
+/// The reason with which a deployment is rejected after a concurrent change.
+pub const STALE_PLAN: &str = "STALE_PLAN";
 
 /// What became of a deployment.
 pub enum Submission {
@@ -25,6 +34,53 @@ pub async fn submit(
     stack: &Stack,
     options: v1::DeployStackRequest,
 ) -> Result<Submission, Failure> {
+    let submission = send(app, stack, options).await?;
+    if let Submission::Accepted(response) = &submission {
+        for warning in &response.warnings {
+            app.terminal.print_stderr(&printable(&stack.locate_warning(warning).to_string()));
+        }
+    }
+    Ok(submission)
+}
+
+/// Returns an etag that is valid only while the services of `stack` are as in `known`.
+///
+/// # Errors
+/// As [`submit`], or with [`STALE_PLAN`] if they have already changed.
+pub async fn etag_of(
+    app: &App,
+    stack: &Stack,
+    known: &[v1::Service],
+    options: v1::DeployStackRequest,
+) -> Result<String, Failure> {
+    let etag = match send(app, stack, v1::DeployStackRequest { validate_only: true, ..options }).await? {
+        Submission::Accepted(response) => response.plan_etag,
+        Submission::Unsupported(_) => String::new(),
+    };
+    // The etag covers the changes from now on, and this comparison the earlier ones.
+    let current = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+    let mut names = stack.services.iter().map(|one| &one.spec.name);
+    let Some(name) = names.find(|name| version(known, name) != version(&current, name)) else {
+        return Ok(etag);
+    };
+    let status =
+        Status::failed_precondition(format!("{name} was changed concurrently: check it, then retry"));
+    Err(Failure::Refused(ApiRejection { reason: STALE_PLAN.to_owned(), ..status.into() }))
+}
+
+fn version<'a>(
+    services: &'a [v1::Service],
+    wanted: &str,
+) -> Option<(&'a str, Option<&'a v1::ServiceSpec>, bool)> {
+    let service = services.iter().find(|one| name(one) == wanted && !one.deleting)?;
+    Some((&service.id, service.spec.as_ref(), service.stopped))
+}
+
+/// Like [`submit`], but prints no warnings.
+///
+/// # Errors
+/// As [`submit`].
+pub async fn send(app: &App, stack: &Stack, options: v1::DeployStackRequest) -> Result<Submission, Failure> {
     let wire = |files: &[StackFile]| files.iter().map(|file| (&file.spec).into()).collect();
     let mut request = v1::DeployStackRequest {
         stack: stack.name.clone(),
@@ -51,12 +107,7 @@ pub async fn submit(
         )));
     }
     match app.api.deploy_stack(request).await {
-        Ok(response) => {
-            for warning in &response.warnings {
-                app.terminal.print_stderr(&printable(&stack.locate_warning(warning).to_string()));
-            }
-            Ok(Submission::Accepted(Box::new(response)))
-        }
+        Ok(response) => Ok(Submission::Accepted(Box::new(response))),
         Err(Failure::Refused(refusal))
             if refusal.code == Code::Unimplemented || refusal.reason == "UPGRADE_INCOMPLETE" =>
         {

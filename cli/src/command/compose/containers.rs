@@ -111,12 +111,14 @@ pub async fn running(
     let mut found = running_in(app, project, slice::from_ref(key)).await?;
     found.retain(|one| index.is_none_or(|index| one.slot == index));
     if found.is_empty() {
-        let replica = index.map(|index| format!("replica {index} of ")).unwrap_or_default();
-        return Err(Failure::Failed(format!(
-            "{replica}{key} is not running\nnext: skein compose ps -a {key}"
-        )));
+        return Err(not_running(key, index));
     }
     Ok(found)
+}
+
+fn not_running(key: &str, index: Option<u32>) -> Failure {
+    let replica = index.map(|index| format!("replica {index} of ")).unwrap_or_default();
+    Failure::Failed(format!("{replica}{key} is not running\nnext: skein compose ps -a {key}"))
 }
 
 async fn running_in(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>, Failure> {
@@ -161,16 +163,44 @@ pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(
         .await
 }
 
+/// The running containers of the first `most` replicas; at least one. A copy must not silently miss a replica.
+fn replicas_for_copy<'a>(
+    key: &str,
+    all: &'a [Instance],
+    index: Option<u32>,
+    most: usize,
+) -> Result<Vec<&'a Instance>, Failure> {
+    let selected: Vec<_> = all.iter().filter(|one| index.is_none_or(|index| one.slot == index)).collect();
+    let mut found = Vec::new();
+    for replica in selected.chunk_by(|one, other| one.name == other.name).take(most) {
+        let before = found.len();
+        found.extend(replica.iter().copied().filter(|one| ps::state(one) == "running"));
+        if found.len() == before {
+            let choice =
+                if selected.len() > replica.len() { "select a replica with --index, or " } else { "" };
+            return Err(Failure::Failed(format!(
+                "{} is not running\nnext: {choice}see skein compose ps -a {key}",
+                replica[0].name
+            )));
+        }
+    }
+    if found.is_empty() { Err(not_running(key, index)) } else { Ok(found) }
+}
+
 pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failure> {
-    let locations = async |text: &str| match CopyLocation::parse(text) {
+    let locations = async |text: &str, most: usize| match CopyLocation::parse(text) {
         CopyLocation::Container { target, path } => {
-            let found = running(app, project, &target.to_owned(), args.index).await?;
+            let mut all = Vec::new();
+            for service in project.existing(app, &[target.to_owned()]).await? {
+                all.extend(ps::containers(app, &service).await?);
+            }
+            let found = replicas_for_copy(target, &all, args.index, most)?;
             Ok::<_, Failure>(found.iter().map(|one| format!("{}:{path}", one.id)).collect())
         }
         CopyLocation::Local(_) | CopyLocation::Standard => Ok(vec![text.to_owned()]),
     };
     let (source, destinations) =
-        (locations(&args.source).await?.remove(0), locations(&args.destination).await?);
+        (locations(&args.source, 1).await?.remove(0), locations(&args.destination, usize::MAX).await?);
     if source == "-" && destinations.len() > 1 {
         return Err(Failure::Usage(
             "standard input can be copied to only one replica: add --index".to_owned(),

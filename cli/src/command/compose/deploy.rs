@@ -56,7 +56,7 @@ pub struct DeployArgs {
     /// Replace the containers even if nothing has changed
     #[arg(long)]
     pub force_recreate: bool,
-    /// Leave the services alone that are running
+    /// Start the services that exist without updating them
     #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes"])]
     pub no_recreate: bool,
     /// Replace the containers, and give them empty anonymous volumes
@@ -174,7 +174,9 @@ pub async fn prepare(
         Some("never") => ResolveWhen::Never,
         _ => ResolveWhen::Changed,
     };
-    if resolve != ResolveWhen::Always {
+    if resolve == ResolveWhen::Always {
+        pull::pull_over_pushed(app, stack, build == BuildWhen::Always, dry_run).await?;
+    } else {
         pull::pin_pulled(app, stack, build == BuildWhen::Always).await?;
     }
     if !matches!(args.pull.as_deref(), Some("never" | "missing" | "if_not_present")) {
@@ -243,7 +245,7 @@ pub async fn to_stop(
         ..Default::default()
     };
     if !kept.is_empty()
-        && let Submission::Accepted(response) = Box::pin(transaction::submit(app, &trial, request)).await?
+        && let Submission::Accepted(response) = Box::pin(transaction::send(app, &trial, request)).await?
     {
         kept.retain(|name| {
             let [before, after] = [known, &response.services].map(|all| find(all, name).and_then(spec_of));
@@ -264,16 +266,17 @@ fn omit(stack: &mut Stack, services: &[Service]) {
     stack.select(&others, false);
 }
 
-/// Returns the deployment, unless there is nothing left to wait for.
+/// Returns the deployment, unless there is nothing left to wait for. One that `starts` nothing keeps the completions.
 pub async fn submit(
     app: &App,
     stack: &mut Stack,
     mut known: Vec<Service>,
     args: &DeployArgs,
     options: &DeploymentOptions,
+    starts: bool,
 ) -> Result<Option<Deployment>, Failure> {
-    // A deployment that starts nothing must keep the completions, and a restored state has those of its backup.
-    let reruns = options.stopped.is_empty() && !app.api.status().await?.recovery_open;
+    // A restored state has the completions of its backup.
+    let reruns = starts && !app.api.status().await?.recovery_open;
     let obsolete = renew(stack, &known, args, reruns);
     check_no_command(&obsolete, &known)?;
     if options.dry_run {

@@ -61,17 +61,16 @@ pub async fn kill(app: &App, project: &Project, args: &KillArgs) -> Result<(), F
 }
 
 pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(), Failure> {
-    let (stack, services) = prepare_start(app, project, &args.names, true).await?;
-    let request = v1::StartStackRequest {
-        stack: project.stack.clone(),
-        services: names(&services),
-        options: Some(start_options(&stack)),
-        ..Default::default()
-    };
-    let started = match app.api.start_stack(request).await? {
-        Some(started) => started,
-        None => older_masters::start(app, &stack, &services, false).await?,
-    };
+    let (mut stack, services) = selection(app, project, &args.names, true).await?;
+    project.deployed(app, &args.names).await?;
+    if services.is_empty() {
+        return Err(Failure::Failed(format!(
+            "project {} is not deployed\nnext: skein compose up -d",
+            project.stack
+        )));
+    }
+    transfer::files(app, &mut stack).await?;
+    let started = request_start(app, &stack, &services).await?;
     let seconds = if args.wait_timeout == 0 { u32::MAX } else { args.wait_timeout };
     let wait = WaitArgs { detach: false, wait_timeout: Duration::from_secs(seconds.into()) };
     warn_of_missing_replicas(app, &stack, &services, &started);
@@ -79,6 +78,20 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
     // An earlier command may have started the others, and been interrupted.
     let others = services.iter().filter(|one| args.wait && started.iter().all(|new| new.id != one.id));
     progress::wait(app, others.map(WaitGoal::running).collect(), &wait).await
+}
+
+/// Returns the services that were not running. The files of `stack` must have been sent.
+pub async fn request_start(app: &App, stack: &Stack, services: &[Service]) -> Result<Vec<Service>, Failure> {
+    let request = v1::StartStackRequest {
+        stack: stack.name.clone(),
+        services: names(services),
+        options: Some(start_options(stack)),
+        ..Default::default()
+    };
+    match app.api.start_stack(request).await? {
+        Some(started) => Ok(started),
+        None => older_masters::start(app, stack, services, false).await,
+    }
 }
 
 /// The masters do not start a service that was deployed without replicas, as by `run`, whatever the files say.
@@ -97,7 +110,19 @@ fn warn_of_missing_replicas(app: &App, stack: &Stack, deployed: &[Service], star
 }
 
 pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result<(), Failure> {
-    let (stack, services) = prepare_start(app, project, &args.names, false).await?;
+    let (mut stack, services) = selection(app, project, &args.names, false).await?;
+    // As with Docker Compose, this is no error.
+    let absent =
+        stack.services.iter().filter(|one| services.iter().all(|known| name(known) != one.spec.name));
+    for key in absent.map(|one| &one.key).filter(|_| services.is_empty() || !args.names.is_empty()) {
+        app.terminal.print_stderr(&format!(
+            "warning: {key} is not deployed: start it with skein compose up -d {key}"
+        ));
+    }
+    if services.is_empty() {
+        return Ok(());
+    }
+    transfer::files(app, &mut stack).await?;
     let request = v1::RestartStackRequest {
         stack: project.stack.clone(),
         services: names(&services),
@@ -171,24 +196,16 @@ async fn existing(app: &App, project: &Project, keys: &[String]) -> Result<Vec<S
     Ok(services)
 }
 
-/// Sends the project's files. Returns the selected part of the project, and its deployed services.
-async fn prepare_start(
+/// Returns the selected part of the project, and its deployed services.
+async fn selection(
     app: &App,
     project: &Project,
     keys: &[String],
     with_dependencies: bool,
 ) -> Result<(Stack, Vec<Service>), Failure> {
-    let mut stack = project.read(app, keys, with_dependencies)?;
-    project.deployed(app, keys).await?;
+    let stack = project.read(app, keys, with_dependencies)?;
     let mut services = project.deployed(app, &[]).await?;
     services.retain(|service| stack.services.iter().any(|one| one.spec.name == name(service)));
-    if services.is_empty() {
-        return Err(Failure::Failed(format!(
-            "project {} is not deployed\nnext: skein compose up -d",
-            project.stack
-        )));
-    }
-    transfer::files(app, &mut stack).await?;
     Ok((stack, services))
 }
 

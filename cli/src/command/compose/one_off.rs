@@ -23,13 +23,16 @@ use super::{
 use crate::{
     app::App,
     command::{
-        apply::{self, files},
+        apply::{self, DeploymentOptions, files, transaction::STALE_PLAN},
         run::{self, RunOptions},
     },
     failure::Failure,
     images::spec_of,
     transfer,
 };
+
+/// How often the deployment is tried while others change the project.
+const MAX_ATTEMPTS: u32 = 5;
 
 /// Start a service's dependencies, and run a command in a new container of the service
 ///
@@ -204,21 +207,31 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         spec.container.image = image;
     }
     let spec = args.job(&spec);
-    // A build can take minutes, in which somebody else may have started these services.
-    let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
-    let needed = args.needed(&stack, &known);
-    stack.select(&needed, false);
-    let has_new_secrets = send_files(app, &mut stack, &spec, &known).await?;
-    for own in stack.services.iter_mut().filter(|one| args.keys().contains(&one.key)) {
-        make_idle(&mut own.spec, args.overrides.publishes());
+    let (mut has_new_secrets, mut attempts) = (false, 1);
+    let (part, options, started) = loop {
+        // A build can take minutes, in which somebody else may have started these services.
+        let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        let mut part = stack.clone();
+        part.select(&args.needed(&stack, &known), false);
+        has_new_secrets |= send_files(app, &mut part, &spec, &known).await?;
+        let mut options = DeploymentOptions { if_unchanged: true, ..settings.options() };
+        for own in part.services.iter_mut().filter(|one| args.keys().contains(&one.key)) {
+            make_idle(&mut own.spec, args.overrides.publishes());
+            // The steps would run even without replicas. Without the steps, the next deployment could fall back to
+            // this version before they have run.
+            options.stopped.extend((!own.spec.pre_start.is_empty()).then(|| own.spec.name.clone()));
+        }
+        match Box::pin(deploy::submit(app, &mut part, known, &settings, &options, true)).await {
+            Err(Failure::Refused(why)) if why.reason == STALE_PLAN && attempts < MAX_ATTEMPTS => {
+                attempts += 1
+            }
+            result => break (part, options, result?),
+        }
+    };
+    if let Some(started) = started {
+        apply::wait(app, &part, &started, &options).await?;
     }
-    let options = settings.options();
-    if !needed.is_empty()
-        && let Some(started) = Box::pin(deploy::submit(app, &mut stack, known, &settings, &options)).await?
-    {
-        apply::wait(app, &stack, &started, &options).await?;
-    }
-    Ok(PreparedRun { spec, external_volumes: stack.external_volumes, has_new_secrets })
+    Ok(PreparedRun { spec, external_volumes: part.external_volumes, has_new_secrets })
 }
 
 /// Stores the configs and secrets that the deployment of `stack` does not, and takes from it the secrets that it would

@@ -2,9 +2,12 @@
 //!
 //! Invariant: no service changes before the next `up`. Nodes download an image when they need it.
 
+use std::collections::BTreeMap;
+
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::{
-    image::{is_pushed, is_unknown_to_registry, with_tag},
+    cause::EngineCause,
+    image::{is_pushed, with_tag},
     service::{ContainerSpec, PullPolicy},
 };
 use skein_compose::{
@@ -122,7 +125,7 @@ fn outcome(response: &ResolveImageResponse) -> Result<&str, &str> {
         Some((_, digest)) if response.remembered == response.reference => Ok(digest),
         Some(_) => Err("the masters are older than 0.5; use skein compose up -d --pull always"),
         None if is_pushed(&response.reference)
-            && (response.error.is_empty() || is_unknown_to_registry(&response.error)) =>
+            && (response.error.is_empty() || EngineCause::UnknownImage.matches(&response.error)) =>
         {
             Ok("skipped, because it was pushed to the cluster")
         }
@@ -134,17 +137,57 @@ fn outcome(response: &ResolveImageResponse) -> Result<&str, &str> {
 
 /// Gives the services the images that were pulled for them, unless they are about to be built.
 pub async fn pin_pulled(app: &App, stack: &mut Stack, builds: bool) -> Result<(), Failure> {
-    let request = |service: &StackService| request(service).filter(|_| !(builds && service.build.is_some()));
-    let requests =
-        stack.services.iter().filter_map(request).map(|one| ResolveImageRequest { pushed_only: true, ..one });
-    let found = resolve(app, requests.collect()).await?;
-    for service in stack.services.iter_mut().filter(|service| request(service).is_some()) {
-        let own = found.iter().find(|(image, _)| *image == service.spec.container.image);
-        if let Some((_, response)) = own.filter(|(_, response)| !response.remembered.is_empty()) {
-            image_pins::pin(&mut service.spec, &response.remembered);
+    let found = resolve(app, without_registry(stack, builds)).await?;
+    pin(stack, builds, &found.into_iter().map(|(image, response)| (image, response.remembered)).collect());
+    Ok(())
+}
+
+/// Pulls the names of pushed images, which otherwise hide the registry from `--pull always`.
+pub async fn pull_over_pushed(
+    app: &App,
+    stack: &mut Stack,
+    builds: bool,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    let mut requests = without_registry(stack, builds);
+    let current = resolve(app, requests.clone()).await?;
+    requests
+        .retain(|one| current.iter().any(|(image, now)| *image == one.image && is_pushed(&now.reference)));
+    for request in &mut requests {
+        (request.pushed_only, request.remember) = (false, !dry_run);
+        // A lookup without a stack skips the pushed images too, and records nothing.
+        if dry_run {
+            request.stack.clear();
         }
     }
+    let mut digests = BTreeMap::new();
+    for (image, ResolveImageResponse { reference, error, .. }) in resolve(app, requests).await? {
+        if reference.contains('@') {
+            digests.insert(image, reference);
+        } else if !error.is_empty() && !EngineCause::UnknownImage.matches(&error) {
+            app.terminal.print_stderr(&printable(&format!("warning: cannot pull {image}: {error}")));
+        }
+    }
+    pin(stack, builds, &digests);
     Ok(())
+}
+
+fn request_unless_built(service: &StackService, builds: bool) -> Option<ResolveImageRequest> {
+    request(service).filter(|_| !(builds && service.build.is_some()))
+}
+
+/// Requests for what the cluster already knows about the names.
+fn without_registry(stack: &Stack, builds: bool) -> Vec<ResolveImageRequest> {
+    let requests = stack.services.iter().filter_map(|one| request_unless_built(one, builds));
+    requests.map(|one| ResolveImageRequest { pushed_only: true, ..one }).collect()
+}
+
+fn pin(stack: &mut Stack, builds: bool, references: &BTreeMap<String, String>) {
+    for service in stack.services.iter_mut().filter(|one| request_unless_built(one, builds).is_some()) {
+        if let Some(reference) = references.get(&service.spec.container.image).filter(|one| !one.is_empty()) {
+            image_pins::pin(&mut service.spec, reference);
+        }
+    }
 }
 
 /// Replaces the containers of the services with `pull_policy: always` whose tag has moved. `is_requested` = the user has

@@ -2,6 +2,8 @@
 //!
 //! Invariant: leaving `up` changes nothing in the cluster, unless the user asked it to stop the services.
 
+mod no_recreate;
+
 use std::{
     collections::BTreeSet,
     time::{Duration, SystemTime},
@@ -11,11 +13,12 @@ use skein_common::service::RestartCondition;
 use skein_compose::Stack;
 use skein_output::{
     instance::{has_terminated, is_wanted},
-    service::name,
+    service::{name, state},
 };
-use skein_proto::v1::{Deployment, Instance, Service};
+use skein_proto::v1::{Deployment, Instance, RunState, Service};
 use tokio::time::sleep;
 
+use self::no_recreate::KeptServices;
 use super::{
     deploy::{self, DeployArgs, find, is_active},
     lifecycle::{self, has_exited},
@@ -31,7 +34,6 @@ use crate::{
         service::parse_scale,
     },
     failure::Failure,
-    images::spec_of,
     progress::{self, WaitArgs, WaitGoal},
     stop_timeout::StopTimeout,
 };
@@ -42,7 +44,8 @@ const LAST_LINES: Duration = Duration::from_secs(1);
 
 /// Build, send and start the project's services
 ///
-/// Without --detach, the command shows the logs of the listed services until they have exited. Ctrl-C leaves them running.
+/// Without --detach, the command shows the logs of the listed services until they have exited, and fails if one of
+/// them has failed. Ctrl-C leaves them running.
 #[derive(Debug, Default, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -66,7 +69,7 @@ pub struct UpArgs {
     #[arg(long, conflicts_with_all = ["wait", "attached"])]
     no_start: bool,
     /// If a service fails, the masters return the project to the last deployment that succeeded
-    #[arg(long)]
+    #[arg(long, conflicts_with = "no_recreate")]
     rollback_on_failure: bool,
     #[command(flatten)]
     timeout: StopTimeout,
@@ -172,22 +175,16 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
         return Err(deploy::not_selected(key));
     }
     let deployed = project.deployed(app, &[]).await?;
-    let mut kept = Vec::new();
-    if args.deploy.no_recreate {
-        let active = |key: &String| find(&deployed, &project.service_name(key)).filter(|one| is_active(one));
-        let is_kept = |key: &String| active(key).is_some();
-        kept.extend(keys.iter().filter_map(active).filter(|_| !args.no_start).map(WaitGoal::running));
-        stack.select(&keys.iter().filter(|key| !is_kept(key)).cloned().collect::<Vec<_>>(), false);
-        // A new version of a secret would replace the containers that use it.
-        let running: Vec<_> = deployed.iter().filter(|one| is_active(one)).filter_map(spec_of).collect();
-        stack.secrets.retain(|secret| !running.iter().any(|spec| spec.uses_secret(&secret.spec.name)));
-        let scaled = args.deploy.scale.iter().filter(|(key, _)| is_kept(key));
-        scale_in_place(app, project, scaled, &DeploymentOptions { dry_run, ..args.options() }).await?;
-    }
+    let mut kept = if args.deploy.no_recreate {
+        KeptServices::take(&mut stack, &deployed, &args.deploy, !args.no_start)?
+    } else {
+        KeptServices::default()
+    };
     args.deploy.check_scale(&stack, &deployed)?;
     let is_attached = !(args.detach || args.wait || args.no_start);
     let earlier = if is_attached { exited(app, &deployed).await? } else { Vec::new() };
-    let started = Box::pin(start(app, &mut stack, args, dry_run)).await?;
+    let started = Box::pin(start(app, &mut stack, &mut kept, args, dry_run)).await?;
+    let changed = Box::pin(kept.apply(app, project, dry_run)).await?;
     if dry_run {
         return Ok(());
     }
@@ -195,12 +192,18 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
         if let Some(started) = &started {
             apply::wait(app, &stack, started, &args.options()).await?;
         }
-        progress::wait(app, kept, &args.options().wait).await
+        progress::wait(
+            app,
+            changed.iter().chain(&kept.active).map(WaitGoal::running).collect(),
+            &args.options().wait,
+        )
+        .await
     });
     if !is_attached {
         return ready.await;
     }
-    let since = started.as_ref().and_then(|started| SystemTime::try_from(started.created_at?).ok());
+    let times = started.iter().map(|one| one.created_at).chain(changed.iter().map(|one| one.updated_at));
+    let since = times.filter_map(|time| SystemTime::try_from(time?).ok()).min();
     let options = LogOptions {
         follow: true,
         since: Some(since.unwrap_or_else(SystemTime::now)),
@@ -222,28 +225,10 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     }
 }
 
-async fn scale_in_place(
-    app: &App,
-    project: &Project,
-    counts: impl Iterator<Item = &(String, u32)>,
-    options: &DeploymentOptions,
-) -> Result<(), Failure> {
-    for (key, count) in counts {
-        let name = project.service_name(key);
-        if options.dry_run {
-            app.report(&format!("{name} would be scaled to {count}\n"))?;
-        } else {
-            let scaled = app.api.scale(&name, *count).await?;
-            app.print_done(&scaled, &format!("{name} scaled to {count}"))?;
-            progress::wait(app, vec![WaitGoal::running(&scaled)], &options.wait).await?;
-        }
-    }
-    Ok(())
-}
-
 async fn start(
     app: &App,
     stack: &mut Stack,
+    kept: &mut KeptServices,
     args: &UpArgs,
     dry_run: bool,
 ) -> Result<Option<Deployment>, Failure> {
@@ -251,28 +236,26 @@ async fn start(
     if !args.deploy.remove_orphans {
         deploy::report_orphans(app, stack, &known);
     }
-    for spec in stack.services.iter_mut().map(|service| &mut service.spec).filter(|_| args.attached.aborts())
-    {
-        let is_running = find(&known, &spec.name)
+    let starts = !args.no_start && kept.to_start.is_none();
+    if args.attached.aborts() {
+        kept.to_start.iter_mut().chain([&mut *stack]).for_each(|part| disable_restarts(part, &known));
+    }
+    let stopped =
+        if starts { Vec::new() } else { Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await? };
+    let options = DeploymentOptions { dry_run, stopped, ..args.options() };
+    Box::pin(deploy::submit(app, stack, known, &args.deploy, &options, starts)).await
+}
+
+/// Lets the containers that are about to start exit permanently, as they would without a `restart` key in Docker.
+fn disable_restarts(stack: &mut Stack, known: &[Service]) {
+    for spec in stack.services.iter_mut().map(|service| &mut service.spec) {
+        let is_running = find(known, &spec.name)
             .and_then(|one| one.status.as_ref())
             .is_some_and(|status| status.running > 0);
         if !is_running && !spec.mode.is_job() && spec.restart.condition == RestartCondition::OnFailure {
             spec.restart.condition = RestartCondition::None;
         }
     }
-    let stopped = if args.no_start {
-        Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?
-    } else {
-        Vec::new()
-    };
-    Box::pin(deploy::submit(
-        app,
-        stack,
-        known,
-        &args.deploy,
-        &DeploymentOptions { dry_run, stopped, ..args.options() },
-    ))
-    .await
 }
 
 /// The containers that have exited without being stopped, and are not restarted.
@@ -339,14 +322,14 @@ async fn attend(
         while !is_over(&project.deployed(app, keys).await?) {
             sleep(POLL).await;
         }
-        Ok(())
+        Ok::<_, Failure>(())
     };
     let exits = tokio::select! {
         exits = ended => exits?,
         result = failed => {
             let exits = new_exits(&project.deployed(app, keys).await?).await?;
             if exits.is_empty() || !args.attached.aborts() {
-                return result;
+                result?;
             }
             exits
         }
@@ -368,8 +351,16 @@ async fn conclude(
     for one in exits {
         app.terminal.note(&format!("{} exited with code {}", one.name, code(one).unwrap_or_default()));
     }
-    if !args.attached.aborts() {
-        return Ok(());
+    if !args.attached.aborts() || exits.is_empty() {
+        // A failure may come before or after the deployment's outcome, so that outcome alone is not enough.
+        let mut services = project.deployed(app, &args.deploy.names).await?;
+        services.retain(|one| keys.iter().any(|key| project.service_name(key) == name(one)));
+        let has_failed =
+            |one: &&Service| !one.stopped && has_exited(one) && state(one) != RunState::Completed;
+        return services.iter().find(has_failed).map_or(Ok(()), |one| {
+            let key = project.key(name(one));
+            Err(Failure::Failed(format!("{key} has failed\nnext: skein compose ps -a {key}")))
+        });
     }
     sleep(LAST_LINES).await;
     lifecycle::stop(app, project, keys, args.timeout).await?;
