@@ -15,7 +15,7 @@ LOCKED := $(if $(CI),--locked)
 # Incremental compilation slows a first build down; CARGO_INCREMENTAL=1 speeds up the builds after an edit.
 export CARGO_INCREMENTAL ?= 0
 # Huge pages reduce the compiler's page faults.
-export MALLOC_CONF ?= thp:always
+BUILD := MALLOC_CONF=thp:always $(CARGO) build --workspace $(LOCKED) --bins --tests
 MACHINES := --features skein-tests/machines
 PROGRAMS := -p skein-master -p skein-agent -p skein-volumes -p skein-cli
 # Extra arguments: make test ARGS='-p skein-master-planner', make bench ARGS='writes'.
@@ -32,7 +32,7 @@ setup: ## Install Docker if it is missing, start its daemon, build the sample im
 
 .PHONY: build
 build: ## Build the binaries and the tests (debug)
-	$(CARGO) build --workspace $(LOCKED) --bins --tests $(MACHINES)
+	$(BUILD) $(MACHINES)
 
 .PHONY: release
 release: ## Build optimised and stripped binaries (target/release)
@@ -65,7 +65,7 @@ packages: ## Build a release: Debian package, RPM, tarball, dependency list and 
 
 .PHONY: test
 test: ## Run the tests that need only Rust: unit, simulator, CLI, tidy and in-process clusters
-	$(CARGO) build --workspace $(LOCKED) --bins --tests $(if $(SKEIN_TEST_ALL),$(MACHINES))
+	$(BUILD) $(if $(SKEIN_TEST_ALL),$(MACHINES))
 	@tests/run.sh $(ARGS)
 
 .PHONY: test-system
@@ -173,7 +173,7 @@ proto: ## Generate the code in proto/generated, after a change of a .proto file
 # With the targets of `make build`, so that nothing is compiled twice.
 .PHONY: docs
 docs: ## Generate the reference pages and the JSON Schema, after a change of a command, flag, .proto file, metric or Compose key
-	BLESS=1 $(CARGO) test --quiet --workspace $(LOCKED) --bins --tests -- _reference_is_current
+	BLESS=1 $(CARGO) test --quiet --workspace $(LOCKED) --bins --tests $(MACHINES) -- _reference_is_current
 
 NPM := PATH="$(TARGET)/tools/node/bin:$$PATH" npm --prefix console
 

@@ -17,8 +17,8 @@ prepare() {
     if ! { tests/setup.sh docker && tests/setup.sh images; }; then touch "$home/setup-failed"; fi >"$setup_log" 2>&1 &
     setup=$!
     # The progress bar is read from the log. With one small test among the targets, Cargo selects the features of
-    # `make test`, which then reuses this build.
-    CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
+    # `make test`, which then reuses this build. Huge pages reduce the compiler's page faults.
+    MALLOC_CONF=thp:always CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
         "${CARGO:-cargo}" build ${CI:+--locked} --workspace --bin skein --bin skein-master --bin skein-agent \
         --test sample >"$compiler_log" 2>&1 &
     compiler=$!

@@ -5,7 +5,7 @@
 //! service ever has fewer Ready instances than it requires.
 //!
 //! ```text
-//! SKEIN_POINTS=10 SKEIN_SEED=4 cargo nextest run --workspace -E 'binary(e2e) & test(leader::)' --no-capture
+//! SKEIN_POINTS=10 SKEIN_SEED=4 tests/run.sh --e2e leader:: --no-capture
 //! ```
 
 use std::{
