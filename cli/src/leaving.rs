@@ -2,20 +2,19 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-
 use crate::{
     app::App,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
+    poll::Poller,
 };
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
 pub async fn wait(app: &App, node: &str, limit: Duration) -> Result<(), Failure> {
-    let started = Instant::now();
+    let poller = Poller::start(POLL_EVERY, limit);
     app.terminal.note(&format!("waiting for {node} to leave traffic"));
     while app.api.node(node).await?.maintenance.is_some_and(|status| status.leaving && !status.has_left) {
-        if started.elapsed() >= limit {
+        if !poller.again().await {
             return Err(Failure::NotConverged(vec![UnmetGoal {
                 name: node.to_owned(),
                 obstacle: UnmetGoalReason::TimedOut,
@@ -23,7 +22,6 @@ pub async fn wait(app: &App, node: &str, limit: Duration) -> Result<(), Failure>
                 next: format!("repeat the command, or run skein node activate {node}"),
             }]));
         }
-        sleep(POLL_EVERY).await;
     }
     Ok(())
 }

@@ -25,6 +25,7 @@ mod live;
 mod masters;
 mod meter;
 mod names;
+mod poll;
 mod progress;
 mod run;
 mod stop_timeout;

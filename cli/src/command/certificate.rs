@@ -8,12 +8,12 @@ use skein_output::{
     text::{instant, printable, rfc3339_seconds},
 };
 use skein_proto::v1::{Certificate, CertificateState};
-use tokio::time::{Instant, sleep};
 
 use crate::{
     app::App,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
     live::{self, RefreshTrigger},
+    poll::Poller,
     progress::WaitArgs,
 };
 
@@ -105,18 +105,18 @@ pub async fn wait_for_orders(
     hosts: &BTreeSet<&str>,
     timeout: Duration,
 ) -> Result<Vec<Certificate>, Failure> {
-    let (started, mut announced) = (Instant::now(), BTreeSet::new());
+    let (poller, mut announced) = (Poller::start(POLL_EVERY, timeout), BTreeSet::new());
     loop {
         let mut certificates = app.api.certificates().await?;
         certificates.retain(|one| one.automatic && hosts.contains(one.host.as_str()));
         let open: Vec<_> = certificates.iter().filter(|one| outcome(one).is_none()).collect();
-        if open.is_empty() || started.elapsed() >= timeout {
-            return Ok(certificates);
-        }
+        let is_done = open.is_empty();
         for one in open.into_iter().filter(|one| announced.insert(one.host.clone())) {
             app.terminal.note(&format!("waiting for the certificate for {}", one.host));
         }
-        sleep(POLL_EVERY).await;
+        if is_done || !poller.again().await {
+            return Ok(certificates);
+        }
     }
 }
 

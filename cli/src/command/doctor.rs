@@ -14,10 +14,7 @@ use skein_output::{
     text,
 };
 use skein_proto::v1::{AlertConfig, AlertRoute, GetStatusResponse, Liveness, MemberRole, Node};
-use tokio::{
-    net::TcpStream,
-    time::{Instant, sleep, timeout},
-};
+use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
     app::App,
@@ -29,6 +26,7 @@ use crate::{
         unit::{Installation, PackagedUnit},
     },
     masters::DEFAULT_PORT,
+    poll::Poller,
 };
 
 /// The timeout of API calls. A diagnosis should not wait long for a cluster that is down.
@@ -221,15 +219,14 @@ async fn masters(status: &GetStatusResponse) -> Vec<CheckResult> {
 }
 
 async fn conditions(app: &App, nodes: &[&Node], results: &mut Vec<CheckResult>) -> Result<(), Failure> {
-    let started = Instant::now();
+    let poller = Poller::start(POLL_EVERY, PROBES_WITHIN);
     let report = loop {
         let report = app.api.node_conditions().await?;
         // A node that has just connected starts probing with its first heartbeat.
-        let expects_more = (report.probing_nodes as usize) < nodes.len() && started.elapsed() < CALL_TIMEOUT;
-        if (report.pending_nodes == 0 && !expects_more) || started.elapsed() >= PROBES_WITHIN {
+        let expects_more = (report.probing_nodes as usize) < nodes.len() && poller.elapsed() < CALL_TIMEOUT;
+        if (report.pending_nodes == 0 && !expects_more) || !poller.again().await {
             break report;
         }
-        sleep(POLL_EVERY).await;
     };
     let names: HashMap<_, _> = nodes.iter().map(|node| (&node.id, name(node))).collect();
     for condition in &report.conditions {

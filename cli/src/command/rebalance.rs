@@ -7,12 +7,12 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_output::{Column, OutputFormat, TableRow, json};
 use skein_proto::v1::{RebalanceGoal, RebalanceResponse};
-use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
     completion,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
+    poll::Poller,
     progress::{self, WaitArgs},
 };
 
@@ -95,7 +95,7 @@ fn show(app: &App, answer: &RebalanceResponse) -> Result<(), Failure> {
 
 /// Waits until the rebalancing is complete.
 async fn wait(app: &App, longest: Duration) -> Result<(), Failure> {
-    let deadline = Instant::now() + longest;
+    let poller = Poller::start(PAUSE, longest);
     let mut moves = 0;
     loop {
         let Some(run) = app.api.cluster_config().await?.rebalance else {
@@ -106,11 +106,9 @@ async fn wait(app: &App, longest: Duration) -> Result<(), Failure> {
             moves = run.moves;
             app.terminal.note(&format!("{moves} moves started"));
         }
-        let next = Instant::now() + PAUSE;
-        if next > deadline {
+        if !poller.again().await {
             return Err(progress::not_converged(app, vec![unfinished(moves)]));
         }
-        sleep_until(next).await;
     }
 }
 

@@ -16,7 +16,6 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 use skein_proto::v1::Liveness;
-use tokio::time::{Instant, sleep};
 
 use crate::{
     api::ApiClient,
@@ -24,6 +23,7 @@ use crate::{
     contexts::{self, ClusterContext},
     failure::Failure,
     masters::FailoverClient,
+    poll::Poller,
     terminal::Terminal,
 };
 
@@ -133,12 +133,11 @@ impl Daemon<'_> {
         let Some(pid) = self.running() else { return Ok(false) };
         let failed = |reason: &str| Failure::Failed(format!("{} did not stop: {reason}", self.program));
         kill_process(pid, Signal::TERM).map_err(|error| failed(&error.to_string()))?;
-        let until = Instant::now() + ENDED_WITHIN;
+        let poller = Poller::start(LOOK_EVERY, ENDED_WITHIN);
         while self.running().is_some() {
-            if Instant::now() >= until {
+            if !poller.again().await {
                 return Err(failed(&format!("see {}", self.log_file().display())));
             }
-            sleep(LOOK_EVERY).await;
         }
         let _is_gone = fs::remove_file(self.pid_file());
         Ok(true)
@@ -292,7 +291,7 @@ pub async fn up(
 
 /// Waits until a node is ready. A daemon that has exited is reported immediately.
 async fn wait(api: &ApiClient, daemons: &[&Daemon<'_>]) -> Result<(), Failure> {
-    let until = Instant::now() + READY_WITHIN;
+    let poller = Poller::start(LOOK_EVERY, READY_WITHIN);
     loop {
         if let Some(ended) = daemons.iter().find(|daemon| daemon.running().is_none()) {
             return Err(Failure::Failed(format!("{}: {}", ended.program, ended.last_log_line())));
@@ -301,14 +300,13 @@ async fn wait(api: &ApiClient, daemons: &[&Daemon<'_>]) -> Result<(), Failure> {
         if nodes.as_ref().is_ok_and(|nodes| nodes.iter().any(|node| node.liveness() == Liveness::Ready)) {
             return Ok(());
         }
-        if Instant::now() >= until {
+        if !poller.again().await {
             let logs: Vec<_> = daemons.iter().map(|daemon| daemon.log_file().display().to_string()).collect();
             return Err(Failure::Failed(format!(
                 "the node is not ready after {READY_WITHIN:?}: see {}",
                 logs.join(", ")
             )));
         }
-        sleep(LOOK_EVERY).await;
     }
 }
 

@@ -15,7 +15,6 @@ use skein_proto::{
     convert::duration_to_wire,
     v1::{CreateTokenRequest, MemberRole, TokenKind},
 };
-use tokio::time::{Instant, sleep};
 
 use super::{
     address,
@@ -24,7 +23,7 @@ use super::{
     ranges::ChosenRanges,
     unit::{Installation, PACKAGED_ADDRESS, PACKAGED_NAME, PackagedUnit},
 };
-use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT, terminal::Terminal};
+use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT, poll::Poller, terminal::Terminal};
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
@@ -239,13 +238,13 @@ impl MachineSetup<'_> {
 
     /// Retries after a lost response, unlike other commands: a surplus token is never shown and expires in minutes.
     async fn own_token(&self, host: &Installation, request: CreateTokenRequest) -> Result<String, Failure> {
-        let started = Instant::now();
+        let poller = Poller::start(POLL_EVERY, self.timeout);
         loop {
             match join_token(&host.master_api(self.timeout), request.clone()).await {
                 Ok(token) => return Ok(token),
                 Err(_) if !host.master.is_active() => return Err(host.master.failure("exited")),
-                Err(failure) if started.elapsed() >= self.timeout => return Err(failure),
-                Err(_) => sleep(POLL_EVERY).await,
+                Err(_) if poller.again().await => {}
+                Err(failure) => return Err(failure),
             }
         }
     }
@@ -263,22 +262,21 @@ impl MachineSetup<'_> {
         pending: &str,
         is_ready: impl AsyncFn() -> bool,
     ) -> Result<(), Failure> {
-        let (started, mut explained) = (Instant::now(), false);
+        let (poller, mut explained) = (Poller::start(POLL_EVERY, self.timeout), false);
         while !is_ready().await {
             if !unit.is_active() {
                 return Err(unit.failure("exited"));
             }
-            if started.elapsed() >= self.timeout {
-                return Err(unit.failure(pending));
-            }
-            if !explained && started.elapsed() >= EXPLAIN_AFTER {
+            if !explained && poller.elapsed() >= EXPLAIN_AFTER {
                 self.terminal.note(&text::with_reason(
                     &format!("waiting: {} {pending}", unit.name),
                     &unit.property("StatusText"),
                 ));
                 explained = true;
             }
-            sleep(POLL_EVERY).await;
+            if !poller.again().await {
+                return Err(unit.failure(pending));
+            }
         }
         Ok(())
     }

@@ -11,11 +11,12 @@ use std::{
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use skein_common::cluster::NetworkMode::{self, HostPorts, Prepared, Routed, Shared};
 use skein_output::text::{self, printable};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
     app::App,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
+    poll::Poller,
 };
 
 const MODES: [NetworkMode; 4] = [HostPorts, Prepared, Shared, Routed];
@@ -94,9 +95,13 @@ async fn wait(
     args: &SwitchArgs,
     pending: impl AsyncFn() -> Result<Option<String>, Failure>,
 ) -> Result<(), Failure> {
-    let (started, mut shown) = (Instant::now(), String::new());
+    let (poller, mut shown) = (Poller::start(POLL_EVERY, args.wait_timeout), String::new());
     while let Some(message) = pending().await? {
-        if started.elapsed() >= args.wait_timeout {
+        if message != shown {
+            app.terminal.note(&format!("waiting: {}", printable(&message)));
+            shown.clone_from(&message);
+        }
+        if !poller.again().await {
             let (name, next) = ("network".to_owned(), format!("skein network switch {}", args.mode));
             return Err(Failure::NotConverged(vec![UnmetGoal {
                 name,
@@ -105,11 +110,6 @@ async fn wait(
                 next,
             }]));
         }
-        if message != shown {
-            app.terminal.note(&format!("waiting: {}", printable(&message)));
-            shown = message;
-        }
-        sleep(POLL_EVERY).await;
     }
     Ok(())
 }

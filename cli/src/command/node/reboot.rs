@@ -6,12 +6,13 @@ use clap_complete::ArgValueCompleter;
 use skein_common::node::maintenance::RETURN_LIMIT;
 use skein_output::{maintenance::describe_reboot, node::name, text};
 use skein_proto::v1::{Node, PlannedReboot, RebootNodesRequest, RebootStep};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::{
     app::App,
     completion,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
+    poll::Poller,
 };
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -125,13 +126,11 @@ async fn follow(app: &App, mut open: Vec<PlannedReboot>) -> Result<(), Failure> 
 
 /// The only master that this command knows may be the one that is rebooting.
 async fn nodes_once_reachable(app: &App) -> Result<Vec<Node>, Failure> {
-    let deadline = Instant::now() + RETURN_LIMIT;
+    let poller = Poller::start(POLL_EVERY, RETURN_LIMIT);
     loop {
-        match app.api.nodes().await {
-            Err(Failure::Unreachable(_) | Failure::GaveUp { .. }) if Instant::now() < deadline => {
-                sleep(POLL_EVERY).await;
-            }
-            result => return result,
+        let result = app.api.nodes().await;
+        if !matches!(result, Err(Failure::Unreachable(_) | Failure::GaveUp { .. })) || !poller.again().await {
+            return result;
         }
     }
 }
