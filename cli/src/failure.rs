@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use skein_compose::Diagnostic;
 use skein_output::text::exact_duration;
 use tonic::{Code, Status};
-use tonic_types::StatusExt as _;
+use tonic_types::{ErrorInfo, StatusExt as _};
 
 pub const EXIT_FAILED: u8 = 1;
 pub const EXIT_NOT_CONVERGED: u8 = 2;
@@ -138,6 +138,8 @@ pub struct ApiRejection {
     pub fields: Vec<(String, String)>,
     /// The object that does not exist, when that is the reason.
     pub missing: Option<Box<MissingObject>>,
+    /// The next command to run.
+    pub hint: Option<&'static str>,
 }
 
 /// An object that does not exist.
@@ -175,6 +177,7 @@ impl From<Status> for ApiRejection {
                 })
                 .unwrap_or_default(),
             missing,
+            hint: hint(status.code(), info),
         }
     }
 }
@@ -185,41 +188,38 @@ impl ApiRejection {
         let message = "the master expects an encrypted connection: log in with skein login";
         Status::unauthenticated(message).into()
     }
+}
 
-    /// Returns the next command to run.
-    fn hint(&self) -> Option<&'static str> {
-        let about = |words: &[&str]| words.iter().any(|word| self.message.contains(word));
-        let is = |kind: &str| self.missing.as_ref().is_some_and(|missing| missing.kind == kind);
-        match (self.code, self.reason.as_str()) {
-            (_, "STALE_ETAG") => Some("check the current state, then retry the command"),
-            (_, "NO_LEADER") => Some("skein cluster status"),
-            (Code::Unauthenticated, _) => {
-                Some("skein login skl_...@HOST:PORT; an admin gets this command from skein user login NAME")
-            }
-            // Denials of names and settings include their own remedy.
-            (Code::PermissionDenied, _) if about(&["may not use"]) => None,
-            (Code::PermissionDenied, _) => Some(
-                "run skein whoami to see your permissions; ask an admin to change them with skein user add, \
-                 or log in as another user with skein login",
-            ),
-            (Code::FailedPrecondition, _) if about(&["is Unknown: stop its agent"]) => Some(
-                "run skein node ls to see why the node is not marked as down; if the node is permanently \
-                 gone, retry the command with --force",
-            ),
-            (Code::NotFound, _) if is("secret") => Some("skein secret ls"),
-            (Code::NotFound, _) if is("user") => Some("skein user ls"),
-            (Code::NotFound, _) if is("token") => Some("skein token ls"),
-            (Code::NotFound, _) if about(&["node"]) => Some("skein node ls"),
-            (Code::NotFound, _) if about(&["instance"]) => Some("skein service ps SERVICE"),
-            (Code::NotFound, _) if about(&["service"]) => Some("skein service ls"),
-            (Code::NotFound, _) if about(&["config"]) => Some("skein config ls"),
-            (Code::NotFound, _) if about(&["pool"]) => Some("skein pool ls"),
-            (Code::NotFound, _) if about(&["master", "member"]) => Some("skein cluster status"),
-            (Code::Unimplemented, _) => {
-                Some("run skein version to check whether the masters are older than this client")
-            }
-            _ => None,
+/// Returns the next command to run.
+fn hint(code: Code, info: Option<&ErrorInfo>) -> Option<&'static str> {
+    let detail = |key: &str| info.and_then(|info| info.metadata.get(key)).map(String::as_str);
+    match (code, info.map_or("", |info| info.reason.as_str())) {
+        (_, "STALE_ETAG") => Some("check the current state, then retry the command"),
+        (_, "NO_LEADER") => Some("skein cluster status"),
+        (Code::Unauthenticated, _) => {
+            Some("skein login skl_...@HOST:PORT; an admin gets this command from skein user login NAME")
         }
+        // Denials of names and settings include their own remedy.
+        (Code::PermissionDenied, _) if detail("denied").is_some() => None,
+        (Code::PermissionDenied, _) => Some(
+            "run skein whoami to see your permissions; ask an admin to change them with skein user add, \
+             or log in as another user with skein login",
+        ),
+        (Code::NotFound, _) => match detail("kind")? {
+            "secret" => Some("skein secret ls"),
+            "user" => Some("skein user ls"),
+            "token" => Some("skein token ls"),
+            "node" => Some("skein node ls"),
+            "instance" => Some("skein service ps SERVICE"),
+            "service" => Some("skein service ls"),
+            "config" => Some("skein config ls"),
+            "pool" => Some("skein pool ls"),
+            _ => None,
+        },
+        (Code::Unimplemented, _) => {
+            Some("run skein version to check whether the masters are older than this client")
+        }
+        _ => None,
     }
 }
 
@@ -242,7 +242,7 @@ impl fmt::Display for ApiRejection {
         if let Some(suggestion) = self.missing.as_ref().and_then(|missing| missing.suggestion.as_ref()) {
             write!(f, "\n{suggestion}")?;
         }
-        if let Some(hint) = self.hint() {
+        if let Some(hint) = self.hint {
             write!(f, "\nnext: {hint}")?;
         }
         Ok(())

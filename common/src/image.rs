@@ -31,14 +31,6 @@ pub fn is_pushed(image: &str) -> bool {
     registry(image) == PUSHED_REGISTRY
 }
 
-/// Whether this error of the engine means that the registry has no such image, so that a retry would not help.
-#[must_use]
-pub fn is_unknown_to_registry(error: &str) -> bool {
-    ["manifest unknown", ": not found", "pull access denied", "access to the resource is denied"]
-        .iter()
-        .any(|phrase| error.contains(phrase))
-}
-
 /// Returns the name as the engine spells it: without a tag or digest it means `latest`.
 #[must_use]
 pub fn with_tag(image: &str) -> String {

@@ -119,6 +119,10 @@ pub struct ObservedState {
     pub exit_code: Option<i64>,
     /// The reason, such as a pull error, an exit or a failed health check; empty when there is none.
     pub message: String,
+    /// The cause that the message describes. `None` = there is no message, or the agent or a master was older than
+    /// version 0.5; use [`Self::known_cause`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported_cause: Option<InstanceCause>,
     /// The counts for the restart policy. The masters return them to an agent that lost its data.
     #[serde(default)]
     pub restarts: ReportedRestarts,
@@ -136,6 +140,29 @@ pub struct ObservedState {
     /// The container's named volumes, and the anonymous ones that it has written to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<ObservedVolume>,
+}
+
+/// Why an instance has failed or has a warning, as far as a decision depends on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InstanceCause {
+    Other,
+    /// The kernel has killed a process, usually at the container's memory limit.
+    OutOfMemory,
+    /// A process was killed because the node ran out of memory. A higher limit would not have prevented it.
+    NodeOutOfMemory,
+    /// The registry has no such image.
+    UnknownImage,
+    /// The source of a bind mount does not exist on the node.
+    MissingPath,
+    /// The container fails its health check, has never passed it, and is left running.
+    NeverHealthy,
+}
+
+impl InstanceCause {
+    #[must_use]
+    pub const fn is_oom_kill(self) -> bool {
+        matches!(self, Self::OutOfMemory | Self::NodeOutOfMemory)
+    }
 }
 
 /// A volume that a container mounts.
@@ -230,7 +257,7 @@ pub struct Instance {
     pub modified_revision: Revision,
 }
 
-/// Part of [`ObservedState::message`] after an OOM kill. Agents of all versions use these words.
+/// The start of [`ObservedState::message`] after an OOM kill. Masters before version 0.5 depend on these words.
 pub const OUT_OF_MEMORY: &str = "out of memory";
 
 impl InstancePhase {
@@ -328,6 +355,7 @@ impl ObservedState {
             container_id: String::new(),
             exit_code: None,
             message: String::new(),
+            reported_cause: None,
             restarts: ReportedRestarts::default(),
             exposed: Vec::new(),
             warns: false,

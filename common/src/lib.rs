@@ -9,6 +9,7 @@
 pub mod access;
 pub mod alert;
 pub mod batches;
+pub mod cause;
 pub mod cluster;
 pub mod config;
 pub mod endpoint;

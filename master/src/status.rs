@@ -345,7 +345,7 @@ impl From<CallError> for Status {
                 let code = if is_known { Code::PermissionDenied } else { Code::Unauthenticated };
                 ErrorParts::new(code, error.reason())
             }
-            CallError::Denied(_) => ErrorParts::new(Code::PermissionDenied, "PERMISSION_DENIED"),
+            CallError::Denied(denial) => denied(denial),
             CallError::NoClusterKey => ErrorParts::new(Code::FailedPrecondition, "NO_CLUSTER_KEY"),
             CallError::NodesNotReported { .. } => {
                 ErrorParts::new(Code::Unavailable, "NODES_NOT_REPORTED").retry_after(CONGESTION_WAIT)
@@ -373,6 +373,19 @@ impl From<CallError> for Status {
         let is_conflict = matches!(verdict.code, Code::FailedPrecondition | Code::PermissionDenied);
         let message = error.to_string();
         verdict.into_status(&if is_conflict { current_call::hide_names(message) } else { message })
+    }
+}
+
+fn denied(denial: &AuthorizationDenied) -> ErrorParts {
+    let parts = ErrorParts::new(Code::PermissionDenied, "PERMISSION_DENIED");
+    match denial {
+        AuthorizationDenied::Name { .. } => parts.with("denied", "name"),
+        AuthorizationDenied::Privilege { .. } => parts.with("denied", "privilege"),
+        AuthorizationDenied::EarlierGeneration { denied: inner, .. } => denied(inner),
+        AuthorizationDenied::Several(all) => {
+            all.iter().map(denied).find(|one| !one.metadata.is_empty()).unwrap_or(parts)
+        }
+        _ => parts,
     }
 }
 

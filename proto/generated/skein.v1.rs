@@ -10779,6 +10779,9 @@ pub struct Observed {
     /// A route leads to a port on which the running container does not listen.
     #[prost(bool, tag = "20")]
     pub has_closed_route: bool,
+    /// The cause that `message` describes. Use it instead of matching the text.
+    #[prost(enumeration = "InstanceCause", tag = "21")]
+    pub cause: i32,
 }
 /// A volume that a container mounts.
 #[derive(Debug)]
@@ -11470,6 +11473,55 @@ impl Phase {
             "PHASE_STOPPED" => Some(Self::Stopped),
             "PHASE_FAILED" => Some(Self::Failed),
             "PHASE_REJECTED" => Some(Self::Rejected),
+            _ => None,
+        }
+    }
+}
+/// Why an instance has failed or has a warning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum InstanceCause {
+    /// There is no message, or the agent or a master is older than version 0.5.
+    Unspecified = 0,
+    /// None of the following.
+    Other = 1,
+    /// The kernel has killed a process, usually at the container's memory limit.
+    OutOfMemory = 2,
+    /// A process was killed because the node ran out of memory.
+    NodeOutOfMemory = 3,
+    /// The registry has no such image.
+    UnknownImage = 4,
+    /// The source of a bind mount does not exist on the node.
+    MissingPath = 5,
+    /// The container fails its health check, has never passed it, and is left running.
+    NeverHealthy = 6,
+}
+impl InstanceCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "INSTANCE_CAUSE_UNSPECIFIED",
+            Self::Other => "INSTANCE_CAUSE_OTHER",
+            Self::OutOfMemory => "INSTANCE_CAUSE_OUT_OF_MEMORY",
+            Self::NodeOutOfMemory => "INSTANCE_CAUSE_NODE_OUT_OF_MEMORY",
+            Self::UnknownImage => "INSTANCE_CAUSE_UNKNOWN_IMAGE",
+            Self::MissingPath => "INSTANCE_CAUSE_MISSING_PATH",
+            Self::NeverHealthy => "INSTANCE_CAUSE_NEVER_HEALTHY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "INSTANCE_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "INSTANCE_CAUSE_OTHER" => Some(Self::Other),
+            "INSTANCE_CAUSE_OUT_OF_MEMORY" => Some(Self::OutOfMemory),
+            "INSTANCE_CAUSE_NODE_OUT_OF_MEMORY" => Some(Self::NodeOutOfMemory),
+            "INSTANCE_CAUSE_UNKNOWN_IMAGE" => Some(Self::UnknownImage),
+            "INSTANCE_CAUSE_MISSING_PATH" => Some(Self::MissingPath),
+            "INSTANCE_CAUSE_NEVER_HEALTHY" => Some(Self::NeverHealthy),
             _ => None,
         }
     }

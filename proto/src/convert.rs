@@ -4,17 +4,17 @@
 //! Invariant: conversions of user input report *all* violations (`Violations`). A malformed message from a peer reports
 //! only the first one ([`InvalidMessage`]). Nothing here panics.
 
+#[macro_use]
+mod mirrored;
+
 mod access;
 mod alert;
 mod assignment;
-mod certificates;
 mod cluster;
-mod command_run;
 mod config;
 mod endpoint;
 mod field_reader;
 mod hello;
-mod host_access;
 mod image;
 mod instance;
 mod load;
@@ -30,6 +30,8 @@ mod rollout;
 mod service;
 mod time;
 mod usage;
+
+use std::{fmt::Display, str::FromStr};
 
 pub use hello::Hello;
 pub use parts::{InParts, Joiner, PART_BYTES, cut};
@@ -64,11 +66,8 @@ pub(crate) fn required<T>(field: &'static str, value: Option<T>) -> Result<T, In
     value.ok_or(InvalidMessage::Missing { field })
 }
 
-/// Parses an id.
-pub(crate) fn id<T: std::str::FromStr<Err = skein_common::id::ParseIdError>>(
-    field: &'static str,
-    text: &str,
-) -> Result<T, InvalidMessage> {
+/// Parses an id or an address.
+pub(crate) fn parse<T: FromStr<Err: Display>>(field: &'static str, text: &str) -> Result<T, InvalidMessage> {
     text.parse().map_err(|error| InvalidMessage::invalid(field, error))
 }
 

@@ -593,6 +593,7 @@ fn observed_state_round_trips() {
     let observed = ObservedState {
         readiness: ReadinessCounter(7),
         has_closed_route: true,
+        reported_cause: Some(skein_common::instance::InstanceCause::NodeOutOfMemory),
         restarts: restarts(2),
         exposed: vec![PortBinding {
             container_port: 53,
@@ -711,7 +712,11 @@ fn hello_is_compatible_with_the_first_release() {
 
 #[test]
 fn missing_or_invalid_peer_fields_are_identified() {
-    let hello = v1::Hello { node_id: "x".into(), ..Default::default() };
+    let hello = v1::Hello { node_id: NodeId::from_random(5).to_string(), ..Default::default() };
+    let error = skein_proto::convert::Hello::try_from(hello).unwrap_err();
+    assert_eq!(error, InvalidMessage::Missing { field: "description" });
+    let description = v1::NodeDescription { name: "n1".into(), address: "a".into(), ..Default::default() };
+    let hello = v1::Hello { node_id: "x".into(), description: Some(description), ..Default::default() };
     let error = skein_proto::convert::Hello::try_from(hello).unwrap_err();
     assert!(matches!(error, InvalidMessage::Invalid { field: "node_id", .. }), "{error}");
     let report = v1::InstanceReport { instance_id: InstanceId::from_random(5).to_string(), news: None };

@@ -212,7 +212,7 @@ struct ServedPort {
     /// Stops the health checks when it is dropped.
     checking: Option<DropGuard>,
     /// Why the port could not be opened; logged once.
-    trouble: String,
+    trouble: Option<io::Error>,
 }
 
 impl ServedPort {
@@ -224,13 +224,7 @@ impl ServedPort {
         let (name, policy) = (service.name.clone(), service.policy.clone());
         let mut port = ServicePort::new(name, policy, signals.clone());
         port.filter = network.map(|network| ClientFilter { service: service.service, network });
-        Self {
-            service_port: Arc::new(port),
-            listening: None,
-            address: None,
-            checking: None,
-            trouble: String::new(),
-        }
+        Self { service_port: Arc::new(port), listening: None, address: None, checking: None, trouble: None }
     }
 
     /// Where to listen, unless the port is already open there. Closes it if it is open elsewhere.
@@ -261,17 +255,16 @@ impl ServedPort {
         match opened {
             Ok(listening) => {
                 tracing::info!(service = name, port = number, %protocol, address = %at, "serving published port");
-                self.trouble.clear();
+                self.trouble = None;
                 self.listening = Some(listening);
                 true
             }
             Err(error) => {
-                let trouble = error.to_string();
-                if self.trouble != trouble {
+                if self.trouble.as_ref().map(ToString::to_string) != Some(error.to_string()) {
                     let error = &error as &dyn Error;
                     tracing::warn!(service = name, port = number, %protocol, address = %at, error, "failed to listen on a published port; retrying");
-                    self.trouble = trouble;
                 }
+                self.trouble = Some(error);
                 false
             }
         }

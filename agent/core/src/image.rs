@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use skein_common::{Timestamp, image::is_unknown_to_registry};
+use skein_common::{Timestamp, cause::EngineCause};
 
 use crate::backoff::{self, BackoffState};
 
@@ -137,7 +137,7 @@ impl ImagePulls {
         known.retry.fail(backoff::PULL, now);
         known.reason = reason.to_owned();
         known.retry.failures
-            >= if is_unknown_to_registry(reason) { GIVE_UP_UNKNOWN_AFTER } else { GIVE_UP_AFTER }
+            >= if EngineCause::UnknownImage.matches(reason) { GIVE_UP_UNKNOWN_AFTER } else { GIVE_UP_AFTER }
     }
 
     /// Makes the next instance look for the image on the node again, because a user may have loaded it.

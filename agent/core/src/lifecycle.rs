@@ -12,7 +12,9 @@ use std::sync::Arc;
 use skein_common::{
     Timestamp,
     image::is_pushed,
-    instance::{DesiredState, InstancePhase, OUT_OF_MEMORY, PortBinding, assignment::Assignment},
+    instance::{
+        DesiredState, InstanceCause, InstancePhase, OUT_OF_MEMORY, PortBinding, assignment::Assignment,
+    },
     service::{Probes, PullPolicy, RestartCondition},
 };
 
@@ -302,6 +304,7 @@ fn has_ended(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Opt
                 // An OOM-killed child process does not matter if the main process handles it.
                 failure: *exit_code != 0,
                 cause: exit_cause(*exit_code, *oom_killed, message, *interruption),
+                cause_kind: Some(exit_kind(*oom_killed && interruption.is_none())),
                 finished_at: None,
                 interruption: *interruption,
                 out_of_memory: false,
@@ -419,6 +422,7 @@ fn requested_termination(
                 exit_code: Some(*exit_code),
                 failure: false,
                 cause: exit_cause(*exit_code, *oom_killed, message, None),
+                cause_kind: Some(exit_kind(*oom_killed)),
                 finished_at: Some(*finished_at),
                 interruption: None,
                 out_of_memory: *oom_killed,
@@ -528,6 +532,10 @@ pub(crate) fn probe(
         target: probes.get(kind).and_then(|probe| probe::target(&probe.test, container, assignment)),
     };
     (kinds.into_iter().map(run).collect(), next)
+}
+
+const fn exit_kind(oom_killed: bool) -> InstanceCause {
+    if oom_killed { InstanceCause::OutOfMemory } else { InstanceCause::Other }
 }
 
 fn exit_cause(exit_code: i64, oom_killed: bool, message: &str, interruption: Option<Interruption>) -> String {

@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 
 use skein_common::{
-    instance::assignment::Assignment,
+    instance::{InstanceCause, assignment::Assignment},
     placement::{DEFAULT_PRIORITY, MAX_PRIORITY},
 };
 
@@ -59,19 +59,24 @@ pub enum MemoryKill {
 }
 
 impl MemoryKill {
-    pub(crate) fn describe(self, assignment: &Assignment) -> String {
+    pub(crate) fn describe(self, assignment: &Assignment) -> (InstanceCause, String) {
         let reserved = assignment.resources.reservation.memory_bytes >> 20;
         match (self, assignment.resources.limit.memory_bytes >> 20) {
-            (Self::Container { used }, _) => {
+            (Self::Container { used }, _) => (
+                InstanceCause::NodeOutOfMemory,
                 format!(
                     "killed because the node ran out of memory: it used {} MiB and reserves {reserved} MiB",
                     used >> 20
-                )
-            }
-            (Self::Process, 0) => "a process was killed because the node ran out of memory".to_owned(),
-            (Self::Process, limit) => {
-                format!("a process ran out of memory and was killed; the container's limit is {limit} MiB")
-            }
+                ),
+            ),
+            (Self::Process, 0) => (
+                InstanceCause::NodeOutOfMemory,
+                "a process was killed because the node ran out of memory".to_owned(),
+            ),
+            (Self::Process, limit) => (
+                InstanceCause::OutOfMemory,
+                format!("a process ran out of memory and was killed; the container's limit is {limit} MiB"),
+            ),
         }
     }
 }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, Timestamp,
     instance::{
-        self, AttemptProgress, InstancePhase, ObservedState, ObservedVolume, PortBinding, ReadinessCounter,
-        assignment::ReportedFacts,
+        self, AttemptProgress, InstanceCause, InstancePhase, ObservedState, ObservedVolume, PortBinding,
+        ReadinessCounter, assignment::ReportedFacts,
     },
     service::{DEFAULT_STOP_GRACE, RestartCondition, RestartPolicy},
 };
@@ -56,6 +56,9 @@ pub struct InstanceRecord {
     exit_code: Option<i64>,
     /// Why the last attempt ended.
     cause: String,
+    /// `None` = no attempt has ended, or an agent before version 0.5 recorded it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cause_kind: Option<InstanceCause>,
     /// What is currently delaying this attempt.
     obstacle: String,
     /// A problem with the node rather than the instance.
@@ -83,7 +86,7 @@ pub struct InstanceRecord {
     was_ready: bool,
     /// The warning about a process that the kernel has killed, and when it expires.
     #[serde(skip)]
-    memory_warning: Option<(String, Timestamp)>,
+    memory_warning: Option<(String, InstanceCause, Timestamp)>,
     /// See [`crate::listening::closed_route`]. It is stored, so that a restart of the agent resolves no alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     closed_route: Option<String>,
@@ -109,6 +112,9 @@ pub(crate) struct AttemptTermination {
     pub(crate) exit_code: Option<i64>,
     pub(crate) failure: bool,
     pub(crate) cause: String,
+    /// `None` = an agent before version 0.5 recorded it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cause_kind: Option<InstanceCause>,
     /// When it terminated, by the engine's clock; `None` = use the time at which this was noticed.
     pub(crate) finished_at: Option<Timestamp>,
     /// What stopped it, if it did not exit on its own.
@@ -123,7 +129,8 @@ impl AttemptTermination {
     /// An attempt that failed without an exit code.
     pub(crate) const fn failed(cause: String) -> Self {
         let (exit_code, finished_at, interruption) = (None, None, None);
-        Self { exit_code, failure: true, cause, finished_at, interruption, out_of_memory: false }
+        let cause_kind = Some(InstanceCause::Other);
+        Self { exit_code, failure: true, cause, cause_kind, finished_at, interruption, out_of_memory: false }
     }
 }
 
@@ -210,6 +217,7 @@ impl InstanceRecord {
             volumes: Vec::new(),
             exit_code: None,
             cause: String::new(),
+            cause_kind: None,
             obstacle: String::new(),
             warning: String::new(),
             ending: None,
@@ -252,19 +260,28 @@ impl InstanceRecord {
         // A running process has no exit code, and the previous attempt's code does not apply to this one.
         let runs = self.progress.phase.is_running();
         let closed_route = self.closed_route.as_ref().filter(|_| self.is_ready());
-        let warning = closed_route.or(self.health_warning.as_ref()).unwrap_or(&self.warning);
+        let (warning, warning_kind) = match (closed_route, &self.health_warning, &self.memory_warning) {
+            (Some(route), ..) => (route, InstanceCause::Other),
+            (_, Some(health), _) => (health, InstanceCause::NeverHealthy),
+            (.., Some((text, kind, _))) if *text == self.warning => (text, *kind),
+            _ => (&self.warning, InstanceCause::Other),
+        };
         let warns = runs && self.obstacle.is_empty() && !warning.is_empty();
-        let message = match (self.obstacle.as_str(), self.cause.as_str()) {
-            _ if warns => warning.clone(),
-            ("", "") => String::new(),
-            ("", cause) if runs => format!("previous attempt: {cause}"),
-            ("", cause) => cause.to_owned(),
-            (obstacle, _) => obstacle.to_owned(),
+        let (message, reported_cause) = match (self.obstacle.as_str(), self.cause.as_str()) {
+            _ if warns => (warning.clone(), Some(warning_kind)),
+            ("", "") => (String::new(), None),
+            ("", cause) if runs => (format!("previous attempt: {cause}"), self.cause_kind),
+            ("", cause) => (cause.to_owned(), self.cause_kind),
+            (error, _) if self.progress.phase == InstancePhase::Rejected => {
+                (error.to_owned(), Some(InstanceCause::of_rejection(error)))
+            }
+            (obstacle, _) => (obstacle.to_owned(), Some(InstanceCause::Other)),
         };
         ObservedState {
             container_id: self.container.clone(),
             exit_code: self.exit_code.filter(|_| !runs),
             message,
+            reported_cause,
             readiness: self.readiness,
             restarts: self.restarts.to_reported(self.not_before),
             exposed: self.exposed.clone(),
@@ -362,23 +379,26 @@ impl InstanceRecord {
         &mut self,
         container: &str,
         kill: MemoryKill,
-        cause: String,
+        (cause_kind, cause): (InstanceCause, String),
         now: Timestamp,
     ) {
         const SHOWN_FOR: Duration = Duration::from_secs(600);
         match kill {
             _ if self.container != container => {}
             MemoryKill::Container { .. } => {
-                self.ending =
-                    Some(AttemptTermination { out_of_memory: true, ..AttemptTermination::failed(cause) });
+                self.ending = Some(AttemptTermination {
+                    out_of_memory: true,
+                    cause_kind: Some(cause_kind),
+                    ..AttemptTermination::failed(cause)
+                });
             }
-            MemoryKill::Process => self.memory_warning = Some((cause, now + SHOWN_FOR)),
+            MemoryKill::Process => self.memory_warning = Some((cause, cause_kind, now + SHOWN_FOR)),
         }
     }
 
     pub(crate) fn set_warning(&mut self, warning: &str, now: Timestamp) {
-        let recent = self.memory_warning.as_ref().filter(|(_, until)| now < *until);
-        let warning = recent.map_or(warning, |(text, _)| text);
+        let recent = self.memory_warning.as_ref().filter(|(.., until)| now < *until);
+        let warning = recent.map_or(warning, |(text, ..)| text);
         if self.warning != warning {
             warning.clone_into(&mut self.warning);
             self.touch(now);
@@ -535,7 +555,7 @@ impl InstanceRecord {
         }
         if let Some(ending) = ending {
             self.exit_code = ending.exit_code.or(self.exit_code);
-            self.cause = ending.cause;
+            (self.cause, self.cause_kind) = (ending.cause, ending.cause_kind);
         }
         self.ending = None;
         self.obstacle.clear();
@@ -560,7 +580,7 @@ impl InstanceRecord {
         }
         self.oom_kills = self.oom_kills.saturating_add(u32::from(ending.out_of_memory));
         self.exit_code = ending.exit_code;
-        self.cause = ending.cause;
+        (self.cause, self.cause_kind) = (ending.cause, ending.cause_kind);
         if let Some(interruption) = ending.interruption.filter(|_| policy.condition != RestartCondition::None)
         {
             return self.resume(interruption, of, policy, now);

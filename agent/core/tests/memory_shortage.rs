@@ -97,5 +97,9 @@ fn kills_are_reported_with_their_cause() {
         node.settle();
         assert_eq!((node.progress(1), node.state.oom_kills(hog.instance)), ((2, InstancePhase::Ready), 1));
         assert!(node.observed(1).message.contains("the node ran out of memory: it used 70 MiB"));
+        assert_eq!(
+            node.observed(1).reported_cause,
+            Some(skein_common::instance::InstanceCause::NodeOutOfMemory)
+        );
     }
 }

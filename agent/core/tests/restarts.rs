@@ -127,6 +127,10 @@ fn oom_killed_child_does_not_fail_a_successful_process() {
         world.set_status(1, status);
         world.settle();
         assert_eq!((world.progress(1).1, world.observed(1).message.as_str()), (then, message));
+        assert_eq!(
+            world.observed(1).reported_cause,
+            Some(skein_common::instance::InstanceCause::OutOfMemory)
+        );
         assert_eq!(world.state.oom_kills(crate::model::instance(1)), 1);
     }
 }

@@ -58,7 +58,8 @@ use futures_util::{
 };
 use skein_agent_network::NetworkHandle;
 use skein_common::{
-    InstanceId, instance::assignment::Assignment, routed::InstanceNetwork, service::DEFAULT_STOP_GRACE,
+    InstanceId, cause::EngineCause, instance::assignment::Assignment, routed::InstanceNetwork,
+    service::DEFAULT_STOP_GRACE,
 };
 use tokio::{
     sync::{Mutex, watch},
@@ -543,7 +544,9 @@ impl ContainerRuntime for DockerRuntime {
             .call(limit, |docker| async move { docker.remove_container(id, Some(options)).await })
             .await;
         match answer {
-            Err(CallError::Refused { status: 409, message }) if message.contains("already in progress") => {
+            Err(CallError::Refused { status: 409, message })
+                if EngineCause::RemovalInProgress.matches(&message) =>
+            {
                 self.wait_for_removal(id).await
             }
             Err(error) if !error.is(404) => Err(error.on_change(id)),

@@ -239,7 +239,7 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
                 if let Some(known) = &known {
                     confirm_loss(app, known).await?;
                 }
-                app.api.delete_node(&node, args.force).await?;
+                remove(app, &node, args.force).await?;
                 let lost = known.map(|node| lost_volumes(&node)).unwrap_or_default();
                 app.report(&format!("{node} removed{lost}\n"))
             })
@@ -267,6 +267,21 @@ async fn confirm_loss(app: &App, node: &Node) -> Result<(), Failure> {
         )));
     }
     Ok(())
+}
+
+async fn remove(app: &App, node: &str, force: bool) -> Result<(), Failure> {
+    let mut result = app.api.delete_node(node, force).await;
+    if let Err(Failure::Refused(refusal)) = &mut result
+        && refusal.code == tonic::Code::FailedPrecondition
+        && !force
+        && app.api.node(node).await.is_ok_and(|node| node.liveness() == skein_proto::v1::Liveness::Unknown)
+    {
+        refusal.hint = Some(
+            "run skein node ls to see why the node is not marked as down; if the node is permanently gone, \
+             retry the command with --force",
+        );
+    }
+    result
 }
 
 /// The drain itself reports a node that cannot be read.

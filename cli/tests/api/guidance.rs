@@ -59,9 +59,17 @@ async fn node_removal_lists_lost_volumes() {
 }
 
 #[tokio::test]
+async fn a_hint_does_not_depend_on_the_name_of_the_missing_object() {
+    let a = serve("a", &world()).await;
+    let ended = skein(&[&a], "service scale node-exporter=3").await;
+    assert!(ended.err.ends_with("next: skein service ls\n"), "{}", ended.err);
+}
+
+#[tokio::test]
 async fn failed_node_removal_suggests_force() {
     let world = world();
-    world.lock().unwrap().nodes = vec![node("n1")];
+    let liveness = skein_proto::v1::Liveness::Unknown.into();
+    world.lock().unwrap().nodes = vec![skein_proto::v1::Node { liveness, ..node("n1") }];
     let said = "node n1 is Unknown: stop its agent and wait until the node is Down, or use force";
     let refusal = status(Code::FailedPrecondition, "FAILED_PRECONDITION", said);
     world.lock().unwrap().refusals.insert("delete_node", [refusal].into());

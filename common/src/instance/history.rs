@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AttemptProgress, DesiredState, InstancePhase};
+use super::{AttemptProgress, DesiredState, InstanceCause, InstancePhase};
 use crate::{Revision, Timestamp};
 
 /// Maximum number of entries. The oldest are removed first, except the very first one.
@@ -40,6 +40,9 @@ pub struct InstanceTransition {
     pub author: TransitionAuthor,
     /// The reason; empty when there is none.
     pub cause: Box<str>,
+    /// See [`super::ObservedState::reported_cause`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported_cause: Option<InstanceCause>,
 }
 
 /// The transitions of an instance, oldest first. Cheap to clone.
@@ -106,6 +109,7 @@ mod tests {
             ready: phase == InstancePhase::Ready,
             author: TransitionAuthor::Agent,
             cause: cause.into(),
+            reported_cause: None,
         }
     }
 

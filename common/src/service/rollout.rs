@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::{Generation, UpdatePolicy};
 use crate::{Revision, Timestamp};
 
-/// The `reason` of a rollout that a user has paused.
-pub const PAUSED_BY_USER: &str = "a user asked for it";
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
     /// The generation that all instances should run.

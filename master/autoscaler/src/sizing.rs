@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     InstanceId, NodeId, Resources, ServiceId, Timestamp,
-    instance::{Instance, OUT_OF_MEMORY, Slot},
+    instance::{Instance, InstanceCause, Slot},
     metric::usage::{HostUsage, InstanceUsage},
 };
 use skein_master_state::{ClusterState, FeatureLevel, sizing::SizingChange, state::Service};
@@ -192,8 +192,8 @@ impl ServiceLearner {
         let (counted_until, mut hit_limit) = (history.oom_revision, false);
         self.kills.retain(|id, _| pass.state.instance(*id).is_some());
         for instance in pass.state.instances_of(service.id) {
-            let exited =
-                instance.failed_revision > counted_until && instance.observed.message.contains(OUT_OF_MEMORY);
+            let cause = instance.observed.known_cause();
+            let exited = instance.failed_revision > counted_until && cause.is_oom_kill();
             let mut kills = u64::from(exited);
             if let Some(total) = (pass.samples.instance)(instance).and_then(|usage| usage.oom_kills) {
                 let counted = self.kills.entry(instance.id).or_insert(total);
@@ -205,8 +205,10 @@ impl ServiceLearner {
                     history.oom_kills.saturating_add(u32::try_from(kills).unwrap_or(u32::MAX));
                 history.oom_revision = pass.state.revision();
                 let host = instance.node.and_then(|node| pass.samples.hosts.get(&node));
-                hit_limit |=
-                    instance.generation == service.generation && !host.is_some_and(pressure::lacks_memory);
+                // The kill itself may have ended the shortage before the node was sampled.
+                let is_node_short =
+                    cause == InstanceCause::NodeOutOfMemory || host.is_some_and(pressure::lacks_memory);
+                hit_limit |= instance.generation == service.generation && !is_node_short;
             }
         }
         hit_limit

@@ -13,10 +13,8 @@ use std::{
     time::Duration,
 };
 
-use skein_common::{PoolId, Timestamp, access::credential::HasCredentials as _};
-use skein_master_planner::node_pools::{
-    LIST, PoolController, ProviderListing, ProviderListings, listing_interval,
-};
+use skein_common::{PoolId, Timestamp, access::credential::HasCredentials as _, cause::recorded::FailedCall};
+use skein_master_planner::node_pools::{PoolController, ProviderListing, ProviderListings, listing_interval};
 use skein_master_state::{
     ClusterState, CommandKind,
     command::{PoolChange, PoolStep},
@@ -118,7 +116,7 @@ impl Pools {
                     Err(error) => {
                         // The previous listing may be stale, so do not act on it.
                         self.listings.remove(&pool);
-                        let reason = format!("{LIST}{error}");
+                        let reason = FailedCall::List.record(error);
                         return vec![PoolStep {
                             pool,
                             node: String::new(),
@@ -170,7 +168,7 @@ impl Pools {
             let provider = self.providers.get_mut(&pool.id).filter(|_| !self.busy.contains(&pool.id));
             let Some((settings, listed_at)) = provider else { continue };
             let calls: Vec<_> = due.extract_if(.., |call| call.pool == pool.id).collect();
-            let is_held = pool.trouble.starts_with(LIST)
+            let is_held = pool.failed_call() == Some(FailedCall::List)
                 && listed_at.is_some_and(|at| now.since(at) < RELIST_WITHIN)
                 && pool.retry_at.is_some_and(|at| at > now);
             // If the latest step is newer than the listing, a new listing is needed before any further action.

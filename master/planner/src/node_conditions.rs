@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use skein_common::{
     NodeId, ServiceId,
+    cause::recorded::is_mtu_fault,
     cluster::NetworkMode,
     node::Liveness,
     routed::{HostFault, LARGE_PACKETS_LOST, TUNNEL_PORT},
@@ -116,7 +117,7 @@ fn between_nodes(
     let contact = |node: NodeId| checks.get(&node).map(|latest| latest.contact).unwrap_or_default();
     let is_broken = |node: NodeId| checks.get(&node).is_some_and(|latest| latest.network_fault.is_some());
     let failed = |node, kind, (verb, check): (&str, &str), peers: &[(NodeId, &str)]| {
-        let (cause, remedy) = if peers.iter().all(|(_, error)| *error == LARGE_PACKETS_LOST) {
+        let (cause, remedy) = if peers.iter().all(|(_, error)| is_mtu_fault(error)) {
             let remedy = "set the MTU of the path between the nodes, such as skein cluster config --set networking.mtu=1280";
             (LARGE_PACKETS_LOST.to_owned(), remedy.to_owned())
         } else {

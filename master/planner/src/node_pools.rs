@@ -31,13 +31,14 @@ use std::{
 
 use skein_common::{
     PoolId, Timestamp,
+    cause::recorded::FailedCall,
     node::Liveness,
     pool::{
         HourlyCost, NodeTemplate, Pool, PoolNode, PoolObstacle, PoolPace, PoolPhase, PoolSpec, Retirement,
     },
 };
 use skein_master_state::{
-    command::{DELETE_FAILED, PoolChange, PoolStep},
+    command::{PoolChange, PoolStep},
     state::ClusterState,
 };
 
@@ -52,7 +53,6 @@ use crate::disruption::{DeletionPermit, Obstacle, is_unverified};
 
 /// Prefixes of the error messages for failed provider calls.
 pub const LIST: &str = "list: ";
-pub const CREATE: &str = "create: ";
 
 /// Demand often arrives in bursts. Instances that arrive within this time are counted together.
 pub const BATCH: Duration = Duration::from_millis(1_500);
@@ -429,13 +429,13 @@ impl PoolController {
         let failed = failures.iter();
         match call.verb {
             // Another pool may succeed. Partially created machines appear in the listing and are then deleted.
-            NodeOperation::Create => {
-                failed.map(|(node, why)| step(node, PoolChange::GiveUp, format!("{CREATE}{why}"))).collect()
-            }
+            NodeOperation::Create => failed
+                .map(|(node, why)| step(node, PoolChange::GiveUp, FailedCall::Create.record(why)))
+                .collect(),
             // The nodes keep their phase, and a later call deletes them together.
             NodeOperation::Delete => failed
                 .take(1)
-                .map(|(_, why)| step("", PoolChange::Fail, format!("{DELETE_FAILED}{why}")))
+                .map(|(_, why)| step("", PoolChange::Fail, FailedCall::Delete.record(why)))
                 .collect(),
         }
     }
@@ -457,8 +457,7 @@ impl PoolController {
 /// nodes may still be able to delete them.
 fn is_held(pool: &Pool, verb: NodeOperation, now: Timestamp) -> bool {
     let concerns = verb == NodeOperation::Create
-        || pool.trouble.starts_with(LIST)
-        || pool.trouble.starts_with(DELETE_FAILED);
+        || matches!(pool.failed_call(), Some(FailedCall::List | FailedCall::Delete));
     pool.spec.provider.is_static() || (concerns && pool.retry_at.is_some_and(|at| at > now))
 }
 

@@ -50,9 +50,6 @@ pub use self::{
     scope::{MAX_PARTS, PlanScope},
 };
 
-/// Prefix of the reason that is given to a preempted instance.
-const GIVES_WAY: &str = "gives way to ";
-
 /// The result of one pass of the planner.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlannerOutput {

@@ -275,6 +275,7 @@ impl ApplyContext<'_> {
             ready: instance.observed.is_ready(),
             author,
             cause: cause.into(),
+            reported_cause: instance.observed.reported_cause.filter(|_| before.is_some() && !is_wish),
         });
     }
 

@@ -35,7 +35,7 @@ use skein_common::{
     service::{AutoscaleMetric, Generation, OneOff, ServiceSpec, rollout::RolloutControl},
 };
 
-pub use self::pool::{DELETE_FAILED, PoolChange, PoolControl, PoolStep};
+pub use self::pool::{PoolChange, PoolControl, PoolStep};
 use crate::command_runs::StepLaunch;
 use crate::deployments::{DeployStack, DeploymentVerdict};
 use crate::handovers::HandoverStep;

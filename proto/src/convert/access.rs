@@ -5,59 +5,14 @@ use skein_common::{
     access::{Privilege, Role, User},
 };
 
+use super::mirrored::WireEnum as _;
 use crate::v1;
 
-impl From<Role> for v1::Role {
-    fn from(role: Role) -> Self {
-        match role {
-            Role::Viewer => Self::Viewer,
-            Role::Deployer => Self::Deployer,
-            Role::Operator => Self::Operator,
-            Role::Admin => Self::Admin,
-        }
-    }
-}
-
-fn role(wire: v1::Role) -> Option<Role> {
-    match wire {
-        v1::Role::Unspecified => None,
-        v1::Role::Viewer => Some(Role::Viewer),
-        v1::Role::Deployer => Some(Role::Deployer),
-        v1::Role::Operator => Some(Role::Operator),
-        v1::Role::Admin => Some(Role::Admin),
-    }
-}
-
-impl From<Privilege> for v1::Privilege {
-    fn from(privilege: Privilege) -> Self {
-        match privilege {
-            Privilege::BindMounts => Self::BindMounts,
-            Privilege::Capabilities => Self::Capabilities,
-            Privilege::HostNetwork => Self::HostNetwork,
-            Privilege::HostAccess => Self::HostAccess,
-            Privilege::Sysctls => Self::Sysctls,
-            Privilege::Scheduling => Self::Scheduling,
-            Privilege::ResourceLimits => Self::ResourceLimits,
-            Privilege::LogDrivers => Self::LogDrivers,
-            Privilege::MetricSources => Self::MetricSources,
-        }
-    }
-}
-
-fn privilege(wire: v1::Privilege) -> Option<Privilege> {
-    match wire {
-        v1::Privilege::Unspecified => None,
-        v1::Privilege::BindMounts => Some(Privilege::BindMounts),
-        v1::Privilege::Capabilities => Some(Privilege::Capabilities),
-        v1::Privilege::HostNetwork => Some(Privilege::HostNetwork),
-        v1::Privilege::HostAccess => Some(Privilege::HostAccess),
-        v1::Privilege::Sysctls => Some(Privilege::Sysctls),
-        v1::Privilege::Scheduling => Some(Privilege::Scheduling),
-        v1::Privilege::ResourceLimits => Some(Privilege::ResourceLimits),
-        v1::Privilege::LogDrivers => Some(Privilege::LogDrivers),
-        v1::Privilege::MetricSources => Some(Privilege::MetricSources),
-    }
-}
+mirror_enum!(Role <=> v1::Role { Viewer, Deployer, Operator, Admin });
+mirror_enum!(Privilege <=> v1::Privilege {
+    BindMounts, Capabilities, HostNetwork, HostAccess, Sysctls, Scheduling, ResourceLimits, LogDrivers,
+    MetricSources,
+});
 
 impl From<&User> for v1::User {
     fn from(user: &User) -> Self {
@@ -77,11 +32,11 @@ impl TryFrom<v1::User> for User {
 
     fn try_from(wire: v1::User) -> Result<Self, Violations> {
         let mut found = Violations::default();
-        let role = role(wire.role());
+        let role: Option<Role> = wire.role().into();
         if role.is_none() {
             found.add("user.role", "is required: viewer, deployer, operator or admin");
         }
-        let known = |number: &i32| v1::Privilege::try_from(*number).ok().and_then(privilege);
+        let known = |number: &i32| Privilege::from_number(*number).ok().flatten();
         let privileges = wire.privileges.iter().map(known).collect::<Option<_>>();
         if privileges.is_none() {
             found.add("user.privileges", "contains a value that this master does not support");

@@ -10,11 +10,15 @@ use skein_common::{
     },
 };
 
-use super::{duration_from_wire, duration_to_wire, timestamp_to_wire};
+use super::{duration_to_wire, field_reader::FieldReader, timestamp_to_wire};
 use crate::v1;
 
 /// Bounds the recursion. Validation rejects such deep routes anyway.
 const MAX_DEPTH: usize = 16;
+
+mirror!(InhibitionRule <=> v1::AlertInhibition { source, target, equal });
+mirror_enum!(AlertPhase <=> v1::AlertPhase { Pending, Firing, Resolved });
+mirror_enum!(EmailSecurity <=> v1::EmailSecurity { StartTls as Starttls, Tls, None });
 
 /// Reports all structural errors. The masters check the content (`master/metrics`).
 impl TryFrom<v1::AlertConfig> for AlertConfig {
@@ -29,30 +33,20 @@ impl TryFrom<v1::AlertConfig> for AlertConfig {
             .filter_map(|(at, wire)| receiver(wire, &format!("receivers[{at}]"), &mut found))
             .collect();
         let route = route(wire.route.unwrap_or_default(), "route", 0, &mut found);
-        let inhibit = wire.inhibit.into_iter();
         let config = Self {
             labels: wire.labels.into_iter().collect(),
             disabled: wire.disabled,
             rules,
             route,
             receivers,
-            inhibit: inhibit
-                .map(|one| InhibitionRule { source: one.source, target: one.target, equal: one.equal })
-                .collect(),
+            inhibit: wire.inhibit.into_iter().map(Into::into).collect(),
         };
         found.into_result(config)
     }
 }
 
 fn duration(wire: Option<prost_types::Duration>, field: String, found: &mut Violations) -> Option<Duration> {
-    let wire = wire?;
-    match duration_from_wire("duration", wire) {
-        Ok(duration) => Some(duration),
-        Err(error) => {
-            found.add(field, error.reason());
-            None
-        }
-    }
+    FieldReader { found }.duration(&field, wire)
 }
 
 fn rule(wire: v1::AlertRule, field: &str, found: &mut Violations) -> AlertRule {
@@ -114,15 +108,8 @@ fn receiver(wire: v1::AlertReceiver, field: &str, found: &mut Violations) -> Opt
 }
 
 fn email(wire: v1::EmailReceiver, field: &str, found: &mut Violations) -> EmailTarget {
-    let security = match wire.security() {
-        v1::EmailSecurity::Unspecified | v1::EmailSecurity::Starttls => EmailSecurity::StartTls,
-        v1::EmailSecurity::Tls => EmailSecurity::Tls,
-        v1::EmailSecurity::None => EmailSecurity::None,
-    };
-    let port = u16::try_from(wire.port).unwrap_or_else(|_| {
-        found.add(format!("{field}.port"), format!("{} exceeds the maximum of 65535", wire.port));
-        0
-    });
+    let security = Option::<EmailSecurity>::from(wire.security()).unwrap_or(EmailSecurity::StartTls);
+    let port = FieldReader { found }.port(&format!("{field}.port"), wire.port);
     EmailTarget {
         host: wire.host,
         port,
@@ -137,18 +124,13 @@ fn email(wire: v1::EmailReceiver, field: &str, found: &mut Violations) -> EmailT
 
 impl From<&AlertConfig> for v1::AlertConfig {
     fn from(config: &AlertConfig) -> Self {
-        let inhibit = config.inhibit.iter().map(|one| v1::AlertInhibition {
-            source: one.source.clone(),
-            target: one.target.clone(),
-            equal: one.equal.clone(),
-        });
         Self {
             labels: config.labels.clone().into_iter().collect(),
             disabled: config.disabled.clone(),
             rules: config.rules.iter().map(Into::into).collect(),
             route: Some((&config.route).into()),
             receivers: config.receivers.iter().map(Into::into).collect(),
-            inhibit: inhibit.collect(),
+            inhibit: config.inhibit.iter().map(Into::into).collect(),
         }
     }
 }
@@ -209,15 +191,10 @@ impl From<&AlertReceiverSpec> for v1::AlertReceiver {
 
 impl From<&EmailTarget> for v1::EmailReceiver {
     fn from(target: &EmailTarget) -> Self {
-        let security = match target.security {
-            EmailSecurity::StartTls => v1::EmailSecurity::Starttls,
-            EmailSecurity::Tls => v1::EmailSecurity::Tls,
-            EmailSecurity::None => v1::EmailSecurity::None,
-        };
         Self {
             host: target.host.clone(),
             port: target.port.into(),
-            security: security.into(),
+            security: v1::EmailSecurity::from(target.security).into(),
             from: target.from.clone(),
             to: target.to.clone(),
             username: target.username.clone(),
@@ -230,15 +207,10 @@ impl From<&EmailTarget> for v1::EmailReceiver {
 impl From<&Alert> for v1::Alert {
     /// Without the receivers of the alert.
     fn from(alert: &Alert) -> Self {
-        let phase = match alert.phase {
-            AlertPhase::Pending => v1::AlertPhase::Pending,
-            AlertPhase::Firing => v1::AlertPhase::Firing,
-            AlertPhase::Resolved => v1::AlertPhase::Resolved,
-        };
         Self {
             labels: alert.labels.clone().into_iter().collect(),
             annotations: alert.annotations.clone().into_iter().collect(),
-            phase: phase.into(),
+            phase: v1::AlertPhase::from(alert.phase).into(),
             value: alert.value.clone(),
             since: Some(timestamp_to_wire(alert.since)),
             fired_at: alert.fired_at.map(timestamp_to_wire),

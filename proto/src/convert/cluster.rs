@@ -3,15 +3,18 @@
 use skein_common::{
     Violations,
     cluster::{
-        ClusterConfig, MonitoringConfig, RebalanceConfig, RebalanceGoal, RebalanceRun, SchedulingConfig,
-        ScoreWeight, ScoreWeights, SizingConfig, VolumeBackupConfig,
+        AcmeConfig, ClusterConfig, ConsoleConfig, MonitoringConfig, RebalanceConfig, RebalanceGoal,
+        RebalanceRun, SchedulingConfig, ScoreWeight, ScoreWeights, SizingConfig, VolumeBackupConfig,
     },
     logs::LogsConfig,
 };
 
 use super::{
-    duration_from_wire, duration_to_wire, field_reader, maintenance, monitoring::sampling, networking,
-    service::placement, timestamp_to_wire,
+    duration_from_wire, duration_to_wire,
+    field_reader::{self, FieldReader},
+    maintenance,
+    mirrored::WireEnum,
+    networking, timestamp_to_wire,
 };
 use crate::v1;
 
@@ -29,8 +32,7 @@ impl TryFrom<v1::ClusterConfig> for ClusterConfig {
         let logs = LogsConfig::try_from(wire.logs.unwrap_or_default());
         let logs = logs.map_err(|error| found.add("config.logs.keep", error.to_string())).unwrap_or_default();
         let volume_backups = wire.volume_backups.map(VolumeBackupConfig::from).unwrap_or_default();
-        let v1::SizingConfig { enabled, heal_spread } = wire.sizing.unwrap_or_default();
-        let sizing = SizingConfig { enabled, heal_spread };
+        let sizing = wire.sizing.unwrap_or_default().into();
         let allow_host_access = wire.containers.is_some_and(|wire| wire.host_access());
         let public_addresses = wire.api.unwrap_or_default().public_addresses;
         let (acme, console) = (wire.acme.unwrap_or_default().into(), wire.console.unwrap_or_default().into());
@@ -55,7 +57,7 @@ impl TryFrom<v1::ClusterConfig> for ClusterConfig {
 
 fn scheduling(found: &mut Violations, wire: v1::SchedulingConfig) -> SchedulingConfig {
     SchedulingConfig {
-        strategy: placement::strategy(found, "config.scheduling.strategy", wire.strategy),
+        strategy: FieldReader { found }.variant("config.scheduling.strategy", wire.strategy),
         weights: wire.weights.map(|wire| weights(found, &wire)).unwrap_or_default(),
         // A value that is too large becomes the maximum, which validation rejects.
         preemption_gap: wire.preemption_gap.map(|gap| u8::try_from(gap).unwrap_or(u8::MAX)),
@@ -71,10 +73,7 @@ fn monitoring(found: &mut Violations, wire: &v1::MonitoringConfig) -> Monitoring
     let keep = duration("config.monitoring.keep", wire.keep);
     // A value that is too large becomes 0, which validation rejects.
     let agent_port = wire.agent_port.map(|port| u16::try_from(port).unwrap_or(0));
-    let sampling = v1::Sampling::try_from(wire.sampling).map(sampling).unwrap_or_else(|_| {
-        found.add("config.monitoring.sampling", format!("{} is not a valid enum value", wire.sampling));
-        None
-    });
+    let sampling = FieldReader { found }.variant("config.monitoring.sampling", wire.sampling);
     MonitoringConfig { interval, sampling, keep, agent_port }
 }
 
@@ -114,7 +113,7 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
         let weights = scheduling.weights;
         let rebalance = scheduling.rebalance;
         let scheduling = v1::SchedulingConfig {
-            strategy: placement::strategy_to_wire(scheduling.strategy).into(),
+            strategy: scheduling.strategy.map_or(0, WireEnum::number),
             weights: (weights != ScoreWeights::default()).then(|| v1::ScoreWeights {
                 priority: text(weights.priority),
                 resources: text(weights.resources),
@@ -135,22 +134,21 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
             interval: monitoring.interval.map(duration_to_wire),
             keep: monitoring.keep.map(duration_to_wire),
             agent_port: monitoring.agent_port.map(u32::from),
-            sampling: monitoring.sampling.map_or(v1::Sampling::Unspecified, v1::Sampling::from).into(),
+            sampling: monitoring.sampling.map_or(0, WireEnum::number),
         });
         let backups = &config.volume_backups;
         let volume_backups =
             (*backups != VolumeBackupConfig::default()).then(|| v1::VolumeBackupConfig::from(backups));
-        let SizingConfig { enabled, heal_spread } = config.sizing;
         let containers = config.allow_host_access.then_some(v1::ContainersConfig { host_access: Some(true) });
         let public_addresses = config.public_addresses.clone();
         let api = (!public_addresses.is_empty()).then_some(v1::ApiConfig { public_addresses });
-        let acme = (!config.acme.is_unset()).then(|| config.acme.clone().into());
-        let console = (!config.console.is_unset()).then(|| config.console.clone().into());
+        let acme = (!config.acme.is_unset()).then(|| (&config.acme).into());
+        let console = (!config.console.is_unset()).then(|| (&config.console).into());
         Self {
             scheduling: Some(scheduling),
             api,
             logs: (!config.logs.is_unset()).then(|| config.logs.into()),
-            sizing: (!config.sizing.is_unset()).then_some(v1::SizingConfig { enabled, heal_spread }),
+            sizing: (!config.sizing.is_unset()).then(|| (&config.sizing).into()),
             containers,
             networking: Some(networking),
             pools: config
@@ -167,31 +165,12 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
     }
 }
 
-impl From<v1::VolumeBackupConfig> for VolumeBackupConfig {
-    fn from(wire: v1::VolumeBackupConfig) -> Self {
-        let set = |text: String| Some(text).filter(|text| !text.is_empty());
-        Self {
-            location: set(wire.location),
-            password_secret: set(wire.password_secret),
-            s3_endpoint: set(wire.s3_endpoint),
-            s3_region: set(wire.s3_region),
-            s3_secret: set(wire.s3_secret),
-        }
-    }
-}
-
-impl From<&VolumeBackupConfig> for v1::VolumeBackupConfig {
-    fn from(config: &VolumeBackupConfig) -> Self {
-        let text = |value: &Option<String>| value.clone().unwrap_or_default();
-        Self {
-            location: text(&config.location),
-            password_secret: text(&config.password_secret),
-            s3_endpoint: text(&config.s3_endpoint),
-            s3_region: text(&config.s3_region),
-            s3_secret: text(&config.s3_secret),
-        }
-    }
-}
+mirror!(AcmeConfig <=> v1::AcmeConfig { agree, dns_only, email, directory, ca, dns_provider, dns_secret });
+mirror!(ConsoleConfig <=> v1::ConsoleConfig { host, certificate });
+mirror!(SizingConfig <=> v1::SizingConfig { enabled, heal_spread });
+mirror!(VolumeBackupConfig <=> v1::VolumeBackupConfig {
+    location, password_secret, s3_endpoint, s3_region, s3_secret,
+});
 
 impl From<v1::RebalanceGoal> for RebalanceGoal {
     fn from(wire: v1::RebalanceGoal) -> Self {

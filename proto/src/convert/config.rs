@@ -2,7 +2,7 @@
 
 use skein_common::{
     ConfigId,
-    config::{ConfigMount, ConfigSpec},
+    config::{ConfigMount, ConfigRef, ConfigSpec},
 };
 
 use crate::v1;
@@ -24,26 +24,11 @@ impl From<&ConfigSpec> for v1::ConfigSpec {
     }
 }
 
-/// An invalid id counts as absent, because the masters look up the name anyway.
-impl From<v1::ConfigMount> for ConfigMount {
-    fn from(wire: v1::ConfigMount) -> Self {
-        let v1::ConfigMount { config, config_id, target, uid, gid, mode, template, secret } = wire;
-        let id = config_id.parse::<ConfigId>().ok();
-        Self { config, id, target, uid, gid, mode, template, secret }
-    }
-}
-
-impl From<&ConfigMount> for v1::ConfigMount {
-    fn from(mount: &ConfigMount) -> Self {
-        Self {
-            config: mount.config.clone(),
-            config_id: mount.id.map(|id| id.to_string()).unwrap_or_default(),
-            target: mount.target.clone(),
-            uid: mount.uid,
-            gid: mount.gid,
-            mode: mount.mode,
-            template: mount.template,
-            secret: mount.secret,
-        }
-    }
-}
+// An invalid id counts as absent, because the masters look up the name anyway.
+field!(Option<ConfigId>, String, |id| id.map(|id| id.to_string()).unwrap_or_default(), |wire| {
+    Result::ok(wire.parse())
+});
+mirror!(ConfigMount <=> v1::ConfigMount {
+    config, id as config_id, target, uid, gid, mode, template, secret,
+});
+mirror!(ConfigRef <=> v1::ConfigRef { config, id as config_id });

@@ -10,7 +10,7 @@ use skein_common::{
 use super::{
     InvalidMessage,
     field_reader::FieldReader,
-    id, port,
+    parse, port,
     service::{balance::balance_policy, route::routes},
 };
 use crate::v1;
@@ -97,7 +97,7 @@ impl TryFrom<v1::ServiceEndpoints> for ServiceEndpoints {
         let (policy, routes) =
             found.into_result((policy, routes)).map_err(|found| InvalidMessage::invalid("policy", found))?;
         Ok(Self {
-            service: id("service_id", &wire.service_id)?,
+            service: parse("service_id", &wire.service_id)?,
             name: wire.service_name,
             stack: wire.stack,
             aliases: wire.aliases,
@@ -116,32 +116,10 @@ fn address(text: &str) -> Result<Option<Ipv4Addr>, InvalidMessage> {
     text.parse().map(Some).map_err(|error| InvalidMessage::invalid("virtual_address", error))
 }
 
-impl From<&BalancedPort> for v1::BalancedPort {
-    fn from(port: &BalancedPort) -> Self {
-        Self {
-            container_port: port.container_port.into(),
-            protocol: v1::Protocol::from(port.protocol).into(),
-            published_port: port.published.unwrap_or(0).into(),
-            endpoints: port.endpoints.iter().map(v1::BalancedEndpoint::from).collect(),
-        }
-    }
-}
-
-impl TryFrom<v1::BalancedPort> for BalancedPort {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::BalancedPort) -> Result<Self, InvalidMessage> {
-        let protocol = v1::Protocol::try_from(wire.protocol)
-            .map_err(|error| InvalidMessage::invalid("protocol", error))?;
-        let published = port("published_port", wire.published_port)?;
-        Ok(Self {
-            container_port: port("container_port", wire.container_port)?,
-            protocol: protocol.into(),
-            published: (published > 0).then_some(published),
-            endpoints: wire.endpoints.into_iter().map(Endpoint::try_from).collect::<Result<_, _>>()?,
-        })
-    }
-}
+field!(Endpoint, v1::BalancedEndpoint, |endpoint| endpoint.into(), |_name, wire| wire.try_into());
+mirror_checked!(BalancedPort <=> v1::BalancedPort {
+    container_port, protocol, published as published_port, endpoints,
+});
 
 impl From<&Endpoint> for v1::BalancedEndpoint {
     fn from(endpoint: &Endpoint) -> Self {
@@ -162,10 +140,10 @@ impl TryFrom<v1::BalancedEndpoint> for Endpoint {
     fn try_from(wire: v1::BalancedEndpoint) -> Result<Self, InvalidMessage> {
         let place = match wire.node_id.as_str() {
             "" => None,
-            node => Some(EndpointPlace { node: id("node_id", node)?, zone: wire.zone }),
+            node => Some(EndpointPlace { node: parse("node_id", node)?, zone: wire.zone }),
         };
         Ok(Self {
-            instance: id("instance_id", &wire.instance_id)?,
+            instance: parse("instance_id", &wire.instance_id)?,
             host: wire.host,
             port: port("port", wire.port)?,
             weight: wire.weight,

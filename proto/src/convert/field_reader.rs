@@ -4,7 +4,7 @@ use std::{fmt::Display, str::FromStr, time::Duration};
 
 use skein_common::Violations;
 
-use super::duration_from_wire;
+use super::{duration_from_wire, mirrored::WireEnum};
 
 /// Collects violations while the remaining values are read.
 pub(super) struct FieldReader<'a> {
@@ -28,6 +28,11 @@ impl FieldReader<'_> {
             // Prevents a second violation for a missing port.
             u16::MAX
         })
+    }
+
+    /// `None` = the value is unspecified, or is unknown, which is a violation.
+    pub(super) fn variant<T: WireEnum>(&mut self, field: &str, number: i32) -> Option<T> {
+        self.known(field, number, T::from_number(number)).flatten()
     }
 
     pub(super) fn known<T>(

@@ -4,7 +4,7 @@ use skein_common::{
     ClusterId, NodeId, instance::InstanceReport, node::NodeDescription, routed::NetworkStatus,
 };
 
-use super::{InvalidMessage, id, required};
+use super::{InvalidMessage, parse, required};
 use crate::{AGENT_PROTOCOL, ProtocolRange, v1};
 
 /// Identifies the agent and lists everything it holds.
@@ -38,63 +38,32 @@ pub struct Hello {
     pub serves_logs: bool,
 }
 
-impl From<&Hello> for v1::Hello {
-    fn from(hello: &Hello) -> Self {
-        Self {
-            protocol: AGENT_PROTOCOL,
-            oldest_protocol: hello.protocols.oldest,
-            newest_protocol: hello.protocols.newest,
-            cluster_id: hello.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
-            node_id: hello.node_id.to_string(),
-            incarnation: hello.incarnation,
-            revision: 0,
-            term: hello.term,
-            description: Some((&hello.description).into()),
-            instances: hello.instances.iter().map(v1::InstanceReport::from).collect(),
-            joins_parts: hello.joins_parts,
-            routing_digest: None,
-            network: hello.network.as_ref().map(Into::into),
-            neighbours: hello.neighbours.iter().map(owner_to_wire).collect(),
-            takes_token: hello.takes_token,
-            runs_image_tasks: hello.runs_image_tasks,
-            runs_volume_tasks: hello.runs_volume_tasks,
-            extended_volume_tasks: hello.extended_volume_tasks,
-            surveys_storage: hello.surveys_storage,
-            serves_logs: hello.serves_logs,
-        }
+mirror_checked! {
+    Hello <=> v1::Hello {
+        node_id, incarnation, term, instances, joins_parts, network, takes_token, runs_image_tasks,
+        runs_volume_tasks, extended_volume_tasks, surveys_storage, serves_logs,
     }
-}
-
-impl TryFrom<v1::Hello> for Hello {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::Hello) -> Result<Self, InvalidMessage> {
-        let cluster_id = match wire.cluster_id.as_str() {
-            "" => None,
-            text => Some(id("cluster_id", text)?),
-        };
-        let protocols = match (wire.oldest_protocol, wire.newest_protocol) {
+    to_wire(hello) {
+        protocol: AGENT_PROTOCOL,
+        oldest_protocol: hello.protocols.oldest,
+        newest_protocol: hello.protocols.newest,
+        cluster_id: hello.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
+        description: Some((&hello.description).into()),
+        neighbours: hello.neighbours.iter().map(owner_to_wire).collect(),
+        revision: 0,
+        routing_digest: None,
+    }
+    from_wire(wire) {
+        protocols: match (wire.oldest_protocol, wire.newest_protocol) {
             (_, 0) => ProtocolRange { oldest: wire.protocol, newest: wire.protocol },
             (oldest, newest) => ProtocolRange { oldest, newest },
-        };
-        Ok(Self {
-            protocols,
-            cluster_id,
-            node_id: id("node_id", &wire.node_id)?,
-            incarnation: wire.incarnation,
-            term: wire.term,
-            description: required("description", wire.description)?.try_into()?,
-            instances: wire.instances.into_iter().map(InstanceReport::try_from).collect::<Result<_, _>>()?,
-            joins_parts: wire.joins_parts,
-            network: wire.network.map(NetworkStatus::try_from).transpose()?,
-            neighbours: wire.neighbours.iter().map(owner_from_wire).collect::<Result<_, _>>()?,
-            takes_token: wire.takes_token,
-            runs_image_tasks: wire.runs_image_tasks,
-            runs_volume_tasks: wire.runs_volume_tasks,
-            extended_volume_tasks: wire.extended_volume_tasks,
-            surveys_storage: wire.surveys_storage,
-            serves_logs: wire.serves_logs,
-        })
+        },
+        cluster_id: match wire.cluster_id.as_str() {
+            "" => None,
+            text => Some(parse("cluster_id", text)?),
+        },
+        description: required("description", wire.description)?.try_into()?,
+        neighbours: wire.neighbours.iter().map(owner_from_wire).collect::<Result<_, _>>()?,
     }
 }
 
@@ -103,5 +72,5 @@ fn owner_to_wire((cluster, node): &(ClusterId, NodeId)) -> v1::ContainerOwner {
 }
 
 fn owner_from_wire(wire: &v1::ContainerOwner) -> Result<(ClusterId, NodeId), InvalidMessage> {
-    Ok((id("neighbours.cluster_id", &wire.cluster_id)?, id("neighbours.node_id", &wire.node_id)?))
+    Ok((parse("neighbours.cluster_id", &wire.cluster_id)?, parse("neighbours.node_id", &wire.node_id)?))
 }

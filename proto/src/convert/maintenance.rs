@@ -6,72 +6,34 @@ use skein_common::{
     node::maintenance::{MachineOrders, MachineStatus, RebootStep},
 };
 
-use super::{InvalidMessage, duration_from_wire, duration_to_wire, timestamp_from_wire, timestamp_to_wire};
+use super::{duration_from_wire, duration_to_wire};
 use crate::v1;
 
 /// The status is written to the Raft log.
 const MAX_TEXT_BYTES: usize = 512;
 
-impl From<MachineStatus> for v1::MachineStatus {
-    fn from(status: MachineStatus) -> Self {
-        let MachineStatus { boot, reboot_error, reboot_required, has_master, shutting_down, left_for } =
-            status;
-        let left_for = left_for.map(timestamp_to_wire);
-        Self { boot, reboot_error, reboot_required, has_master, shutting_down, left_for }
+mirror_checked! {
+    MachineStatus <=> v1::MachineStatus { reboot_required, has_master, shutting_down, left_for } in "machine."
+    to_wire(status) { boot: status.boot.clone(), reboot_error: status.reboot_error.clone() }
+    from_wire(wire) { boot: shortened(wire.boot), reboot_error: shortened(wire.reboot_error) }
+}
+
+fn shortened(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+    text
+}
+
+mirror_checked! {
+    MachineOrders <=> v1::MachineOrders { leaving_since, reboot_from } in "orders."
+    to_wire(orders) { leave_delay: Some(duration_to_wire(orders.leave_delay)) }
+    from_wire(wire) {
+        leave_delay: duration_from_wire("orders.leave_delay", wire.leave_delay.unwrap_or_default())?,
     }
 }
 
-impl TryFrom<v1::MachineStatus> for MachineStatus {
-    type Error = InvalidMessage;
-
-    fn try_from(mut wire: v1::MachineStatus) -> Result<Self, InvalidMessage> {
-        for text in [&mut wire.boot, &mut wire.reboot_error] {
-            text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
-        }
-        let v1::MachineStatus { boot, reboot_error, reboot_required, has_master, shutting_down, left_for } =
-            wire;
-        let left_for = left_for.map(|at| timestamp_from_wire("machine.left_for", at)).transpose()?;
-        Ok(Self { boot, reboot_error, reboot_required, has_master, shutting_down, left_for })
-    }
-}
-
-impl From<MachineOrders> for v1::MachineOrders {
-    fn from(orders: MachineOrders) -> Self {
-        Self {
-            leaving_since: orders.leaving_since.map(timestamp_to_wire),
-            leave_delay: Some(duration_to_wire(orders.leave_delay)),
-            reboot_from: orders.reboot_from,
-        }
-    }
-}
-
-impl TryFrom<v1::MachineOrders> for MachineOrders {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::MachineOrders) -> Result<Self, InvalidMessage> {
-        let since = wire.leaving_since.map(|at| timestamp_from_wire("orders.leaving_since", at));
-        Ok(Self {
-            leaving_since: since.transpose()?,
-            leave_delay: duration_from_wire("orders.leave_delay", wire.leave_delay.unwrap_or_default())?,
-            reboot_from: wire.reboot_from,
-        })
-    }
-}
-
-impl From<RebootStep> for v1::RebootStep {
-    fn from(step: RebootStep) -> Self {
-        match step {
-            RebootStep::Queued => Self::Queued,
-            RebootStep::Leaving => Self::Leaving,
-            RebootStep::Draining => Self::Draining,
-            RebootStep::Rebooting => Self::Rebooting,
-            RebootStep::Recovering => Self::Recovering,
-            RebootStep::Settling => Self::Settling,
-            RebootStep::Done => Self::Done,
-            RebootStep::Skipped => Self::Skipped,
-        }
-    }
-}
+mirror_enum!(RebootStep <=> v1::RebootStep {
+    Queued, Leaving, Draining, Rebooting, Recovering, Settling, Done, Skipped,
+});
 
 pub(super) fn config(
     found: &mut Violations,

@@ -7,41 +7,11 @@ use skein_common::{
     monitoring::{MAX_INTERVAL, MIN_INTERVAL, SamplingMode, SamplingSettings},
 };
 
-use super::{InvalidMessage, duration_from_wire, duration_to_wire, id, required};
+use super::{InvalidMessage, duration_from_wire, duration_to_wire, mirrored::WireEnum as _, parse, required};
 use crate::v1;
 
-impl From<SamplingMode> for v1::Sampling {
-    fn from(sampling: SamplingMode) -> Self {
-        match sampling {
-            SamplingMode::Periodic => Self::Periodic,
-            SamplingMode::Random => Self::Random,
-        }
-    }
-}
-
-/// `None` = the default.
-pub(super) const fn sampling(wire: v1::Sampling) -> Option<SamplingMode> {
-    match wire {
-        v1::Sampling::Unspecified => None,
-        v1::Sampling::Periodic => Some(SamplingMode::Periodic),
-        v1::Sampling::Random => Some(SamplingMode::Random),
-    }
-}
-
-impl From<LogsConfig> for v1::LogsConfig {
-    fn from(config: LogsConfig) -> Self {
-        Self { keep: config.keep.map(duration_to_wire), max_size: config.max_size }
-    }
-}
-
-impl TryFrom<v1::LogsConfig> for LogsConfig {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::LogsConfig) -> Result<Self, InvalidMessage> {
-        let keep = wire.keep.map(|keep| duration_from_wire("logs.keep", keep)).transpose()?;
-        Ok(Self { keep, max_size: wire.max_size })
-    }
-}
+mirror_enum!(SamplingMode <=> v1::Sampling { Periodic, Random });
+mirror_checked!(LogsConfig <=> v1::LogsConfig { keep, max_size } in "logs.");
 
 impl From<&SamplingSettings> for v1::Monitoring {
     fn from(monitoring: &SamplingSettings) -> Self {
@@ -70,11 +40,11 @@ impl TryFrom<v1::Monitoring> for SamplingSettings {
         let services = wire.services.into_iter().map(|own| {
             let field = "monitoring.services.interval";
             let interval = duration_from_wire(field, required(field, own.interval)?)?;
-            Ok((id("monitoring.services.service_id", &own.service_id)?, bounded(interval)))
+            Ok((parse("monitoring.services.service_id", &own.service_id)?, bounded(interval)))
         });
         Ok(Self {
             interval: interval.transpose()?.map_or(usual.interval, bounded),
-            sampling: v1::Sampling::try_from(wire.sampling).ok().and_then(sampling).unwrap_or_default(),
+            sampling: SamplingMode::from_number(wire.sampling).ok().flatten().unwrap_or_default(),
             services: services.collect::<Result<_, InvalidMessage>>()?,
             logs: wire.logs.map(LogsConfig::try_from).transpose()?,
             agent_port: wire.agent_port.and_then(|port| port.try_into().ok()),

@@ -1,7 +1,5 @@
 //! Conversions of the network messages between the leader and agents.
 
-use std::{fmt::Display, str::FromStr};
-
 use skein_common::{
     routed::{
         MemberState, NetworkEntry, NetworkKey, NetworkMember, NetworkPeer, NetworkService, NetworkSettings,
@@ -10,50 +8,43 @@ use skein_common::{
     service::Protocol,
 };
 
-use super::{InParts, InvalidMessage, port};
+use super::{InParts, InvalidMessage, parse, port};
 use crate::v1::{self, network_entry::Entry};
 
 /// A status is written to the Raft log.
 const MAX_ERROR_CHARS: usize = 400;
 
-pub(super) fn parse<T: FromStr<Err: Display>>(field: &'static str, text: &str) -> Result<T, InvalidMessage> {
-    text.parse().map_err(|error| InvalidMessage::invalid(field, error))
-}
+field!(TunnelKey, prost::bytes::Bytes, |key| key.0.into_iter().collect(), |name, wire| {
+    <[u8; 32]>::try_from(&wire[..])
+        .map(TunnelKey)
+        .map_err(|_| InvalidMessage::invalid(name, "must be 32 bytes"))
+});
+mirror_enum!(MemberState <=> v1::MemberState { Serving, Fallback, Unready, Stopping, Lost });
+mirror_checked!(NetworkSettings <=> v1::NetworkSettings {
+    encrypted, isolated, instance_addresses, service_addresses, gateway, mtu, relay as relay_node_id,
+});
+mirror_checked!(NodeLocation <=> v1::NodeLocation {
+    node as node_id, host, source, is_down, is_withdrawn,
+});
+mirror_checked!(NetworkPeer <=> v1::NetworkPeer {
+    node as node_id, key, host, port, address, blocks, is_down, replace_key,
+});
 
-fn parse_all<T: FromStr<Err: Display>>(
-    field: &'static str,
-    texts: &[String],
-) -> Result<Vec<T>, InvalidMessage> {
-    texts.iter().map(|text| parse(field, text)).collect()
-}
-
-fn key(bytes: &[u8]) -> Result<TunnelKey, InvalidMessage> {
-    bytes.try_into().map(TunnelKey).map_err(|_| InvalidMessage::invalid("key", "must be 32 bytes"))
-}
-
-impl From<&NetworkStatus> for v1::NetworkStatus {
-    fn from(status: &NetworkStatus) -> Self {
-        Self {
-            key: status.key.0.into_iter().collect(),
-            port: status.port.into(),
-            behind_nat: status.behind_nat,
-            mtu: status.mtu.into(),
-            error: status.error.clone(),
-        }
+mirror_checked! {
+    NetworkMember <=> v1::NetworkMember {
+        address, instance as instance_id, service as service_id, node as node_id, slot, hostname, networks,
+        internal,
     }
+    to_wire(member) { state: v1::MemberState::from(member.state).into() }
+    from_wire(wire) { state: Option::<MemberState>::from(wire.state()).unwrap_or(MemberState::Unready) }
 }
 
-impl TryFrom<v1::NetworkStatus> for NetworkStatus {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::NetworkStatus) -> Result<Self, InvalidMessage> {
-        Ok(Self {
-            key: key(&wire.key)?,
-            port: port("port", wire.port)?,
-            behind_nat: wire.behind_nat,
-            mtu: u16::try_from(wire.mtu).unwrap_or(u16::MAX),
-            error: wire.error.chars().filter(|c| !c.is_control()).take(MAX_ERROR_CHARS).collect(),
-        })
+mirror_checked! {
+    NetworkStatus <=> v1::NetworkStatus { key, port, behind_nat }
+    to_wire(status) { mtu: status.mtu.into(), error: status.error.clone() }
+    from_wire(wire) {
+        mtu: u16::try_from(wire.mtu).unwrap_or(u16::MAX),
+        error: wire.error.chars().filter(|c| !c.is_control()).take(MAX_ERROR_CHARS).collect(),
     }
 }
 
@@ -91,32 +82,9 @@ impl From<&NetworkUpdate> for v1::NetworkUpdate {
 
 fn entry_to_wire(entry: &NetworkEntry) -> Entry {
     match entry {
-        NetworkEntry::Settings(settings) => Entry::Settings(v1::NetworkSettings {
-            encrypted: settings.encrypted,
-            isolated: settings.isolated,
-            instance_addresses: settings.instance_addresses.iter().map(ToString::to_string).collect(),
-            service_addresses: settings.service_addresses.to_string(),
-            gateway: settings.gateway.to_string(),
-            mtu: settings.mtu.into(),
-            relay_node_id: settings.relay.map(|node| node.to_string()),
-        }),
-        NetworkEntry::Node(location) => Entry::Node(v1::NodeLocation {
-            node_id: location.node.to_string(),
-            host: location.host.clone(),
-            source: location.source.map(|address| address.to_string()),
-            is_down: location.is_down,
-            is_withdrawn: location.is_withdrawn,
-        }),
-        NetworkEntry::Peer(peer) => Entry::Peer(v1::NetworkPeer {
-            node_id: peer.node.to_string(),
-            key: peer.key.0.into_iter().collect(),
-            host: peer.host.clone(),
-            port: peer.port.into(),
-            address: peer.address.to_string(),
-            blocks: peer.blocks.iter().map(ToString::to_string).collect(),
-            is_down: peer.is_down,
-            replace_key: peer.replace_key,
-        }),
+        NetworkEntry::Settings(settings) => Entry::Settings(settings.into()),
+        NetworkEntry::Node(location) => Entry::Node(location.into()),
+        NetworkEntry::Peer(peer) => Entry::Peer(peer.into()),
         NetworkEntry::Service(service) => {
             let proxied = |protocol| service.proxied.iter().filter(move |port| port.0 == protocol);
             let networks = service.networks.clone().into_iter();
@@ -134,23 +102,7 @@ fn entry_to_wire(entry: &NetworkEntry) -> Entry {
                 proxied_udp_ports: proxied(Protocol::Udp).map(|port| port.1.into()).collect(),
             })
         }
-        NetworkEntry::Member(member) => Entry::Member(v1::NetworkMember {
-            address: member.address.to_string(),
-            instance_id: member.instance.to_string(),
-            service_id: member.service.to_string(),
-            node_id: member.node.to_string(),
-            slot: member.slot,
-            hostname: member.hostname.clone(),
-            networks: member.networks.iter().cloned().collect(),
-            internal: member.internal,
-            state: i32::from(match member.state {
-                MemberState::Serving => v1::MemberState::Serving,
-                MemberState::Fallback => v1::MemberState::Fallback,
-                MemberState::Unready => v1::MemberState::Unready,
-                MemberState::Stopping => v1::MemberState::Stopping,
-                MemberState::Lost => v1::MemberState::Lost,
-            }),
-        }),
+        NetworkEntry::Member(member) => Entry::Member(member.into()),
     }
 }
 
@@ -161,11 +113,11 @@ impl TryFrom<v1::NetworkUpdate> for NetworkUpdate {
         let (mut entries, mut removals) = (Vec::new(), Vec::new());
         for entry in wire.entries.into_iter().filter_map(|entry| entry.entry) {
             match entry {
-                Entry::Settings(wire) => entries.push(NetworkEntry::Settings(settings(wire)?)),
-                Entry::Node(wire) => entries.push(NetworkEntry::Node(location(wire)?)),
-                Entry::Peer(wire) => entries.push(NetworkEntry::Peer(peer(wire)?)),
+                Entry::Settings(wire) => entries.push(NetworkEntry::Settings(wire.try_into()?)),
+                Entry::Node(wire) => entries.push(NetworkEntry::Node(wire.try_into()?)),
+                Entry::Peer(wire) => entries.push(NetworkEntry::Peer(wire.try_into()?)),
                 Entry::Service(wire) => entries.push(NetworkEntry::Service(service(wire)?)),
-                Entry::Member(wire) => entries.push(NetworkEntry::Member(member(wire)?)),
+                Entry::Member(wire) => entries.push(NetworkEntry::Member(wire.try_into()?)),
                 Entry::RemovedSettings(_) => removals.push(NetworkKey::Settings),
                 Entry::RemovedNode(id) => removals.push(NetworkKey::Node(parse("removed_node", &id)?)),
                 Entry::RemovedPeer(id) => removals.push(NetworkKey::Peer(parse("removed_peer", &id)?)),
@@ -177,41 +129,6 @@ impl TryFrom<v1::NetworkUpdate> for NetworkUpdate {
         }
         Ok(Self { complete: wire.complete, entries, removals })
     }
-}
-
-fn settings(wire: v1::NetworkSettings) -> Result<NetworkSettings, InvalidMessage> {
-    Ok(NetworkSettings {
-        encrypted: wire.encrypted,
-        isolated: wire.isolated,
-        instance_addresses: parse_all("instance_addresses", &wire.instance_addresses)?,
-        service_addresses: parse("service_addresses", &wire.service_addresses)?,
-        gateway: parse("gateway", &wire.gateway)?,
-        mtu: port("mtu", wire.mtu)?,
-        relay: wire.relay_node_id.map(|id| parse("relay_node_id", &id)).transpose()?,
-    })
-}
-
-fn location(wire: v1::NodeLocation) -> Result<NodeLocation, InvalidMessage> {
-    Ok(NodeLocation {
-        node: parse("node_id", &wire.node_id)?,
-        host: wire.host,
-        source: wire.source.map(|text| parse("source", &text)).transpose()?,
-        is_down: wire.is_down,
-        is_withdrawn: wire.is_withdrawn,
-    })
-}
-
-fn peer(wire: v1::NetworkPeer) -> Result<NetworkPeer, InvalidMessage> {
-    Ok(NetworkPeer {
-        node: parse("node_id", &wire.node_id)?,
-        key: key(&wire.key)?,
-        host: wire.host,
-        port: port("port", wire.port)?,
-        address: parse("address", &wire.address)?,
-        blocks: parse_all("blocks", &wire.blocks)?,
-        is_down: wire.is_down,
-        replace_key: wire.replace_key,
-    })
 }
 
 fn service(wire: v1::RoutedService) -> Result<NetworkService, InvalidMessage> {
@@ -229,25 +146,5 @@ fn service(wire: v1::RoutedService) -> Result<NetworkService, InvalidMessage> {
         hostname: wire.hostname,
         in_project: wire.in_project,
         proxied: proxied.collect::<Result<_, _>>()?,
-    })
-}
-
-fn member(wire: v1::NetworkMember) -> Result<NetworkMember, InvalidMessage> {
-    Ok(NetworkMember {
-        state: match wire.state() {
-            v1::MemberState::Serving => MemberState::Serving,
-            v1::MemberState::Fallback => MemberState::Fallback,
-            v1::MemberState::Unready | v1::MemberState::Unspecified => MemberState::Unready,
-            v1::MemberState::Stopping => MemberState::Stopping,
-            v1::MemberState::Lost => MemberState::Lost,
-        },
-        address: parse("address", &wire.address)?,
-        instance: parse("instance_id", &wire.instance_id)?,
-        service: parse("service_id", &wire.service_id)?,
-        node: parse("node_id", &wire.node_id)?,
-        slot: wire.slot,
-        hostname: wire.hostname,
-        networks: wire.networks.into_iter().collect(),
-        internal: wire.internal,
     })
 }

@@ -9,12 +9,11 @@ use skein_common::{
 use super::field_reader::{self, FieldReader};
 use crate::v1;
 
+mirror_enum!(NetworkMode <=> v1::NetworkMode { HostPorts, Prepared, Shared, Routed });
+mirror_enum!(ServicePath <=> v1::ServicePath { Automatic as Unspecified, Kernel, Proxy });
+
 pub(super) fn of_service(reader: &mut FieldReader<'_>, wire: v1::ServiceNetworking) -> ServiceNetworking {
-    let path = match reader.known("spec.networking.path", wire.path, v1::ServicePath::try_from(wire.path)) {
-        Some(v1::ServicePath::Kernel) => ServicePath::Kernel,
-        Some(v1::ServicePath::Proxy) => ServicePath::Proxy,
-        Some(v1::ServicePath::Unspecified) | None => ServicePath::Automatic,
-    };
+    let path = reader.variant("spec.networking.path", wire.path).unwrap_or(ServicePath::Automatic);
     let attachment = |v1::NetworkAttachment { name, aliases, internal, external }| NetworkAttachment {
         name,
         aliases,
@@ -27,11 +26,7 @@ pub(super) fn of_service(reader: &mut FieldReader<'_>, wire: v1::ServiceNetworki
 
 /// Omits what the state machine has filled in, so that a stored spec equals the one that the user sent.
 pub(super) fn service_to_wire(networking: &ServiceNetworking) -> Option<v1::ServiceNetworking> {
-    let path = match networking.path {
-        ServicePath::Automatic => v1::ServicePath::Unspecified,
-        ServicePath::Kernel => v1::ServicePath::Kernel,
-        ServicePath::Proxy => v1::ServicePath::Proxy,
-    };
+    let path = v1::ServicePath::from(networking.path);
     let attachment = |NetworkAttachment { name, aliases, internal, external }| v1::NetworkAttachment {
         name,
         aliases,
@@ -45,17 +40,13 @@ pub(super) fn service_to_wire(networking: &ServiceNetworking) -> Option<v1::Serv
 }
 
 pub(super) fn of_cluster(found: &mut Violations, wire: &v1::NetworkingConfig) -> NetworkingConfig {
-    let mode = FieldReader { found }.known(
-        "config.networking.mode",
-        wire.mode,
-        v1::NetworkMode::try_from(wire.mode),
-    );
+    let mode = FieldReader { found }.variant("config.networking.mode", wire.mode);
     let mut range =
         |name: &str, text: &str| field_reader::read(found, &format!("config.networking.{name}"), text);
     let services = Some(&wire.service_addresses).filter(|text| !text.is_empty());
     NetworkingConfig {
         service_addresses: services.and_then(|text| range("service_addresses", text)),
-        mode: mode.and_then(Into::into),
+        mode,
         encryption: wire.encryption,
         mtu: wire.mtu.map(|mtu| mtu.try_into().unwrap_or(u16::MAX)),
         instance_addresses: wire
@@ -74,29 +65,6 @@ impl From<&NetworkingConfig> for v1::NetworkingConfig {
             encryption: config.encryption,
             mtu: config.mtu.map(Into::into),
             instance_addresses: config.instance_addresses.iter().map(ToString::to_string).collect(),
-        }
-    }
-}
-
-impl From<NetworkMode> for v1::NetworkMode {
-    fn from(mode: NetworkMode) -> Self {
-        match mode {
-            NetworkMode::HostPorts => Self::HostPorts,
-            NetworkMode::Prepared => Self::Prepared,
-            NetworkMode::Shared => Self::Shared,
-            NetworkMode::Routed => Self::Routed,
-        }
-    }
-}
-
-impl From<v1::NetworkMode> for Option<NetworkMode> {
-    fn from(wire: v1::NetworkMode) -> Self {
-        match wire {
-            v1::NetworkMode::Unspecified => None,
-            v1::NetworkMode::HostPorts => Some(NetworkMode::HostPorts),
-            v1::NetworkMode::Prepared => Some(NetworkMode::Prepared),
-            v1::NetworkMode::Shared => Some(NetworkMode::Shared),
-            v1::NetworkMode::Routed => Some(NetworkMode::Routed),
         }
     }
 }

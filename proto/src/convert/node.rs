@@ -11,37 +11,8 @@ use crate::v1;
 /// Longest node name; it is part of log prefixes and instance names.
 const MAX_NAME: usize = 63;
 
-impl From<Availability> for v1::Availability {
-    fn from(availability: Availability) -> Self {
-        match availability {
-            Availability::Active => Self::Active,
-            Availability::Paused => Self::Paused,
-            Availability::Drained => Self::Drained,
-        }
-    }
-}
-
-/// `None` for unspecified, which means unchanged.
-impl From<v1::Availability> for Option<Availability> {
-    fn from(wire: v1::Availability) -> Self {
-        match wire {
-            v1::Availability::Unspecified => None,
-            v1::Availability::Active => Some(Availability::Active),
-            v1::Availability::Paused => Some(Availability::Paused),
-            v1::Availability::Drained => Some(Availability::Drained),
-        }
-    }
-}
-
-impl From<Liveness> for v1::Liveness {
-    fn from(liveness: Liveness) -> Self {
-        match liveness {
-            Liveness::Ready => Self::Ready,
-            Liveness::Unknown => Self::Unknown,
-            Liveness::Down => Self::Down,
-        }
-    }
-}
+mirror_enum!(Availability <=> v1::Availability { Active, Paused, Drained });
+mirror_enum!(Liveness <=> v1::Liveness { Ready, Unknown, Down });
 
 impl From<&NodeDescription> for v1::NodeDescription {
     fn from(description: &NodeDescription) -> Self {

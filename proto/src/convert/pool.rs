@@ -16,6 +16,15 @@ use skein_common::{
 use super::{duration_from_wire, duration_to_wire, timestamp_to_wire};
 use crate::v1::{self, pool_provider::Provider};
 
+mirror!(ExecProvider <=> v1::ExecProvider { create, delete, list, environment });
+mirror!(ExternalGrpcProvider <=> v1::ExternalGrpcProvider { address, group });
+mirror!(HetznerProvider <=> v1::HetznerProvider {
+    server_type as r#type, location, image, network, firewalls, ssh_keys, endpoint, token,
+});
+mirror!(PoolPackage <=> v1::PoolPackage { url, sha256 });
+mirror!(PoolLimits <=> v1::PoolLimits { cpu_millis, memory_bytes, added_per_hour, removed_per_hour });
+mirror_enum!(PoolPhase <=> v1::PoolPhase { Asked, Arriving, Joined, Cordoned, Draining, Deleting });
+
 impl TryFrom<v1::PoolSpec> for PoolSpec {
     type Error = Violations;
 
@@ -23,33 +32,14 @@ impl TryFrom<v1::PoolSpec> for PoolSpec {
         let mut found = Violations::default();
         let provider = match wire.provider.and_then(|provider| provider.provider) {
             Some(Provider::Static(v1::StaticProvider {})) => ProviderSpec::Static,
-            Some(Provider::Exec(v1::ExecProvider { create, delete, list, environment })) => {
-                ProviderSpec::Exec(ExecProvider {
-                    create,
-                    delete,
-                    list,
-                    environment: environment.into_iter().collect(),
-                })
-            }
-            Some(Provider::ExternalGrpc(v1::ExternalGrpcProvider { address, group })) => {
-                ProviderSpec::ExternalGrpc(ExternalGrpcProvider { address, group })
-            }
-            Some(Provider::Hetzner(wire)) => ProviderSpec::Hetzner(HetznerProvider {
-                server_type: wire.r#type,
-                location: wire.location,
-                image: wire.image,
-                network: wire.network,
-                firewalls: wire.firewalls,
-                ssh_keys: wire.ssh_keys,
-                endpoint: wire.endpoint,
-                token: wire.token,
-            }),
+            Some(Provider::Exec(wire)) => ProviderSpec::Exec(wire.into()),
+            Some(Provider::ExternalGrpc(wire)) => ProviderSpec::ExternalGrpc(wire.into()),
+            Some(Provider::Hetzner(wire)) => ProviderSpec::Hetzner(wire.into()),
             None => {
                 found.add("spec.provider", "one of static, hetzner, exec or external_grpc is required");
                 ProviderSpec::Static
             }
         };
-        let limits = wire.limits.unwrap_or_default();
         let spec = Self {
             name: wire.name,
             provider,
@@ -59,13 +49,8 @@ impl TryFrom<v1::PoolSpec> for PoolSpec {
             priority: wire.priority,
             cost_milli: wire.cost_milli,
             exact_cost: wire.cost_micro.map(HourlyCost),
-            package: wire.package.map(|v1::PoolPackage { url, sha256 }| PoolPackage { url, sha256 }),
-            limits: PoolLimits {
-                cpu_millis: limits.cpu_millis,
-                memory_bytes: limits.memory_bytes,
-                added_per_hour: limits.added_per_hour,
-                removed_per_hour: limits.removed_per_hour,
-            },
+            package: wire.package.map(Into::into),
+            limits: wire.limits.unwrap_or_default().into(),
             pace: wire.pace.map(|wire| pace(&mut found, &wire)).unwrap_or_default(),
         };
         found.0.extend(spec.violations().0);
@@ -118,28 +103,9 @@ impl From<&PoolSpec> for v1::PoolSpec {
     fn from(spec: &PoolSpec) -> Self {
         let provider = match &spec.provider {
             ProviderSpec::Static => Provider::Static(v1::StaticProvider {}),
-            ProviderSpec::Hetzner(hetzner) => Provider::Hetzner(v1::HetznerProvider {
-                r#type: hetzner.server_type.clone(),
-                location: hetzner.location.clone(),
-                image: hetzner.image.clone(),
-                network: hetzner.network.clone(),
-                firewalls: hetzner.firewalls.clone(),
-                ssh_keys: hetzner.ssh_keys.clone(),
-                endpoint: hetzner.endpoint.clone(),
-                token: hetzner.token.clone(),
-            }),
-            ProviderSpec::Exec(ExecProvider { create, delete, list, environment }) => {
-                Provider::Exec(v1::ExecProvider {
-                    create: create.clone(),
-                    delete: delete.clone(),
-                    list: list.clone(),
-                    environment: environment.clone().into_iter().collect(),
-                })
-            }
-            ProviderSpec::ExternalGrpc(ExternalGrpcProvider { address, group }) => {
-                let (address, group) = (address.clone(), group.clone());
-                Provider::ExternalGrpc(v1::ExternalGrpcProvider { address, group })
-            }
+            ProviderSpec::Exec(settings) => Provider::Exec(settings.into()),
+            ProviderSpec::ExternalGrpc(settings) => Provider::ExternalGrpc(settings.into()),
+            ProviderSpec::Hetzner(settings) => Provider::Hetzner(settings.into()),
         };
         let (template, limits, pace) = (&spec.template, spec.limits, spec.pace);
         let wire = |duration: Option<Duration>| duration.map(duration_to_wire);
@@ -159,13 +125,8 @@ impl From<&PoolSpec> for v1::PoolSpec {
             priority: spec.priority,
             cost_milli: spec.cost_milli,
             cost_micro: spec.exact_cost.map(|cost| cost.0),
-            package: spec.package.clone().map(|PoolPackage { url, sha256 }| v1::PoolPackage { url, sha256 }),
-            limits: (limits != PoolLimits::default()).then_some(v1::PoolLimits {
-                cpu_millis: limits.cpu_millis,
-                memory_bytes: limits.memory_bytes,
-                added_per_hour: limits.added_per_hour,
-                removed_per_hour: limits.removed_per_hour,
-            }),
+            package: spec.package.as_ref().map(Into::into),
+            limits: (limits != PoolLimits::default()).then(|| limits.into()),
             pace: (pace != PoolPace::default()).then(|| v1::PoolPace {
                 cooldown: wire(pace.cooldown),
                 quiet: wire(pace.quiet),
@@ -176,19 +137,6 @@ impl From<&PoolSpec> for v1::PoolSpec {
                 repair_after: wire(pace.repair_after),
                 billing_period: wire(pace.billing_period),
             }),
-        }
-    }
-}
-
-impl From<PoolPhase> for v1::PoolPhase {
-    fn from(phase: PoolPhase) -> Self {
-        match phase {
-            PoolPhase::Asked => Self::Asked,
-            PoolPhase::Arriving => Self::Arriving,
-            PoolPhase::Joined => Self::Joined,
-            PoolPhase::Cordoned => Self::Cordoned,
-            PoolPhase::Draining => Self::Draining,
-            PoolPhase::Deleting => Self::Deleting,
         }
     }
 }

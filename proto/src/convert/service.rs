@@ -5,7 +5,7 @@ mod backup;
 pub(super) mod balance;
 mod container_options;
 mod job;
-pub(super) mod placement;
+mod placement;
 mod probe;
 pub(super) mod route;
 mod route_rules;
@@ -29,8 +29,15 @@ use self::{
     autoscale::autoscale_policy, backup::backup_policy, balance::balance_policy, job::job_policy,
     probe::probes, route::routes, update::update_policy,
 };
-use super::{duration_to_wire, field_reader::FieldReader};
+use super::{InvalidMessage, duration_to_wire, field_reader::FieldReader};
 use crate::v1;
+
+mirror!(Resources <=> v1::Resources { cpu_millis, memory_bytes });
+mirror!(ResourceRequirements <=> v1::ResourceRequirements { reservation, limit, pids });
+mirror!(SizingPolicy <=> v1::SizingPolicy { min, max });
+mirror_enum!(PullPolicy <=> v1::PullPolicy { ByTag as Unspecified, Always, Missing, Never });
+mirror_enum!(MountKind <=> v1::MountKind { Bind, Volume, Tmpfs, Files });
+mirror_enum!(RestartCondition <=> v1::RestartCondition { Any, OnFailure, None });
 
 impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = Violations;
@@ -73,12 +80,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             aliases: wire.aliases,
             networking: super::networking::of_service(&mut door, wire.networking.unwrap_or_default()),
             monitoring_interval: door.duration("spec.monitoring_interval", wire.monitoring_interval),
-            sizing: wire.sizing.map(|wire| {
-                Box::new(SizingPolicy {
-                    min: wire.min.unwrap_or_default().into(),
-                    max: wire.max.unwrap_or_default().into(),
-                })
-            }),
+            sizing: wire.sizing.map(|wire| Box::new(SizingPolicy::from(*wire))),
             data: wire.data.map(|data| {
                 Box::new(DataPolicy {
                     shared: data.shared.into_iter().collect(),
@@ -123,15 +125,8 @@ fn mode(wire: Option<v1::service_spec::Mode>) -> ServiceMode {
 }
 
 fn container(door: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSpec {
-    let pull = v1::PullPolicy::try_from(wire.pull_policy);
-    let pull = match door.known("spec.container.pull_policy", wire.pull_policy, pull) {
-        Some(v1::PullPolicy::Always) => PullPolicy::Always,
-        Some(v1::PullPolicy::Missing) => PullPolicy::Missing,
-        Some(v1::PullPolicy::Never) => PullPolicy::Never,
-        Some(v1::PullPolicy::Unspecified) | None => PullPolicy::ByTag,
-    };
     ContainerSpec {
-        pull,
+        pull: door.variant("spec.container.pull_policy", wire.pull_policy).unwrap_or(PullPolicy::ByTag),
         image: wire.image,
         entrypoint: wire.entrypoint,
         command: wire.command,
@@ -178,15 +173,11 @@ fn container(door: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSp
 
 fn mount(door: &mut FieldReader<'_>, position: usize, wire: v1::Mount) -> Mount {
     let field = format!("spec.container.mounts[{position}].kind");
-    let kind = match door.known(&field, wire.kind, v1::MountKind::try_from(wire.kind)) {
-        Some(v1::MountKind::Volume) => MountKind::Volume,
-        Some(v1::MountKind::Tmpfs) => MountKind::Tmpfs,
-        Some(v1::MountKind::Files) => MountKind::Files,
-        Some(v1::MountKind::Bind) | None => MountKind::Bind,
-        Some(v1::MountKind::Unspecified) => {
-            door.found.add(field, "is required: bind, volume or tmpfs");
-            MountKind::Volume
-        }
+    let kind = if wire.kind == i32::from(v1::MountKind::Unspecified) {
+        door.found.add(field, "is required: bind, volume or tmpfs");
+        MountKind::Volume
+    } else {
+        door.variant(&field, wire.kind).unwrap_or(MountKind::Bind)
     };
     Mount {
         kind,
@@ -228,14 +219,8 @@ fn healthcheck(
 }
 
 fn restart(door: &mut FieldReader<'_>, wire: v1::RestartPolicy) -> RestartPolicy {
-    let known = v1::RestartCondition::try_from(wire.condition);
-    let condition = match door.known("spec.restart.condition", wire.condition, known) {
-        Some(v1::RestartCondition::OnFailure) => RestartCondition::OnFailure,
-        Some(v1::RestartCondition::None) => RestartCondition::None,
-        Some(v1::RestartCondition::Any | v1::RestartCondition::Unspecified) | None => RestartCondition::Any,
-    };
     RestartPolicy {
-        condition,
+        condition: door.variant("spec.restart.condition", wire.condition).unwrap_or(RestartCondition::Any),
         delay: door.duration("spec.restart.delay", wire.delay),
         max_attempts: wire.max_attempts,
         window: door.duration("spec.restart.window", wire.window).unwrap_or_default(),
@@ -259,29 +244,9 @@ fn port_spec(door: &mut FieldReader<'_>, position: usize, wire: v1::PortSpec) ->
     }
 }
 
-impl From<v1::Logging> for LoggingConfig {
-    fn from(wire: v1::Logging) -> Self {
-        Self { driver: wire.driver, options: wire.options.into_iter().collect() }
-    }
-}
-
-impl From<&LoggingConfig> for v1::Logging {
-    fn from(logging: &LoggingConfig) -> Self {
-        Self { driver: logging.driver.clone(), options: logging.options.clone().into_iter().collect() }
-    }
-}
-
-impl From<v1::Ulimit> for Ulimit {
-    fn from(wire: v1::Ulimit) -> Self {
-        Self { name: wire.name, soft: wire.soft, hard: wire.hard }
-    }
-}
-
-impl From<&Ulimit> for v1::Ulimit {
-    fn from(limit: &Ulimit) -> Self {
-        Self { name: limit.name.clone(), soft: limit.soft, hard: limit.hard }
-    }
-}
+field!(Protocol, i32, |protocol| v1::Protocol::from(*protocol).into(), |name, wire| {
+    v1::Protocol::try_from(wire).map(Protocol::from).map_err(|error| InvalidMessage::invalid(name, error))
+});
 
 impl From<v1::Protocol> for Protocol {
     fn from(wire: v1::Protocol) -> Self {
@@ -297,28 +262,6 @@ impl From<Protocol> for v1::Protocol {
         match protocol {
             Protocol::Tcp => Self::Tcp,
             Protocol::Udp => Self::Udp,
-        }
-    }
-}
-
-impl From<v1::Resources> for Resources {
-    fn from(wire: v1::Resources) -> Self {
-        Self { cpu_millis: wire.cpu_millis, memory_bytes: wire.memory_bytes }
-    }
-}
-
-impl From<Resources> for v1::Resources {
-    fn from(resources: Resources) -> Self {
-        Self { cpu_millis: resources.cpu_millis, memory_bytes: resources.memory_bytes }
-    }
-}
-
-impl From<v1::ResourceRequirements> for ResourceRequirements {
-    fn from(wire: v1::ResourceRequirements) -> Self {
-        Self {
-            reservation: wire.reservation.unwrap_or_default().into(),
-            limit: wire.limit.unwrap_or_default().into(),
-            pids: wire.pids,
         }
     }
 }
@@ -340,11 +283,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
                 }
             }),
             container: Some((&spec.container).into()),
-            resources: Some(v1::ResourceRequirements {
-                reservation: Some(spec.resources.reservation.into()),
-                limit: Some(spec.resources.limit.into()),
-                pids: spec.resources.pids,
-            }),
+            resources: Some((&spec.resources).into()),
             restart: Some(Box::new((&spec.restart).into())),
             placement: Some((&spec.placement).into()),
             ports: spec.ports.iter().map(v1::PortSpec::from).collect(),
@@ -361,9 +300,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             aliases: spec.aliases.clone(),
             networking: super::networking::service_to_wire(&spec.networking),
             monitoring_interval: spec.monitoring_interval.map(duration_to_wire),
-            sizing: spec.sizing.as_ref().map(|policy| {
-                Box::new(v1::SizingPolicy { min: Some(policy.min.into()), max: Some(policy.max.into()) })
-            }),
+            sizing: spec.sizing.as_deref().map(|policy| Box::new(policy.into())),
             data: spec.data.as_ref().map(|data| v1::DataPolicy {
                 shared: data.shared.iter().cloned().collect(),
                 disposable: data.disposable.iter().cloned().collect(),
@@ -376,16 +313,10 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
 
 impl From<&ContainerSpec> for v1::ContainerSpec {
     fn from(container: &ContainerSpec) -> Self {
-        let pull = match container.pull {
-            PullPolicy::ByTag => v1::PullPolicy::Unspecified,
-            PullPolicy::Always => v1::PullPolicy::Always,
-            PullPolicy::Missing => v1::PullPolicy::Missing,
-            PullPolicy::Never => v1::PullPolicy::Never,
-        };
         // An inherited test has its own field, because agents of version 0.2 reject a `healthcheck` without a test.
         let check = container.healthcheck.as_deref().map(v1::Healthcheck::from);
         Self {
-            pull_policy: pull.into(),
+            pull_policy: v1::PullPolicy::from(container.pull).into(),
             image: container.image.clone(),
             entrypoint: container.entrypoint.clone(),
             command: container.command.clone(),
@@ -417,7 +348,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             shm_bytes: container.shm_bytes.unwrap_or_default(),
             no_new_privileges: container.no_new_privileges,
             host_access: container.host_access.as_deref().map(Into::into),
-            options: container.options.as_deref().cloned().map(Into::into),
+            options: container.options.as_deref().map(Into::into),
             attached: container.attached,
             configs: container.configs.iter().map(v1::ConfigMount::from).collect(),
             logging: container.logging.as_ref().map(|logging| Box::new(logging.into())),
@@ -428,54 +359,12 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
 
 impl From<&Mount> for v1::Mount {
     fn from(mount: &Mount) -> Self {
-        let kind = match mount.kind {
-            MountKind::Bind => v1::MountKind::Bind,
-            MountKind::Volume => v1::MountKind::Volume,
-            MountKind::Tmpfs => v1::MountKind::Tmpfs,
-            MountKind::Files => v1::MountKind::Files,
-        };
         Self {
-            kind: kind.into(),
+            kind: v1::MountKind::from(mount.kind).into(),
             source: mount.source.clone(),
             target: mount.target.clone(),
             read_only: mount.read_only,
             options: (mount.options != MountOptions::default()).then(|| (&mount.options).into()),
-        }
-    }
-}
-
-impl From<v1::MountOptions> for MountOptions {
-    fn from(wire: v1::MountOptions) -> Self {
-        Self {
-            propagation: wire.propagation,
-            no_copy: wire.no_copy,
-            subpath: wire.subpath,
-            driver: wire.driver,
-            driver_options: wire.driver_options.into_iter().collect(),
-            labels: wire.labels.into_iter().collect(),
-            size_bytes: wire.size_bytes,
-            mode: wire.mode,
-            files: wire.files,
-            create: wire.create,
-            tmpfs_flags: wire.tmpfs_flags,
-        }
-    }
-}
-
-impl From<&MountOptions> for v1::MountOptions {
-    fn from(options: &MountOptions) -> Self {
-        Self {
-            propagation: options.propagation.clone(),
-            no_copy: options.no_copy,
-            subpath: options.subpath.clone(),
-            driver: options.driver.clone(),
-            driver_options: options.driver_options.clone().into_iter().collect(),
-            labels: options.labels.clone().into_iter().collect(),
-            size_bytes: options.size_bytes,
-            mode: options.mode,
-            files: options.files.clone(),
-            create: options.create,
-            tmpfs_flags: options.tmpfs_flags.clone(),
         }
     }
 }
@@ -503,13 +392,8 @@ impl From<&Healthcheck> for v1::Healthcheck {
 
 impl From<&RestartPolicy> for v1::RestartPolicy {
     fn from(restart: &RestartPolicy) -> Self {
-        let condition = match restart.condition {
-            RestartCondition::Any => v1::RestartCondition::Any,
-            RestartCondition::OnFailure => v1::RestartCondition::OnFailure,
-            RestartCondition::None => v1::RestartCondition::None,
-        };
         Self {
-            condition: condition.into(),
+            condition: v1::RestartCondition::from(restart.condition).into(),
             delay: restart.delay.map(duration_to_wire),
             max_attempts: restart.max_attempts,
             window: (!restart.window.is_zero()).then(|| duration_to_wire(restart.window)),

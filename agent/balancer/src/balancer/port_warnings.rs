@@ -3,7 +3,7 @@
 //! Invariant: a port is reported for as long as it cannot be opened, and the balancer keeps retrying. The agent's
 //! `worker` attaches the warning to each instance of the service.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io};
 
 use skein_common::ServiceId;
 use tokio::sync::watch;
@@ -23,8 +23,8 @@ impl Balancer {
     pub(super) fn warn(&self) {
         let mut now = PortWarnings::new();
         for ((service, _, published), served) in self.served.iter().chain(&self.datagrams) {
-            let Some(port) = published.filter(|_| !served.trouble.is_empty()) else { continue };
-            let warning = warning(port, &served.trouble);
+            let (Some(port), Some(error)) = (*published, &served.trouble) else { continue };
+            let warning = warning(port, error);
             now.entry(*service).and_modify(|all| *all = format!("{all}; {warning}")).or_insert(warning);
         }
         self.warnings.send_if_modified(|known| {
@@ -35,14 +35,14 @@ impl Balancer {
     }
 }
 
-fn warning(port: u16, trouble: &str) -> String {
-    if trouble.to_lowercase().contains("in use") {
+fn warning(port: u16, error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::AddrInUse {
         format!(
             "another process on this node is using published port {port}; find it with: ss \
              -lnptu 'sport = :{port}'"
         )
     } else {
-        format!("this node cannot listen on published port {port}: {trouble}")
+        format!("this node cannot listen on published port {port}: {error}")
     }
 }
 
@@ -52,9 +52,9 @@ mod tests {
 
     #[test]
     fn port_in_use_warning_suggests_a_command() {
-        let taken = warning(80, "Address already in use (os error 98)");
+        let taken = warning(80, &io::ErrorKind::AddrInUse.into());
         assert!(taken.contains("another process") && taken.contains("ss -lnptu 'sport = :80'"), "{taken}");
-        let refused = warning(80, "Permission denied (os error 13)");
+        let refused = warning(80, &io::Error::from_raw_os_error(13));
         assert_eq!(refused, "this node cannot listen on published port 80: Permission denied (os error 13)");
     }
 }

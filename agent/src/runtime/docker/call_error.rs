@@ -7,6 +7,7 @@
 
 use bollard::errors::Error as BollardError;
 use serde::Deserialize;
+use skein_common::cause::EngineCause;
 
 use super::super::RuntimeError;
 
@@ -27,40 +28,6 @@ pub(super) enum CallError {
     Unreadable(String),
 }
 
-/// Substrings of errors from an engine that is shutting down. Every call fails then, so the error is not specific to
-/// this one.
-const GOING_DOWN: &[&str] = &[
-    "shutting down",
-    "transport is closing",
-    "error while dialing",
-    "connection error",
-    "connection refused",
-    "connection reset",
-    "ttrpc: closed",
-    "context canceled",
-    "context deadline exceeded",
-    ": unavailable",
-    "code = unavailable",
-];
-
-/// Substrings of errors about a host port that another process or container is using.
-const PORT_TAKEN: &[&str] =
-    &["port is already allocated", "address already in use", "ports are not available"];
-
-/// Substrings of errors about mounts that cannot be set up on this node.
-const BAD_MOUNT: &[&str] = &[
-    "invalid mount config",
-    "bind source path does not exist",
-    "error mounting",
-    "failed to mount",
-    "error while mounting volume",
-    "mount source path",
-    "trying to mount a directory onto a file",
-];
-
-/// Substrings of errors about the engine's disk. Another node may have space.
-const DISK_FULL: &[&str] = &["no space left on device", "disk quota exceeded"];
-
 impl CallError {
     pub(super) fn is(&self, wanted: u16) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
@@ -77,7 +44,7 @@ impl CallError {
 
     pub(super) fn on_create(self, image: &str) -> RuntimeError {
         match self {
-            Self::Refused { status: 404, message } if message.to_lowercase().contains("image") => {
+            Self::Refused { status: 404, message } if EngineCause::AboutImage.matches(&message) => {
                 RuntimeError::Image { image: image.to_owned(), reason: message }
             }
             // If the engine rejects a parameter or cannot find what it refers to (a driver, a network), a retry would
@@ -90,7 +57,7 @@ impl CallError {
     /// Classifies the error of a start, stop or remove call.
     pub(super) fn on_change(self, id: &str) -> RuntimeError {
         match self {
-            Self::Refused { status: 404, message } if message.contains("No such container") => {
+            Self::Refused { status: 404, message } if EngineCause::NoSuchContainer.matches(&message) => {
                 RuntimeError::NotFound(id.to_owned())
             }
             other => other.classify_by_message(),
@@ -111,11 +78,12 @@ impl CallError {
         match self {
             Self::NoAnswer(reason) => RuntimeError::Unavailable(reason),
             Self::Refused { status, message } => {
-                let lower = message.to_lowercase();
-                let says = |parts: &[&str]| parts.iter().any(|part| lower.contains(part));
-                if says(PORT_TAKEN) || says(BAD_MOUNT) || says(DISK_FULL) {
+                let of_node = [EngineCause::PortTaken, EngineCause::BadMount, EngineCause::DiskFull];
+                if of_node.iter().any(|cause| cause.matches(&message)) {
                     RuntimeError::Rejected(without_endpoint(&message).to_owned())
-                } else if matches!(status, 502..=504) || (status >= 500 && says(GOING_DOWN)) {
+                } else if matches!(status, 502..=504)
+                    || (status >= 500 && EngineCause::GoingDown.matches(&message))
+                {
                     RuntimeError::Unavailable(message)
                 } else {
                     RuntimeError::Failed(message)

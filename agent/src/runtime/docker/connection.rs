@@ -29,7 +29,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use skein_common::Timestamp;
+use skein_common::{Timestamp, cause::EngineCause};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpStream, UnixStream},
@@ -130,7 +130,7 @@ impl EngineConnection {
             .await
             .unwrap_or_else(|_| Err(CallError::NoAnswer(format!("no response within {limit:?}"))));
         match answer {
-            Err(CallError::Refused { status: 400, message }) if is_about_version(&message) => {
+            Err(CallError::Refused { status: 400, message }) if EngineCause::ApiVersion.matches(&message) => {
                 self.reset_negotiated_version();
                 Err(CallError::NoAnswer(message))
             }
@@ -247,11 +247,6 @@ fn with_url_safe_credentials(mut request: BollardRequest) -> BollardRequest {
         }
     }
     request
-}
-
-/// Matches `client version 1.53 is too new. Maximum supported API version is 1.41`, and the equivalent for too old.
-fn is_about_version(message: &str) -> bool {
-    message.contains("client version") && message.contains("supported API version")
 }
 
 #[cfg(test)]

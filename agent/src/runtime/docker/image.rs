@@ -15,7 +15,10 @@ use bollard::query_parameters::{ImportImageOptions, RemoveImageOptions};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use serde::{Deserialize, de::IgnoredAny};
-use skein_common::image::{HUB, registry};
+use skein_common::{
+    cause::EngineCause,
+    image::{HUB, registry},
+};
 use skein_images::ImageProvenance;
 
 use super::{
@@ -151,7 +154,7 @@ pub(super) async fn load(
     while let Some(message) = messages.next().await {
         let message = message.map_err(|error| CallError::from(error).on_pull(image))?;
         // The containerd store reports this as ordinary output, and keeps the unusable image.
-        if let Some(reason) = message.stream.filter(|text| text.starts_with("Error unpacking")) {
+        if let Some(reason) = message.stream.filter(|text| EngineCause::UnpackFailed.matches(text)) {
             delete(connection, image).await?;
             return Err(RuntimeError::Image { image: image.to_owned(), reason: reason.trim().to_owned() });
         }

@@ -8,6 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use skein_common::cause::EngineCause;
 use tokio::{
     task,
     time::{self, Instant},
@@ -23,12 +24,6 @@ const STARTED_WITHIN: Duration = Duration::from_secs(2);
 const INSPECTED_WITHIN: Duration = Duration::from_secs(5);
 /// Time within which Docker corrects an outdated paused state.
 const CORRECTED_WITHIN: Duration = Duration::from_secs(2);
-/// Docker's error for an exec in a container that it considers paused.
-const PAUSED: &str = "is paused, unpause";
-/// Docker's error if it does not consider the container paused.
-const NOT_PAUSED: &str = "is not paused";
-/// runc's error if Docker considers the container paused, but its cgroup is thawed.
-const NOT_FROZEN: &str = "container not paused";
 
 /// Containers that this agent has paused or is about to pause. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -114,7 +109,7 @@ where
     loop {
         match call().await {
             Err(RuntimeError::Failed(message))
-                if message.contains(PAUSED) && began.elapsed() < CORRECTED_WITHIN => {}
+                if EngineCause::Paused.matches(&message) && began.elapsed() < CORRECTED_WITHIN => {}
             result => return result,
         }
         time::sleep(POLL).await;
@@ -152,14 +147,17 @@ async fn resume(connection: &EngineConnection, container: &str) -> Result<(), Ca
     let unpause =
         || connection.call(limit, |docker| async move { docker.unpause_container(container).await });
     let mut resumed = unpause().await;
-    if matches!(&resumed, Err(CallError::Refused { message, .. }) if message.contains(NOT_FROZEN)) {
+    if matches!(&resumed, Err(CallError::Refused { message, .. }) if EngineCause::NotFrozen.matches(message))
+    {
         // Docker corrects its own state only by resuming a frozen cgroup.
         set_frozen(container, true).await;
         resumed = unpause().await;
         set_frozen(container, false).await;
     }
     match resumed {
-        Err(CallError::Refused { status, message }) if status == 404 || message.contains(NOT_PAUSED) => {
+        Err(CallError::Refused { status, message })
+            if status == 404 || EngineCause::NotPaused.matches(&message) =>
+        {
             Ok(())
         }
         Err(error) => {

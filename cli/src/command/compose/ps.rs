@@ -3,7 +3,10 @@
 //! Invariant: an instance whose node does not report is `unknown`, never `running`.
 
 use serde_json::{Value, json};
-use skein_common::service::{PortPublishing, ServiceSpec};
+use skein_common::{
+    instance::InstanceCause,
+    service::{PortPublishing, ServiceSpec},
+};
 use skein_compose::{STACK_LABEL, stack::image_pins::pinned_name};
 use skein_output::{
     OutputFormat,
@@ -18,8 +21,6 @@ use crate::{app::App, failure::Failure, images::spec_of};
 
 const STATES: [&str; 8] =
     ["created", "running", "restarting", "exited", "unknown", "paused", "removing", "dead"];
-/// How an agent reports a container that fails its health check and has never passed it.
-const NEVER_HEALTHY: &str = "unhealthy since it started";
 const COLUMNS: [&str; 7] = ["Name", "Image", "Service", "Node", "Status", "Ports", "Message"];
 
 /// List the project's containers
@@ -124,7 +125,9 @@ fn health(one: &Instance) -> &'static str {
     match phase(one) {
         _ if state(one) != "running" => "",
         _ if instance::is_ready(one) && instance::state(one) != RunState::Failing => "healthy",
-        Phase::Running if one.observed.as_ref().is_none_or(|own| !own.message.starts_with(NEVER_HEALTHY)) => {
+        Phase::Running
+            if one.observed.as_ref().is_none_or(|own| own.known_cause() != InstanceCause::NeverHealthy) =>
+        {
             "starting"
         }
         Phase::Running | Phase::Ready => "unhealthy",

@@ -5,7 +5,7 @@
 use std::{process::Stdio, time::Duration};
 
 use clap_complete::ArgValueCompleter;
-use skein_common::access::credential::REDACTED;
+use skein_common::{access::credential::REDACTED, cause::recorded::FailedCall};
 use skein_output::text;
 use skein_proto::v1::{Pool, PoolPackage, PoolPhase, pool_provider::Provider};
 use tokio::{
@@ -147,12 +147,10 @@ impl PoolCheck<'_> {
                 return Ok(pool);
             }
             // Without failures, the error predates the pool's current settings.
-            let failing = pool
-                .trouble
-                .split_once(": ")
+            let failing = FailedCall::read(&pool.trouble)
                 .filter(|_| pool.failures > 0 && started.elapsed() >= RETRY_TIME);
-            if let Some((call @ ("list" | "delete"), why)) = failing {
-                return Err(self.failed(call, why, "correct the provider's settings or credentials"));
+            if let Some((call @ (FailedCall::List | FailedCall::Delete), why)) = failing {
+                return Err(self.failed(call.name(), why, "correct the provider's settings or credentials"));
             }
             if reminded.elapsed() >= REMIND_EVERY {
                 self.app.terminal.note(&format!("{step:8} still waiting"));

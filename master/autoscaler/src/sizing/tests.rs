@@ -241,7 +241,7 @@ fn each_oom_kill_raises_the_limit_once_up_to_the_maximum() {
     for (attempt, expected) in [(2, 150), (3, 250), (4, 300), (5, 300)] {
         let progress = AttemptProgress { attempt, phase: InstancePhase::Ready };
         let observed = ObservedState {
-            message: OUT_OF_MEMORY.to_owned(),
+            reported_cause: Some(InstanceCause::OutOfMemory),
             exit_code: Some(137),
             ..ObservedState::of(progress, world.cluster.now)
         };
@@ -257,6 +257,23 @@ fn each_oom_kill_raises_the_limit_once_up_to_the_maximum() {
     let found = world.recommendation(web);
     assert_eq!((found.reservation.memory_bytes, found.oom_kills), (300 * MIB, 4));
     assert!(found.notes.concat().contains("raise x-skein.sizing.max.memory"));
+}
+
+#[test]
+fn a_kill_for_the_nodes_sake_does_not_raise_the_limit() {
+    let (mut world, mut spec) = (SizedCluster::new(), replicated("web", 1));
+    spec.resources.limit.memory_bytes = 50 * MIB;
+    let max = Resources { cpu_millis: 0, memory_bytes: 300 * MIB };
+    spec.sizing = Some(Box::new(SizingPolicy { max, ..SizingPolicy::default() }));
+    let web = world.cluster.create(spec);
+    world.cluster.settle();
+    let id = world.cluster.live(web)[0].id;
+    for message in ["killed because the node ran out of memory", "unhealthy: the cache is out of memory"] {
+        world.cluster.report_crash(id, message, std::time::Duration::ZERO);
+        world.run(10);
+        let resized = world.cluster.state.resized_resources(&world.cluster.live(web)[0]);
+        assert!(resized.is_none_or(|resources| resources.limit.memory_bytes == 50 * MIB), "{message}");
+    }
 }
 
 #[test]

@@ -7,7 +7,6 @@ use std::{
 
 use skein_common::{
     InstanceId, Timestamp,
-    instance::OUT_OF_MEMORY,
     metric::{MetricLabels, usage::InstanceUsage},
     service::{JobPhase, rollout::RolloutPhase},
 };
@@ -92,7 +91,7 @@ fn write_oom_kills(
 ) {
     let victims = facts.state.instances_of(service.id).filter(|one| {
         let has_lost_child =
-            one.observed.warns && one.observed.message.contains(OUT_OF_MEMORY) && facts.state.is_serving(one);
+            one.observed.warns && one.observed.known_cause().is_oom_kill() && facts.state.is_serving(one);
         has_lost_child || last_oom_kill(one).is_some_and(|at| facts.now.since(at) < RECENT_KILL)
     });
     for node in victims.filter_map(|one| one.node).collect::<BTreeSet<_>>() {

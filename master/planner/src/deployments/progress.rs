@@ -6,9 +6,8 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     ServiceId, Timestamp,
-    image::is_unknown_to_registry,
-    instance::Instance,
-    service::{JobPhase, rollout::PAUSED_BY_USER},
+    instance::{Instance, InstanceCause},
+    service::{JobPhase, rollout::Rollout},
 };
 use skein_master_state::{
     ClusterState,
@@ -145,7 +144,7 @@ fn of_obstacle(
     ReadinessObstacle { cause, message }: ReadinessObstacle,
 ) -> ServiceProgress {
     use ObstacleCause as Cause;
-    let is_paused_by_user = service.rollout.as_ref().is_some_and(|rollout| rollout.reason == PAUSED_BY_USER);
+    let is_paused_by_user = service.rollout.as_ref().is_some_and(Rollout::is_paused_by_user);
     let progress = match cause {
         Cause::AwaitingPromotion | Cause::RecoveryOpen => ProgressState::NeedsUser,
         Cause::RolloutPaused if is_paused_by_user => ProgressState::NeedsUser,
@@ -185,10 +184,10 @@ fn known_failure(state: &ClusterState, service: &Service) -> Option<String> {
     let last = current()
         .filter(|one| one.slot == retry.slot && one.has_failed())
         .max_by_key(|one| one.failed_revision)?;
-    let cause = &last.observed.message;
-    let is_known = cause.contains("bind source path does not exist") || is_unknown_to_registry(cause);
+    let is_known =
+        matches!(last.observed.known_cause(), InstanceCause::MissingPath | InstanceCause::UnknownImage);
     (is_known && last.observed.exit_code.is_none())
-        .then(|| format!("{} cannot start: {cause}", state.instance_name(last)))
+        .then(|| format!("{} cannot start: {}", state.instance_name(last), last.observed.message))
 }
 
 fn has_missed_deadline(

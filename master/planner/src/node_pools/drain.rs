@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
+    cause::recorded::DRAIN_CANCELED,
     node::{Availability, Node},
     pool::{Pool, PoolNode, PoolPhase, Retirement},
 };
@@ -16,8 +17,6 @@ use skein_master_state::{
 
 use crate::disruption::{Obstacle, PLACEMENT_TIMEOUT, Purpose};
 
-/// Starts the reason of a record whose drain was canceled.
-const CANCELED: &str = "the drain was canceled: ";
 /// Each attempt restarts the node's global services, and probably fails like the last one.
 const RETRY_AFTER: Duration = Duration::from_hours(1);
 const OVERDUE_AFTER: Duration = Duration::from_mins(30);
@@ -35,7 +34,7 @@ pub(super) fn next(
     let blockers = Purpose::of_removal(record).assess(state, now).node_blockers(node);
     let may_find_room = now.since(record.phase_at) < PLACEMENT_TIMEOUT;
     if let Some(found) = blockers.iter().find(|one| one.obstacle != Obstacle::NoRoom || !may_find_room) {
-        return Some((PoolChange::Keep, format!("{CANCELED}{}", found.reason)));
+        return Some((PoolChange::Keep, format!("{DRAIN_CANCELED}{}", found.reason)));
     }
     if !state.has_left_traffic(node.id, now) {
         return None;
@@ -61,7 +60,7 @@ pub(super) fn obstacle(
 }
 
 pub(super) fn was_canceled(record: &PoolNode, now: Timestamp) -> bool {
-    record.reason.starts_with(CANCELED) && now.since(record.phase_at) < RETRY_AFTER
+    record.has_canceled_drain() && now.since(record.phase_at) < RETRY_AFTER
 }
 
 /// Describes a removal that is in progress.

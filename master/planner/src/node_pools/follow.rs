@@ -11,18 +11,19 @@ use std::{
 
 use skein_common::{
     NodeId, Timestamp,
+    cause::recorded::FailedCall,
     node::{Liveness, Node},
     placement::constraint::POOL_LABEL,
     pool::{PROVIDER_ID_LABEL, Pool, PoolNode, PoolPhase, Retirement},
 };
 use skein_master_state::{
-    command::{DELETE_FAILED, PoolChange, PoolStep},
+    command::{PoolChange, PoolStep},
     state::ClusterState,
 };
 
 use super::{
-    CREATE, LIST, Machine, MachineState, PoolController, ProviderListing, ProviderListings, booting, drain,
-    fresh, inspect, is_machine, machine_of, provision_timeout,
+    Machine, MachineState, PoolController, ProviderListing, ProviderListings, booting, drain, fresh, inspect,
+    is_machine, machine_of, provision_timeout,
 };
 use crate::disruption::{Purpose, is_unverified};
 
@@ -133,10 +134,10 @@ fn is_permitted(
 
 /// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/pool`).
 fn recovery(pool: &Pool, listing: Option<&ProviderListing>, now: Timestamp) -> Option<&'static str> {
-    if pool.trouble.is_empty() || pool.trouble.starts_with(DELETE_FAILED) {
+    if pool.trouble.is_empty() || pool.failed_call() == Some(FailedCall::Delete) {
         return None;
     }
-    if pool.trouble.starts_with(LIST) {
+    if pool.failed_call() == Some(FailedCall::List) {
         // A failed listing discards the previous one.
         return listing.map(|_| "the provider is responding again");
     }
@@ -285,7 +286,7 @@ fn arrival(
     if let Some(MachineState::Failed(message)) =
         listing.and_then(|listing| machine_of(listing, record)).map(|machine| &machine.state)
     {
-        return Some((PoolChange::GiveUp, format!("{CREATE}{message}")));
+        return Some((PoolChange::GiveUp, FailedCall::Create.record(message)));
     }
     let timeout = provision_timeout(pool, listing);
     if now.since(record.asked_at) >= timeout {

@@ -104,6 +104,7 @@ fn gone(step: &mut ApplyContext<'_>, instance: &Instance) {
         at: step.state.time,
         container_id: String::new(),
         message,
+        reported_cause: instance.observed.reported_cause.filter(|_| !wanted),
         ..instance.observed.clone()
     };
     let failed_revision = failed_revision(step, instance, &observed);

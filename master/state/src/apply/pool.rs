@@ -12,6 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{
     NodeId, PoolId, Revision,
+    cause::recorded::FailedCall,
     event::{EventSeverity, EventSubject},
     node::{Availability, Liveness, maintenance::DrainedBy},
     pool::{
@@ -21,9 +22,7 @@ use skein_common::{
 };
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, node, pool_verification, precondition};
-use crate::command::{
-    CommandOutcome, DELETE_FAILED, ObjectKind, PoolChange, PoolStep, Precondition, Rejection,
-};
+use crate::command::{CommandOutcome, ObjectKind, PoolChange, PoolStep, Precondition, Rejection};
 
 pub(super) fn create(step: &mut ApplyContext<'_>, id: PoolId, spec: &Arc<PoolSpec>) -> ApplyCommandResult {
     if step.state.pool_by_name(&spec.name).is_some() || step.state.pool(id).is_some() {
@@ -384,7 +383,7 @@ fn gone(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<
     }
     let expected = record.phase == PoolPhase::Deleting;
     pool.nodes.remove(&one.node);
-    if pool.trouble.starts_with(DELETE_FAILED) {
+    if pool.failed_call() == Some(FailedCall::Delete) {
         clear_failures(pool);
     }
     note(step, pool, Kind::Gone, &one.node, &one.reason);

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use skein_common::{
     Revision, ServiceId,
+    cause::recorded::PAUSED_BY_USER,
     cluster::NetworkMode,
     event::EventSeverity,
     service::{
         Generation, ServiceSpec, lost_access_rules,
-        rollout::{PAUSED_BY_USER, Rollout, RolloutControl, RolloutPhase},
+        rollout::{Rollout, RolloutControl, RolloutPhase},
     },
 };
 

@@ -34,8 +34,10 @@ impl Command {
     #[must_use]
     pub fn for_level(mut self, level: FeatureLevel) -> Self {
         let strip = |observed: &mut ObservedState| {
-            // The report still has the warning.
-            observed.has_closed_route &= level >= FeatureLevel::FIFTH;
+            // The report still has the message.
+            if level < FeatureLevel::FIFTH {
+                (observed.has_closed_route, observed.reported_cause) = (false, None);
+            }
             // Sessions report these again when the level has been raised.
             if level < FeatureLevel::FOURTH {
                 observed.volumes.clear();
@@ -352,7 +354,11 @@ fn has_new_target(policy: &AutoscalePolicy) -> bool {
 
 fn level_of_report(news: &ReportedStatus) -> FeatureLevel {
     match news {
-        ReportedStatus::Observed(observed) if observed.has_closed_route => FeatureLevel::FIFTH,
+        ReportedStatus::Observed(observed)
+            if observed.has_closed_route || observed.reported_cause.is_some() =>
+        {
+            FeatureLevel::FIFTH
+        }
         _ if news.has_volumes() => FeatureLevel::FOURTH,
         ReportedStatus::Observed(observed) => second_if(observed.warns || observed.restarts.interrupted > 0),
         ReportedStatus::Gone => FeatureLevel::FIRST,
@@ -461,6 +467,17 @@ mod tests {
             let command = Command::by(Actor::User, kind);
             assert_eq!(command.clone().for_level(FeatureLevel::FIRST), command);
         }
+    }
+
+    #[test]
+    fn causes_are_not_sent_to_masters_that_would_drop_them() {
+        let reported_cause = Some(skein_common::instance::InstanceCause::Other);
+        let news = ReportedStatus::Observed(ObservedState { reported_cause, ..ObservedState::first(EPOCH) });
+        let (node, instance) = (NodeId::from_random(1), InstanceId::from_random(1));
+        let reports = vec![AgentInstanceReport { node, instance, news }];
+        let command = Command::by(Actor::User, CommandKind::Observe { reports });
+        assert_eq!(required_level(&command), FeatureLevel::FIFTH);
+        assert_eq!(required_level(&command.for_level(FeatureLevel::FOURTH)), FeatureLevel::FIRST);
     }
 
     #[test]

@@ -16,9 +16,6 @@ pub struct PoolStep {
     pub reason: String,
 }
 
-/// Prefix of a pool's `trouble` when its provider could not delete a machine.
-pub const DELETE_FAILED: &str = "delete: ";
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PoolChange {
     /// Request another machine with this name.

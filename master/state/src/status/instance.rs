@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
-    instance::{DesiredState, Instance, InstancePhase, MAX_TRANSITIONS, OUT_OF_MEMORY},
+    instance::{DesiredState, Instance, InstancePhase, MAX_TRANSITIONS},
     service::{RestartCondition, ServiceSpec},
 };
 
@@ -83,7 +83,7 @@ pub fn last_oom_kill(instance: &Instance) -> Option<Timestamp> {
         let has_ended = from.progress.phase != to.progress.phase && to.progress.phase.is_terminal();
         from.progress.attempt < to.progress.attempt || has_ended && to.desired == DesiredState::Run
     });
-    exits.filter(|(_, to)| to.cause.contains(OUT_OF_MEMORY)).map(|(_, to)| to.at).max()
+    exits.filter(|(_, to)| to.known_cause().is_oom_kill()).map(|(_, to)| to.at).max()
 }
 
 /// Why a running instance receives no traffic although it may be ready.

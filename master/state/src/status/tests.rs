@@ -81,6 +81,18 @@ fn a_start_in_a_crash_loop_is_neither_a_recovery_nor_another_oom_kill() {
 }
 
 #[test]
+fn only_the_cause_of_an_exit_makes_it_an_oom_kill() {
+    let (mut cluster, id) = running(None);
+    cluster.report_crash(id, "unhealthy: the cache is out of memory", Duration::ZERO);
+    assert_eq!(status(&cluster).last_oom_kill, None);
+    cluster.report_change(id, |one| {
+        one.progress.attempt += 1;
+        one.reported_cause = Some(skein_common::instance::InstanceCause::OutOfMemory);
+    });
+    assert_eq!(status(&cluster).last_oom_kill, Some(cluster.state.time()));
+}
+
+#[test]
 fn later_transitions_do_not_make_an_old_oom_kill_recent() {
     let (mut cluster, id) = running(None);
     cluster.report_crash(id, OUT_OF_MEMORY, Duration::ZERO);

@@ -19,6 +19,9 @@ use crate::{convert::duration_to_wire, v1};
 /// Larger numbers would lose the precision of thousandths.
 const MAX_NUMBER: f64 = 1e12;
 
+mirror_enum!(AutoscaleMode <=> v1::AutoscaleMode { Reactive, Predictive, Hybrid, Schedule, Off });
+mirror_enum!(RateSelect <=> v1::RateSelect { Max, Min, Disabled });
+
 /// Reads the policy in the field `at`, such as `spec.autoscale`.
 pub(super) fn autoscale_policy(
     door: &mut FieldReader<'_>,
@@ -35,7 +38,7 @@ pub(super) fn autoscale_policy(
     AutoscalePolicy {
         min: wire.min.unwrap_or(defaults.min),
         max: wire.max,
-        mode: mode(door, at, wire.mode),
+        mode: door.variant(&format!("{at}.mode"), wire.mode).unwrap_or(AutoscaleMode::Hybrid),
         sources: wire.targets.as_ref().map(sources).unwrap_or_default(),
         targets: wire.targets.map(|wire| targets(door, &format!("{at}.targets"), wire)).unwrap_or_default(),
         capacity_milli: door.milli(&format!("{at}.capacity"), wire.capacity),
@@ -93,16 +96,6 @@ impl FieldReader<'_> {
     fn tolerance(&mut self, field: &str, number: Option<f64>) -> Option<u16> {
         let permille = self.permille(field, number)?;
         u16::try_from(permille).map_err(|_| self.found.add(field, "must be at most 10")).ok()
-    }
-}
-
-fn mode(door: &mut FieldReader<'_>, at: &str, number: i32) -> AutoscaleMode {
-    match door.known(&format!("{at}.mode"), number, v1::AutoscaleMode::try_from(number)) {
-        Some(v1::AutoscaleMode::Reactive) => AutoscaleMode::Reactive,
-        Some(v1::AutoscaleMode::Predictive) => AutoscaleMode::Predictive,
-        Some(v1::AutoscaleMode::Schedule) => AutoscaleMode::Schedule,
-        Some(v1::AutoscaleMode::Off) => AutoscaleMode::Off,
-        Some(v1::AutoscaleMode::Hybrid | v1::AutoscaleMode::Unspecified) | None => AutoscaleMode::Hybrid,
     }
 }
 
@@ -184,12 +177,7 @@ fn combination(
 }
 
 fn rules(door: &mut FieldReader<'_>, at: &str, wire: v1::ScaleRules, defaults: ScaleRules) -> ScaleRules {
-    let known = v1::RateSelect::try_from(wire.select);
-    let select = match door.known(&format!("{at}.select"), wire.select, known) {
-        Some(v1::RateSelect::Min) => RateSelect::Min,
-        Some(v1::RateSelect::Disabled) => RateSelect::Disabled,
-        Some(v1::RateSelect::Max | v1::RateSelect::Unspecified) | None => RateSelect::Max,
-    };
+    let select = door.variant(&format!("{at}.select"), wire.select).unwrap_or(RateSelect::Max);
     let policies: Vec<RatePolicy> = (0..)
         .zip(wire.policies)
         .filter_map(|(position, wire): (usize, v1::RatePolicy)| {
@@ -285,18 +273,6 @@ impl From<&AutoscalePolicy> for v1::AutoscalePolicy {
     }
 }
 
-impl From<AutoscaleMode> for v1::AutoscaleMode {
-    fn from(mode: AutoscaleMode) -> Self {
-        match mode {
-            AutoscaleMode::Reactive => Self::Reactive,
-            AutoscaleMode::Predictive => Self::Predictive,
-            AutoscaleMode::Hybrid => Self::Hybrid,
-            AutoscaleMode::Schedule => Self::Schedule,
-            AutoscaleMode::Off => Self::Off,
-        }
-    }
-}
-
 fn targets_to_wire(policy: &AutoscalePolicy) -> v1::AutoscaleTargets {
     let mut wire = v1::AutoscaleTargets::default();
     for target in &policy.targets {
@@ -326,11 +302,6 @@ fn targets_to_wire(policy: &AutoscalePolicy) -> v1::AutoscaleTargets {
 
 impl From<&ScaleRules> for v1::ScaleRules {
     fn from(rules: &ScaleRules) -> Self {
-        let select = match rules.select {
-            RateSelect::Max => v1::RateSelect::Max,
-            RateSelect::Min => v1::RateSelect::Min,
-            RateSelect::Disabled => v1::RateSelect::Disabled,
-        };
         let policy = |policy: &RatePolicy| v1::RatePolicy {
             amount: Some(match policy.amount {
                 RateAmount::Instances(number) => v1::rate_policy::Amount::Instances(number),
@@ -340,7 +311,7 @@ impl From<&ScaleRules> for v1::ScaleRules {
         };
         Self {
             window: Some(duration_to_wire(rules.window)),
-            select: select.into(),
+            select: v1::RateSelect::from(rules.select).into(),
             policies: rules.policies.iter().map(policy).collect(),
         }
     }

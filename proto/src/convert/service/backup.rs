@@ -36,22 +36,17 @@ fn node_loss_restore(door: &mut FieldReader<'_>, wire: v1::NodeLossRestore) -> N
     }
 }
 
-impl From<v1::BackupKeep> for BackupKeep {
-    fn from(wire: v1::BackupKeep) -> Self {
-        Self { last: wire.last, daily: wire.daily, weekly: wire.weekly, monthly: wire.monthly }
-    }
-}
+mirror!(BackupKeep <=> v1::BackupKeep { last, daily, weekly, monthly });
 
 impl From<&BackupPolicy> for v1::BackupPolicy {
     fn from(policy: &BackupPolicy) -> Self {
-        let BackupKeep { last, daily, weekly, monthly } = policy.keep;
         Self {
             cron: policy.cron.clone(),
             time_zone: policy.time_zone.clone(),
             volumes: policy.volumes.clone(),
             exclude: policy.exclude.clone(),
             timeout: policy.timeout.map(duration_to_wire),
-            keep: Some(v1::BackupKeep { last, daily, weekly, monthly }),
+            keep: Some((&policy.keep).into()),
             method: match policy.method.clone() {
                 BackupMethod::Copy => None,
                 BackupMethod::Dump { dump, load } => Some(Method::Dump(v1::BackupDump { dump, load })),

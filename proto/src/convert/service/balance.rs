@@ -14,10 +14,14 @@ use skein_common::{
 use super::FieldReader;
 use crate::{convert::duration_to_wire, v1};
 
+mirror_enum!(BalanceMode <=> v1::BalanceMode { Tcp, Http });
+mirror_enum!(UpstreamProtocol <=> v1::Upstream { Http1, H2c, Https, H2 });
+mirror!(NodeWeight <=> v1::NodeWeight { label, value, weight });
+
 pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy) -> BalancePolicy {
     let field = |leaf: &str| format!("spec.balance.{leaf}");
     let defaults = BalancePolicy::default();
-    let mode = mode(door, &field("mode"), wire.mode);
+    let mode = door.variant(&field("mode"), wire.mode);
     let mut duration = |leaf: &str, wire, default| door.duration(&field(leaf), wire).unwrap_or(default);
     let ejection = EjectionPolicy {
         failures: wire.ejection_failures.unwrap_or(defaults.ejection.failures),
@@ -45,7 +49,7 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
         },
         retries: wire.retries.unwrap_or(defaults.retries),
         timeouts,
-        upstream: upstream(door, &field("upstream"), wire.upstream).unwrap_or_default(),
+        upstream: door.variant(&field("upstream"), wire.upstream).unwrap_or_default(),
         ports: wire.ports.into_iter().map(|wire| port_protocol(door, wire)).collect(),
         send_proxy: wire.send_proxy,
         proxy_from: trusted(door, "proxy_from", &wire.proxy_from),
@@ -55,7 +59,7 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
             .iter()
             .map(|port| door.port("spec.balance.loopback_ports", *port))
             .collect(),
-        weights: wire.weights.into_iter().map(node_weight).collect(),
+        weights: wire.weights.into_iter().map(Into::into).collect(),
         // A value that is too large is rejected when the spec is validated.
         canary_permille: wire.canary_permille.map(|permille| u16::try_from(permille).unwrap_or(u16::MAX)),
         check,
@@ -65,50 +69,12 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
     }
 }
 
-fn mode(door: &mut FieldReader<'_>, field: &str, number: i32) -> Option<BalanceMode> {
-    match door.known(field, number, v1::BalanceMode::try_from(number))? {
-        v1::BalanceMode::Unspecified => None,
-        v1::BalanceMode::Tcp => Some(BalanceMode::Tcp),
-        v1::BalanceMode::Http => Some(BalanceMode::Http),
-    }
-}
-
-fn upstream(door: &mut FieldReader<'_>, field: &str, number: i32) -> Option<UpstreamProtocol> {
-    match door.known(field, number, v1::Upstream::try_from(number))? {
-        v1::Upstream::Unspecified => None,
-        v1::Upstream::Http1 => Some(UpstreamProtocol::Http1),
-        v1::Upstream::H2c => Some(UpstreamProtocol::H2c),
-        v1::Upstream::Https => Some(UpstreamProtocol::Https),
-        v1::Upstream::H2 => Some(UpstreamProtocol::H2),
-    }
-}
-
 fn port_protocol(door: &mut FieldReader<'_>, wire: v1::PortProtocol) -> PortProtocol {
     let field = "spec.balance.ports";
     PortProtocol {
         port: door.port(field, wire.port),
-        mode: mode(door, field, wire.mode),
-        upstream: upstream(door, field, wire.upstream),
-    }
-}
-
-impl From<BalanceMode> for v1::BalanceMode {
-    fn from(mode: BalanceMode) -> Self {
-        match mode {
-            BalanceMode::Tcp => Self::Tcp,
-            BalanceMode::Http => Self::Http,
-        }
-    }
-}
-
-impl From<UpstreamProtocol> for v1::Upstream {
-    fn from(upstream: UpstreamProtocol) -> Self {
-        match upstream {
-            UpstreamProtocol::Http1 => Self::Http1,
-            UpstreamProtocol::H2c => Self::H2c,
-            UpstreamProtocol::Https => Self::Https,
-            UpstreamProtocol::H2 => Self::H2,
-        }
+        mode: door.variant(field, wire.mode),
+        upstream: door.variant(field, wire.upstream),
     }
 }
 
@@ -131,10 +97,6 @@ fn prefer(door: &mut FieldReader<'_>, number: i32, label: String) -> Option<Loca
         }
         v1::Prefer::SameZone => Some(LocalityPreference::SameZone { label }),
     }
-}
-
-fn node_weight(wire: v1::NodeWeight) -> NodeWeight {
-    NodeWeight { label: wire.label, value: wire.value, weight: wire.weight }
 }
 
 fn check(
@@ -227,15 +189,7 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
             idle_timeout: Some(duration_to_wire(policy.timeouts.idle)),
             drain_timeout: Some(duration_to_wire(policy.timeouts.drain)),
             hold_timeout: policy.timeouts.hold.map(duration_to_wire),
-            weights: policy
-                .weights
-                .iter()
-                .map(|rule| v1::NodeWeight {
-                    label: rule.label.clone(),
-                    value: rule.value.clone(),
-                    weight: rule.weight,
-                })
-                .collect(),
+            weights: policy.weights.iter().map(Into::into).collect(),
             canary_permille: policy.canary_permille.map(u32::from),
             check: policy.check.as_ref().map(v1::ActiveCheck::from),
             affinity: policy.affinity.map(duration_to_wire),

@@ -1,29 +1,23 @@
-//! Conversions of the less common settings of a container.
+//! Conversions of the settings of a container that need no validation here.
 
-use skein_common::service::ContainerOptions;
+use skein_common::service::{
+    ContainerOptions, HostAccess, HostDevice, LoggingConfig, MountOptions, PreStartStep, ProcessOverrides,
+    Ulimit,
+};
 
 use crate::v1;
 
-macro_rules! convert {
-    ($from:ty => $to:ty) => {
-        impl From<$from> for $to {
-            fn from(options: $from) -> Self {
-                Self {
-                    cpu_shares: options.cpu_shares,
-                    cpuset: options.cpuset,
-                    memory_swap_bytes: options.memory_swap_bytes,
-                    swappiness: options.swappiness,
-                    runtime: options.runtime,
-                    no_network: options.no_network,
-                    network_of: options.network_of,
-                    volume_epoch: options.volume_epoch,
-                    post_start: options.post_start.into_iter().map(Into::into).collect(),
-                    pre_stop: options.pre_stop.into_iter().map(Into::into).collect(),
-                }
-            }
-        }
-    };
-}
-
-convert!(v1::ContainerOptions => ContainerOptions);
-convert!(ContainerOptions => v1::ContainerOptions);
+mirror!(ContainerOptions <=> v1::ContainerOptions {
+    cpu_shares, cpuset, memory_swap_bytes, swappiness, runtime, no_network, network_of, volume_epoch,
+    post_start, pre_stop,
+});
+mirror!(MountOptions <=> v1::MountOptions {
+    propagation, no_copy, subpath, driver, driver_options, labels, size_bytes, mode, files, create,
+    tmpfs_flags,
+});
+mirror!(HostAccess <=> v1::HostAccess { privileged, pid, ipc, devices, security_options });
+mirror!(HostDevice <=> v1::HostDevice { source, target, permissions });
+mirror!(LoggingConfig <=> v1::Logging { driver, options });
+mirror!(PreStartStep <=> v1::PreStartStep { image, process });
+mirror!(ProcessOverrides <=> v1::ProcessOverrides { command, user, working_dir, environment });
+mirror!(Ulimit <=> v1::Ulimit { name, soft, hard });

@@ -8,6 +8,8 @@ use crate::{
     v1,
 };
 
+mirror_enum!(JobPhase <=> v1::JobPhase { Running, Completed, Failed });
+
 pub(super) fn job_policy(door: &mut FieldReader<'_>, wire: v1::JobPolicy) -> JobPolicy {
     JobPolicy {
         backoff_limit: wire.backoff_limit.unwrap_or(DEFAULT_BACKOFF_LIMIT),
@@ -30,14 +32,9 @@ impl From<&JobPolicy> for v1::JobPolicy {
 
 impl From<&JobRun> for v1::JobRun {
     fn from(run: &JobRun) -> Self {
-        let phase = match run.phase {
-            JobPhase::Running => v1::JobPhase::Running,
-            JobPhase::Completed => v1::JobPhase::Completed,
-            JobPhase::Failed => v1::JobPhase::Failed,
-        };
         Self {
             generation: run.generation.0,
-            phase: phase.into(),
+            phase: v1::JobPhase::from(run.phase).into(),
             reason: run.reason.clone(),
             started_at: Some(timestamp_to_wire(run.started_at)),
             finished_at: run.finished_at.map(timestamp_to_wire),

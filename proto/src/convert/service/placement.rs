@@ -11,17 +11,26 @@ use skein_common::{
 };
 
 use crate::{
-    convert::{InvalidMessage, field_reader::read},
+    convert::{
+        InvalidMessage,
+        field_reader::{FieldReader, read},
+        mirrored::WireEnum,
+        port,
+    },
     v1,
 };
+
+mirror_enum!(PlacementStrategy <=> v1::Strategy { Spread, Binpack, Balanced });
+mirror_enum!(AffinityKind <=> v1::AffinityDirection { Near, Away });
+mirror_checked!(DeviceShare <=> v1::DeviceShare { name, device, millis } in "devices.");
 
 /// A value that is too large becomes the maximum, which `check` rejects.
 fn saturating_narrow<T: TryFrom<u32>>(number: u32, largest: T) -> T {
     T::try_from(number).unwrap_or(largest)
 }
 
-pub(crate) fn policy(found: &mut Violations, wire: v1::PlacementPolicy) -> PlacementPolicy {
-    let strategy = strategy(found, "spec.placement.strategy", wire.strategy);
+pub(super) fn policy(found: &mut Violations, wire: v1::PlacementPolicy) -> PlacementPolicy {
+    let strategy = FieldReader { found }.variant("spec.placement.strategy", wire.strategy);
     let spread = wire.spread.into_iter().enumerate();
     let affinities = wire.affinities.into_iter().enumerate();
     PlacementPolicy {
@@ -44,28 +53,6 @@ fn texts<T: FromStr<Err: Display>>(found: &mut Violations, name: &str, texts: &[
         .collect()
 }
 
-pub(crate) fn strategy(found: &mut Violations, field: &str, wire: i32) -> Option<PlacementStrategy> {
-    match v1::Strategy::try_from(wire) {
-        Ok(v1::Strategy::Unspecified) => None,
-        Ok(v1::Strategy::Spread) => Some(PlacementStrategy::Spread),
-        Ok(v1::Strategy::Binpack) => Some(PlacementStrategy::Binpack),
-        Ok(v1::Strategy::Balanced) => Some(PlacementStrategy::Balanced),
-        Err(_) => {
-            found.add(field, format!("{wire} is not a valid enum value"));
-            None
-        }
-    }
-}
-
-pub(crate) const fn strategy_to_wire(strategy: Option<PlacementStrategy>) -> v1::Strategy {
-    match strategy {
-        None => v1::Strategy::Unspecified,
-        Some(PlacementStrategy::Spread) => v1::Strategy::Spread,
-        Some(PlacementStrategy::Binpack) => v1::Strategy::Binpack,
-        Some(PlacementStrategy::Balanced) => v1::Strategy::Balanced,
-    }
-}
-
 fn topology_spread(
     found: &mut Violations,
     position: usize,
@@ -77,14 +64,10 @@ fn topology_spread(
 
 fn affinity(found: &mut Violations, position: usize, wire: v1::Affinity) -> Option<Affinity> {
     let field = |name: &str| format!("spec.placement.affinities[{position}].{name}");
-    let direction = match v1::AffinityDirection::try_from(wire.direction) {
-        Ok(v1::AffinityDirection::Near) => Some(AffinityKind::Near),
-        Ok(v1::AffinityDirection::Away) => Some(AffinityKind::Away),
-        Ok(v1::AffinityDirection::Unspecified) | Err(_) => {
-            found.add(field("direction"), "is required: near or away");
-            None
-        }
-    };
+    let direction = AffinityKind::from_number(wire.direction).ok().flatten();
+    if direction.is_none() {
+        found.add(field("direction"), "is required: near or away");
+    }
     let key = match wire.key.as_str() {
         "" => Some(TopologyKey::Node),
         text => read(found, &field("key"), text),
@@ -110,11 +93,10 @@ impl From<v1::GenericRequest> for GenericRequest {
 
 impl From<&PlacementPolicy> for v1::PlacementPolicy {
     fn from(policy: &PlacementPolicy) -> Self {
-        let strategy = strategy_to_wire(policy.strategy);
         Self {
             constraints: policy.constraints.iter().map(ToString::to_string).collect(),
             priority: Some(policy.priority.into()),
-            strategy: strategy.into(),
+            strategy: policy.strategy.map_or(0, WireEnum::number),
             max_replicas_per_node: policy.max_replicas_per_node,
             spread: policy.spread.iter().map(v1::TopologySpread::from).collect(),
             preferences: policy.preferences.iter().map(ToString::to_string).collect(),
@@ -133,14 +115,10 @@ impl From<&TopologySpread> for v1::TopologySpread {
 
 impl From<&Affinity> for v1::Affinity {
     fn from(affinity: &Affinity) -> Self {
-        let direction = match affinity.direction {
-            AffinityKind::Near => v1::AffinityDirection::Near,
-            AffinityKind::Away => v1::AffinityDirection::Away,
-        };
         Self {
             service: affinity.service.clone(),
             key: affinity.key.to_string(),
-            direction: direction.into(),
+            direction: affinity.direction.number(),
             weight: affinity.weight.map(u32::from),
         }
     }
@@ -170,31 +148,7 @@ impl TryFrom<v1::GenericResource> for GenericResource {
         if wire.name.is_empty() {
             return Err(InvalidMessage::Missing { field: "description.generic.name" });
         }
-        let count = u16::try_from(wire.count).map_err(|_| {
-            InvalidMessage::invalid(
-                "description.generic.count",
-                format!("{} exceeds the maximum of 65535", wire.count),
-            )
-        })?;
+        let count = port("description.generic.count", wire.count)?;
         Ok(Self { name: wire.name, model: wire.model, count })
-    }
-}
-
-impl TryFrom<v1::DeviceShare> for DeviceShare {
-    type Error = InvalidMessage;
-
-    fn try_from(wire: v1::DeviceShare) -> Result<Self, InvalidMessage> {
-        let number = |number: u32| {
-            u16::try_from(number).map_err(|_| {
-                InvalidMessage::invalid("devices", format!("{number} exceeds the maximum of 65535"))
-            })
-        };
-        Ok(Self { name: wire.name, device: number(wire.device)?, millis: number(wire.millis)? })
-    }
-}
-
-impl From<&DeviceShare> for v1::DeviceShare {
-    fn from(share: &DeviceShare) -> Self {
-        Self { name: share.name.clone(), device: share.device.into(), millis: share.millis.into() }
     }
 }

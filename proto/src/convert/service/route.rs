@@ -58,19 +58,3 @@ impl From<&Route> for v1::Route {
         }
     }
 }
-
-impl From<v1::ConfigRef> for ConfigRef {
-    /// The masters determine the id, so an invalid one counts as absent.
-    fn from(wire: v1::ConfigRef) -> Self {
-        Self { config: wire.config, id: wire.config_id.parse().ok() }
-    }
-}
-
-impl From<&ConfigRef> for v1::ConfigRef {
-    fn from(config: &ConfigRef) -> Self {
-        Self {
-            config: config.config.clone(),
-            config_id: config.id.map(|id| id.to_string()).unwrap_or_default(),
-        }
-    }
-}

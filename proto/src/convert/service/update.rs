@@ -7,27 +7,23 @@ use skein_common::service::{
 use super::FieldReader;
 use crate::{convert::duration_to_wire, v1};
 
+mirror_enum!(UpdateOrder <=> v1::UpdateOrder { StopFirst, StartFirst });
+mirror_enum!(FailureAction <=> v1::FailureAction { Pause, Continue, Rollback });
+
 /// `name` is the field of the spec: `update` or `rollback`.
 pub(super) fn update_policy(door: &mut FieldReader<'_>, name: &str, wire: v1::UpdatePolicy) -> UpdatePolicy {
     let field = |leaf: &str| format!("spec.{name}.{leaf}");
-    let order = door.known(&field("order"), wire.order, v1::UpdateOrder::try_from(wire.order));
-    let known = v1::FailureAction::try_from(wire.failure_action);
-    let action = door.known(&field("failure_action"), wire.failure_action, known);
+    let order = door.variant(&field("order"), wire.order).unwrap_or(UpdateOrder::StopFirst);
+    let failure_action =
+        door.variant(&field("failure_action"), wire.failure_action).unwrap_or(FailureAction::Pause);
     let defaults = UpdatePolicy::default();
     UpdatePolicy {
         parallelism: wire.parallelism.unwrap_or(defaults.parallelism),
-        order: match order {
-            Some(v1::UpdateOrder::StartFirst) => UpdateOrder::StartFirst,
-            Some(v1::UpdateOrder::StopFirst | v1::UpdateOrder::Unspecified) | None => UpdateOrder::StopFirst,
-        },
+        order,
         delay: door.duration(&field("delay"), wire.delay).unwrap_or_default(),
         monitor: door.duration(&field("monitor"), wire.monitor).unwrap_or(DEFAULT_MONITOR),
         max_failure_permille: u16::try_from(wire.max_failure_permille).unwrap_or(u16::MAX),
-        failure_action: match action {
-            Some(v1::FailureAction::Continue) => FailureAction::Continue,
-            Some(v1::FailureAction::Rollback) => FailureAction::Rollback,
-            Some(v1::FailureAction::Pause | v1::FailureAction::Unspecified) | None => FailureAction::Pause,
-        },
+        failure_action,
         progress_deadline: door
             .duration(&field("progress_deadline"), wire.progress_deadline)
             .unwrap_or(DEFAULT_PROGRESS_DEADLINE),
@@ -38,22 +34,13 @@ pub(super) fn update_policy(door: &mut FieldReader<'_>, name: &str, wire: v1::Up
 
 impl From<&UpdatePolicy> for v1::UpdatePolicy {
     fn from(policy: &UpdatePolicy) -> Self {
-        let order = match policy.order {
-            UpdateOrder::StopFirst => v1::UpdateOrder::StopFirst,
-            UpdateOrder::StartFirst => v1::UpdateOrder::StartFirst,
-        };
-        let action = match policy.failure_action {
-            FailureAction::Pause => v1::FailureAction::Pause,
-            FailureAction::Continue => v1::FailureAction::Continue,
-            FailureAction::Rollback => v1::FailureAction::Rollback,
-        };
         Self {
             parallelism: Some(policy.parallelism),
-            order: order.into(),
+            order: v1::UpdateOrder::from(policy.order).into(),
             delay: Some(duration_to_wire(policy.delay)),
             monitor: Some(duration_to_wire(policy.monitor)),
             max_failure_permille: policy.max_failure_permille.into(),
-            failure_action: action.into(),
+            failure_action: v1::FailureAction::from(policy.failure_action).into(),
             progress_deadline: Some(duration_to_wire(policy.progress_deadline)),
             canary: policy.canary,
             auto_promote: policy.auto_promote,

@@ -12,6 +12,7 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId, Timestamp,
+    cause::recorded::PREEMPTED,
     instance::{DesiredState, Instance, Slot},
     service::{ConcurrencyPolicy, Generation, ServiceMode, ServiceSpec},
 };
@@ -23,7 +24,7 @@ use skein_master_state::{
 
 use super::{
     super::{
-        GIVES_WAY, PlanScope,
+        PlanScope,
         retry_pending::{RetryFilter, RetryProspect},
     },
     PlanDraft,
@@ -414,7 +415,7 @@ impl<'a> PlanDraft<'a> {
         let victims = preemptions.into_iter().flat_map(|preemption| preemption.victims);
         for victim in victims.filter_map(|victim| self.state.instance(victim)) {
             let name = self.state.name_for_readers_of(victim.service, spec);
-            self.evict(victim, format!("{GIVES_WAY}{name} of priority {}", spec.placement.priority));
+            self.evict(victim, format!("{PREEMPTED}{name} of priority {}", spec.placement.priority));
         }
     }
 

@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
+    cause::recorded::is_preemption,
     instance::{DesiredState, Instance, Slot},
     service::{DisruptionBudget, ServiceSpec, rollout::RolloutPhase},
 };
@@ -176,9 +177,7 @@ fn rolls(service: &Service) -> bool {
 
 fn preempted_instances(plan: &Plan) -> impl Iterator<Item = (InstanceId, String)> + '_ {
     let stopped = plan.desire.iter().filter(|wish| wish.desired == DesiredState::Stop);
-    stopped
-        .filter(|wish| wish.reason.starts_with(crate::orchestrator::GIVES_WAY))
-        .map(|wish| (wish.instance, wish.reason.clone()))
+    stopped.filter(|wish| is_preemption(&wish.reason)).map(|wish| (wish.instance, wish.reason.clone()))
 }
 
 type SlotHolders<'a> = BTreeMap<(ServiceId, Slot), &'a Instance>;

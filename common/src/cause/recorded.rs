@@ -1,0 +1,157 @@
+//! Causes that exist only as text: in the reports of agents before version 0.5, and in stored records.
+//!
+//! Invariant: these strings are a stored format. Masters of earlier versions write and read them, so they never change.
+
+use crate::{
+    instance::{InstanceCause, InstanceTransition, OUT_OF_MEMORY, ObservedState},
+    pool::{Pool, PoolNode},
+    routed::LARGE_PACKETS_LOST,
+    service::rollout::Rollout,
+};
+
+/// The `reason` of a rollout that a user has paused.
+pub const PAUSED_BY_USER: &str = "a user asked for it";
+/// Prefix of the `reason` of a pool's node whose drain was canceled.
+pub const DRAIN_CANCELED: &str = "the drain was canceled: ";
+/// Prefix of the reason that is given to a preempted instance.
+pub const PREEMPTED: &str = "gives way to ";
+
+/// How the messages of agents begin. The rest can be the output of a container, which must not count.
+const AGENT_MESSAGES: [(&str, InstanceCause); 6] = [
+    (OUT_OF_MEMORY, InstanceCause::OutOfMemory),
+    ("exit code 0, after a child process ran out of memory", InstanceCause::OutOfMemory),
+    ("a process ran out of memory", InstanceCause::OutOfMemory),
+    ("killed because the node ran out of memory", InstanceCause::NodeOutOfMemory),
+    ("a process was killed because the node ran out of memory", InstanceCause::NodeOutOfMemory),
+    ("unhealthy since it started", InstanceCause::NeverHealthy),
+];
+
+/// Returns the reported cause, or else the one that the agent's message describes.
+#[must_use]
+pub fn instance_cause(reported: Option<InstanceCause>, message: &str) -> InstanceCause {
+    reported.unwrap_or_else(|| {
+        let message = message.strip_prefix("previous attempt: ").unwrap_or(message);
+        let known = AGENT_MESSAGES.iter().find(|(start, _)| message.starts_with(start));
+        known.map_or_else(|| InstanceCause::of_rejection(message), |(_, cause)| *cause)
+    })
+}
+
+/// Whether this is the reason for stopping an instance that is preempted.
+#[must_use]
+pub fn is_preemption(reason: &str) -> bool {
+    reason.starts_with(PREEMPTED)
+}
+
+/// Whether an agent's probe of another node failed only for large packets.
+#[must_use]
+pub fn is_mtu_fault(error: &str) -> bool {
+    error == LARGE_PACKETS_LOST
+}
+
+/// The call to a pool's provider that has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailedCall {
+    List,
+    Create,
+    Delete,
+}
+
+impl FailedCall {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::List => "list",
+            Self::Create => "create",
+            Self::Delete => "delete",
+        }
+    }
+
+    /// Returns the text for [`Pool::trouble`].
+    #[must_use]
+    pub fn record(self, error: impl std::fmt::Display) -> String {
+        format!("{}: {error}", self.name())
+    }
+
+    /// The reverse of [`Self::record`]. `None` = no call has failed.
+    #[must_use]
+    pub fn read(trouble: &str) -> Option<(Self, &str)> {
+        let (name, error) = trouble.split_once(": ")?;
+        let call = [Self::List, Self::Create, Self::Delete].into_iter().find(|call| call.name() == name)?;
+        Some((call, error))
+    }
+}
+
+impl ObservedState {
+    /// The cause that the message describes.
+    #[must_use]
+    pub fn known_cause(&self) -> InstanceCause {
+        instance_cause(self.reported_cause, &self.message)
+    }
+}
+
+impl InstanceTransition {
+    #[must_use]
+    pub fn known_cause(&self) -> InstanceCause {
+        instance_cause(self.reported_cause, &self.cause)
+    }
+}
+
+impl Pool {
+    #[must_use]
+    pub fn failed_call(&self) -> Option<FailedCall> {
+        FailedCall::read(&self.trouble).map(|(call, _)| call)
+    }
+}
+
+impl PoolNode {
+    /// Whether the node is in its phase because its drain was canceled.
+    #[must_use]
+    pub fn has_canceled_drain(&self) -> bool {
+        self.reason.starts_with(DRAIN_CANCELED)
+    }
+}
+
+impl Rollout {
+    #[must_use]
+    pub fn is_paused_by_user(&self) -> bool {
+        self.reason == PAUSED_BY_USER
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_of_released_agents_are_classified() {
+        use InstanceCause::{MissingPath, NodeOutOfMemory, Other, OutOfMemory, UnknownImage};
+        for (message, expected) in [
+            ("out of memory (exit code 137); gave up after 3 restarts", OutOfMemory),
+            ("previous attempt: out of memory (exit code 137)", OutOfMemory),
+            ("a process ran out of memory and was killed; the container's limit is 64 MiB", OutOfMemory),
+            ("killed because the node ran out of memory: it used 70 MiB and reserves 0 MiB", NodeOutOfMemory),
+            ("unhealthy: ERROR: the cache is out of memory", Other),
+            ("invalid mount config for type \"bind\": bind source path does not exist: /x", MissingPath),
+            ("failed to pull image \"web:9\": manifest unknown", UnknownImage),
+            ("", Other),
+        ] {
+            assert_eq!(instance_cause(None, message), expected, "{message}");
+            assert_eq!(instance_cause(Some(Other), message), Other, "{message}");
+        }
+    }
+
+    #[test]
+    fn failed_calls_keep_their_stored_form() {
+        for (call, stored) in [
+            (FailedCall::List, "list: a: b"),
+            (FailedCall::Create, "create: a: b"),
+            (FailedCall::Delete, "delete: a: b"),
+        ] {
+            assert_eq!(
+                (call.record("a: b").as_str(), FailedCall::read(stored)),
+                (stored, Some((call, "a: b")))
+            );
+        }
+        assert_eq!(FailedCall::read("no agent registered within 30 s"), None);
+    }
+}
