@@ -16,6 +16,7 @@ use skein_tests::{
 };
 
 use super::LIMIT;
+use crate::s3_server;
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/manual/project_recovery");
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
@@ -43,6 +44,9 @@ pub async fn machines_return_from_snapshots_and_clones_stop() -> Result<()> {
 async fn run(file: &str, count: u8) -> Result<()> {
     let set = MachineSet::new()?;
     share_files(&set)?;
+    let buckets = set.shared().join("buckets");
+    fs::create_dir_all(buckets.join("shop"))?;
+    fs::write(set.shared().join("s3-endpoint"), s3_server::start(&buckets, &set.test_address()))?;
     let machines =
         try_join_all((1..=count).map(async |number| set.add(&format!("n{number}"), number).await)).await?;
     let steps = fs::read_to_string(Path::new(FILES).join(file))?;

@@ -62,6 +62,14 @@ open_shop() {
     order a
 }
 
+# A second project, whose database is a global service
+open_ledger() {
+    skein compose -f /mnt/ledger.yaml up -d
+    ledger "CREATE TABLE entries AS SELECT 'kept' AS name"
+    skein volume backup ledger_db
+}
+ledger() { skein exec "ledger_db.$HOSTNAME" -- psql ledger -c "$1"; }
+
 # Stores a row and an upload.
 order() {
     sql "INSERT INTO orders VALUES ('$1')"
@@ -106,6 +114,30 @@ stopped_first() {
 restore_master() {
     unset_bootstrap
     follow recover/restore-cluster Restore 1 "s/--data-dir/--name $HOSTNAME &/"
+    follow recover/restore-cluster Restore 2
+}
+
+s3_values() {
+    echo "s|https://s3.example.com|$(cat /mnt/s3-endpoint)|; s|BUCKET/PREFIX|shop/masters|"
+    echo 's|ID=\.\.\.|ID=id|; s|KEY=\.\.\.|KEY=secret|'
+}
+
+# The first scheduled backup is due immediately. It replaces the file.
+back_up_to_s3() {
+    sed -i '/^backup-dir /d' /etc/skein/master.toml
+    sed "$(s3_values)" '/mnt/docs/operate/backup.md/Store backups in S3/1' >>/etc/skein/master.toml
+    follow operate/backup 'Store backups in S3' 2 "$(s3_values)"
+    eventually prints '\.backup' skein backup ls
+    grep -m 1 -oE '[^ ]+\.backup' /tmp/output >/mnt/s3-file
+    cp /etc/skein/s3-keys /mnt
+    rm cluster.backup
+}
+
+restore_master_from_s3() {
+    unset_bootstrap
+    install -D -m 600 /mnt/s3-keys /etc/skein/s3-keys
+    chmod 600 cluster.key
+    follow recover/restore-cluster 'Restore from S3' 1 "$(s3_values); s|/FILE|/$(cat /mnt/s3-file)|"
     follow recover/restore-cluster Restore 2
 }
 
