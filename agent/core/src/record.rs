@@ -1,33 +1,32 @@
-//! The agent's record of one instance: its progress and its restart count.
+//! The agent's record of one instance: the progress of its current attempt.
 //!
 //! Invariant: `progress` never decreases. The record survives agent restarts. If the engine shows more progress than
 //! the record, the engine takes precedence.
 //!
 //! See `lifecycle` for how the next step is chosen.
 
+mod report;
+mod restarts;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skein_common::{
-    InstanceId, Timestamp,
+    Timestamp,
     instance::{
-        self, AttemptProgress, InstanceCause, InstancePhase, ObservedState, ObservedVolume, PortBinding,
-        ReadinessCounter, assignment::ReportedFacts,
+        AttemptProgress, InstanceCause, InstancePhase, ObservedVolume, PortBinding, ReadinessCounter,
+        assignment::ReportedFacts,
     },
-    service::{DEFAULT_STOP_GRACE, RestartCondition, RestartPolicy},
+    service::{DEFAULT_STOP_GRACE, RestartPolicy},
 };
 
+use self::restarts::RestartCounters;
 use crate::{
     backoff::{self, BackoffState},
     interruption::Interruption,
-    memory_shortage::MemoryKill,
     probe::ContainerProbeState,
     progress::{self, TransitionCause},
 };
-
-/// How many restarts are remembered for a policy with a window. A policy that allows more within its window allows only
-/// this many.
-const MAX_REMEMBERED: u32 = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceRecord {
@@ -134,73 +133,6 @@ impl AttemptTermination {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct RestartCounters {
-    total: u32,
-    /// Consecutive restarts without a long run between them.
-    streak: u32,
-    /// The times of recent restarts, oldest first; only for policies with a window.
-    recent: Vec<Timestamp>,
-    /// Restarts after interrupted attempts. The counts above do not include them.
-    #[serde(default)]
-    interrupted: u32,
-}
-
-impl RestartCounters {
-    fn within(&self, window: Duration, now: Timestamp) -> u32 {
-        if window.is_zero() {
-            return self.total;
-        }
-        let count = self.recent.iter().filter(|at| now.since(**at) < window).count();
-        u32::try_from(count).unwrap_or(u32::MAX)
-    }
-
-    /// Returns the counts in the form that the masters keep.
-    fn to_reported(&self, not_before: Timestamp) -> instance::ReportedRestarts {
-        let newest = self.recent.len().saturating_sub(instance::ReportedRestarts::KEPT);
-        instance::ReportedRestarts {
-            total: self.total,
-            streak: self.streak,
-            in_window: u32::try_from(self.recent.len()).unwrap_or(u32::MAX),
-            recent: self.recent.get(newest..).unwrap_or_default().to_vec(),
-            not_before,
-            interrupted: self.interrupted,
-        }
-    }
-
-    /// Restores the counts. A restart whose time is lost counts for as long as the oldest one whose time is known.
-    fn from_reported(known: &instance::ReportedRestarts) -> Self {
-        let oldest = known.recent.first().copied();
-        let counted = usize::try_from(known.in_window.min(MAX_REMEMBERED)).unwrap_or_default();
-        let unknown = oldest.into_iter().cycle().take(counted.saturating_sub(known.recent.len()));
-        let recent = unknown.chain(known.recent.iter().copied()).collect();
-        Self { total: known.total, streak: known.streak, recent, interrupted: known.interrupted }
-    }
-
-    const fn all(&self) -> u32 {
-        self.total.saturating_add(self.interrupted)
-    }
-
-    /// Records that an attempt ended after running this long. Only running time ages restarts. Otherwise the backoff
-    /// and the engine's delays would spread them over more than the window, and the limit would never be reached.
-    fn age(&mut self, ran: Duration, now: Timestamp) {
-        let Some(last) = self.recent.last().copied() else { return };
-        let idle = now.since(last).saturating_sub(ran);
-        for at in &mut self.recent {
-            *at = *at + idle;
-        }
-    }
-
-    fn note(&mut self, policy: &RestartPolicy, now: Timestamp) {
-        self.total = self.total.saturating_add(1);
-        self.streak = self.streak.saturating_add(1);
-        if policy.max_attempts.is_some() && !policy.window.is_zero() {
-            self.recent.retain(|at| now.since(*at) < policy.window);
-            self.recent.push(now);
-        }
-    }
-}
-
 impl InstanceRecord {
     #[must_use]
     pub fn new(attempt: u32, now: Timestamp) -> Self {
@@ -252,44 +184,6 @@ impl InstanceRecord {
     #[must_use]
     pub const fn phase(&self) -> InstancePhase {
         self.progress.phase
-    }
-
-    /// Returns the instance's state as it is reported to the masters.
-    #[must_use]
-    pub fn observed(&self) -> ObservedState {
-        // A running process has no exit code, and the previous attempt's code does not apply to this one.
-        let runs = self.progress.phase.is_running();
-        let closed_route = self.closed_route.as_ref().filter(|_| self.is_ready());
-        let (warning, warning_kind) = match (closed_route, &self.health_warning, &self.memory_warning) {
-            (Some(route), ..) => (route, InstanceCause::Other),
-            (_, Some(health), _) => (health, InstanceCause::NeverHealthy),
-            (.., Some((text, kind, _))) if *text == self.warning => (text, *kind),
-            _ => (&self.warning, InstanceCause::Other),
-        };
-        let warns = runs && self.obstacle.is_empty() && !warning.is_empty();
-        let (message, reported_cause) = match (self.obstacle.as_str(), self.cause.as_str()) {
-            _ if warns => (warning.clone(), Some(warning_kind)),
-            ("", "") => (String::new(), None),
-            ("", cause) if runs => (format!("previous attempt: {cause}"), self.cause_kind),
-            ("", cause) => (cause.to_owned(), self.cause_kind),
-            (error, _) if self.progress.phase == InstancePhase::Rejected => {
-                (error.to_owned(), Some(InstanceCause::of_rejection(error)))
-            }
-            (obstacle, _) => (obstacle.to_owned(), Some(InstanceCause::Other)),
-        };
-        ObservedState {
-            container_id: self.container.clone(),
-            exit_code: self.exit_code.filter(|_| !runs),
-            message,
-            reported_cause,
-            readiness: self.readiness,
-            restarts: self.restarts.to_reported(self.not_before),
-            exposed: self.exposed.clone(),
-            volumes: self.volumes.clone(),
-            warns,
-            has_closed_route: closed_route.is_some(),
-            ..ObservedState::of(self.progress, self.at)
-        }
     }
 
     /// Whether there is something new to report since the last call.
@@ -371,59 +265,6 @@ impl InstanceRecord {
     pub(crate) fn set_obstacle(&mut self, obstacle: &str, now: Timestamp) {
         if self.obstacle != obstacle {
             obstacle.clone_into(&mut self.obstacle);
-            self.touch(now);
-        }
-    }
-
-    pub(crate) fn record_memory_kill(
-        &mut self,
-        container: &str,
-        kill: MemoryKill,
-        (cause_kind, cause): (InstanceCause, String),
-        now: Timestamp,
-    ) {
-        const SHOWN_FOR: Duration = Duration::from_secs(600);
-        match kill {
-            _ if self.container != container => {}
-            MemoryKill::Container { .. } => {
-                self.ending = Some(AttemptTermination {
-                    out_of_memory: true,
-                    cause_kind: Some(cause_kind),
-                    ..AttemptTermination::failed(cause)
-                });
-            }
-            MemoryKill::Process => self.memory_warning = Some((cause, cause_kind, now + SHOWN_FOR)),
-        }
-    }
-
-    pub(crate) fn set_warning(&mut self, warning: &str, now: Timestamp) {
-        let recent = self.memory_warning.as_ref().filter(|(.., until)| now < *until);
-        let warning = recent.map_or(warning, |(text, ..)| text);
-        if self.warning != warning {
-            warning.clone_into(&mut self.warning);
-            self.touch(now);
-        }
-    }
-
-    pub(crate) fn set_closed_route(&mut self, container: &str, problem: Option<String>, now: Timestamp) {
-        // While a check holds the instance back, it need not listen yet.
-        let problem = problem.filter(|_| self.is_ready());
-        if self.container == container && self.closed_route != problem {
-            self.closed_route = problem;
-            self.touch(now);
-        }
-    }
-
-    pub(crate) fn forget_closed_route(&mut self, now: Timestamp) {
-        if self.closed_route.take().is_some() {
-            self.touch(now);
-        }
-    }
-
-    /// Keeps the first text, because each change is an event, and a check's output may differ every time.
-    pub(crate) fn set_health_warning(&mut self, warning: Option<String>, now: Timestamp) {
-        if self.health_warning.is_some() != warning.is_some() {
-            self.health_warning = warning;
             self.touch(now);
         }
     }
@@ -560,78 +401,6 @@ impl InstanceRecord {
         self.ending = None;
         self.obstacle.clear();
         self.advance(TransitionCause::EndedAsWished, now);
-    }
-
-    /// Records that the attempt terminated although it should be running. Either the next attempt starts, or the
-    /// instance terminates.
-    pub(crate) fn end_attempt(
-        &mut self,
-        of: InstanceId,
-        ending: AttemptTermination,
-        policy: &RestartPolicy,
-        now: Timestamp,
-    ) {
-        let ran = self
-            .started_at
-            .map_or(Duration::ZERO, |started| ending.finished_at.unwrap_or(now).since(started));
-        self.restarts.age(ran, now);
-        if ran >= backoff::backoff_reset_after(policy) {
-            self.restarts.streak = 0;
-        }
-        self.oom_kills = self.oom_kills.saturating_add(u32::from(ending.out_of_memory));
-        self.exit_code = ending.exit_code;
-        (self.cause, self.cause_kind) = (ending.cause, ending.cause_kind);
-        if let Some(interruption) = ending.interruption.filter(|_| policy.condition != RestartCondition::None)
-        {
-            return self.resume(interruption, of, policy, now);
-        }
-        let again = match policy.condition {
-            RestartCondition::Any => true,
-            RestartCondition::OnFailure => ending.failure,
-            RestartCondition::None => false,
-        };
-        if !again {
-            // An interrupted attempt has not finished its work, regardless of its exit code.
-            let has_failed = ending.failure || ending.interruption.is_some();
-            self.give_up(if has_failed { TransitionCause::GivenUp } else { TransitionCause::Completed }, now);
-        } else if let Some(limit) = self.exhausted(policy, now) {
-            self.cause = format!("{}; gave up {limit}", self.cause);
-            self.give_up(TransitionCause::GivenUp, now);
-        } else {
-            let wait = backoff::before_restart(policy, self.restarts.streak, of, self.progress.attempt);
-            self.not_before = now + wait;
-            self.restarts.note(policy, now);
-            self.begin(TransitionCause::Restart, now);
-        }
-    }
-
-    /// Starts the next attempt after one that did not fail. The backoff still grows if a container is repeatedly
-    /// stopped externally.
-    fn resume(&mut self, interruption: Interruption, of: InstanceId, policy: &RestartPolicy, now: Timestamp) {
-        if interruption == Interruption::Stopped {
-            self.not_before =
-                now + backoff::before_restart(policy, self.restarts.streak, of, self.progress.attempt);
-            self.restarts.streak = self.restarts.streak.saturating_add(1);
-        }
-        self.restarts.interrupted = self.restarts.interrupted.saturating_add(1);
-        self.begin(TransitionCause::Restart, now);
-    }
-
-    fn give_up(&mut self, cause: TransitionCause, now: Timestamp) {
-        self.ending = None;
-        self.obstacle.clear();
-        self.advance(cause, now);
-    }
-
-    /// Returns a description of the restart limit, if it is reached.
-    fn exhausted(&self, policy: &RestartPolicy, now: Timestamp) -> Option<String> {
-        let limit = policy.max_attempts?;
-        if policy.window.is_zero() {
-            return (self.restarts.total >= limit).then(|| format!("after {limit} restarts"));
-        }
-        let restarts = self.restarts.within(policy.window, now);
-        (restarts >= limit.min(MAX_REMEMBERED))
-            .then(|| format!("after {restarts} restarts within {:?}", policy.window))
     }
 
     /// Prepares the record after an agent restart: everything is reported again, and delays are capped at the policy's
