@@ -11,7 +11,6 @@ use skein_master_state::{
 };
 
 use super::SessionContext;
-use crate::status::CallError;
 
 /// Limits the commands during a deployment, when an agent saves after each change of its assignments.
 const MIN_INTERVAL: Duration = Duration::from_mins(1);
@@ -23,20 +22,17 @@ pub(super) struct SavedRevision {
 }
 
 impl SavedRevision {
-    pub(super) async fn record(
-        &mut self,
-        context: &SessionContext,
-        node: NodeId,
-        revision: Revision,
-    ) -> Result<(), CallError> {
+    /// Commits in the background, because heartbeats must not wait for a disk. The next report repairs a failure.
+    pub(super) fn record(&mut self, context: &SessionContext, node: NodeId, revision: Revision) {
         if self.checked.is_some_and(|(known, at)| known == revision || at.elapsed() < MIN_INTERVAL) {
-            return Ok(());
+            return;
         }
         self.checked = Some((revision, Instant::now()));
         if context.store.snapshot().needs_saved_revision(node, revision) {
-            let kind = CommandKind::Recovery(RecoveryCommand::MarkSaved { node, revision });
-            context.store.propose(Command::by(Actor::Agent(node), kind)).await?.outcome?;
+            let (store, kind) = (context.store.clone(), RecoveryCommand::MarkSaved { node, revision });
+            context.tasks.spawn_until_end(async move {
+                drop(store.propose(Command::by(Actor::Agent(node), CommandKind::Recovery(kind))).await);
+            });
         }
-        Ok(())
     }
 }

@@ -359,9 +359,7 @@ impl<'a> Session<'a> {
         }
         let status = wire.network.map(NetworkStatus::try_from).transpose()?;
         self.network.record(&self.context, &self.entry.mailbox, status).await?;
-        self.saved_revision
-            .record(&self.context, self.entry.mailbox.node, Revision(wire.saved_revision))
-            .await?;
+        self.saved_revision.record(&self.context, self.entry.mailbox.node, Revision(wire.saved_revision));
         let host = wire.host.map(HostUsage::try_from).transpose()?;
         let instances = wire.instances.into_iter().map(InstanceUsage::try_from);
         let instances = instances.collect::<Result<Vec<_>, InvalidMessage>>()?;

@@ -56,7 +56,7 @@ impl AgentRejection {
                  join-token node --node {name}"
             ),
             Self::RenewedKey => format!(
-                "its agent has an unknown key, as after restoring masters from before its renewal: run skein cluster \
+                "its agent has an unknown key, as after restoring a snapshot of it or of the masters: run skein cluster \
                  join-token node --node {name}"
             ),
         };

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use skein_common::{
     NodeId, Revision,
     instance::{Instance, Slot},
-    node::Node,
+    node::{Liveness, Node},
 };
 
 use super::{ApplyContext, volume_backups::put};
@@ -49,14 +49,20 @@ fn global_services_with_data(state: &ClusterState) -> impl Iterator<Item = &Arc<
 }
 
 /// The replicas on the node that have backups and all data of their service, and those that share their volumes. One of
-/// several replicas is omitted, because it usually copies its data from the others.
+/// several replicas is omitted while another is running, because it usually copies its data from that one.
 fn sole_copies_with_backups(state: &ClusterState, node: NodeId) -> Vec<Replica> {
     let mut found = replicas_with_data(state, node);
     found.retain(|(service, slot)| service.owner.is_none() && state.home(service.id, *slot) == Some(node));
     let is_protected = |(service, slot): &&Replica| {
-        let is_elsewhere = |other| state.data_node(service.id, other).is_some_and(|other| other != node);
+        let is_other_copy = |one: &Arc<Instance>| {
+            let host = one.node.filter(|host| *host != node).and_then(|host| state.node(host));
+            one.is_live()
+                && one.is_ready()
+                && host.is_some_and(|host| host.liveness == Liveness::Ready)
+                && !state.lacks_data(service.id, one.slot)
+        };
         (service.spec.backup.is_some() || state.backups_of(service.id, *slot).last.is_some())
-            && !state.instances_of(service.id).any(|one| one.is_live() && is_elsewhere(one.slot))
+            && !state.instances_of(service.id).any(is_other_copy)
     };
     let volumes = |(service, slot): &Replica| state.volume_names(service, *slot);
     let protected: BTreeSet<_> = found.iter().filter(is_protected).flat_map(volumes).collect();
@@ -254,14 +260,21 @@ mod tests {
     }
 
     #[test]
-    fn one_of_several_replicas_is_replaced_when_its_node_is_removed() {
-        let mut cluster = Cluster::new(2);
-        cluster.state.level = FeatureLevel::FIFTH;
-        let db = cluster.create(with_backups(replicated("db", 2)));
-        cluster.settle();
-        assert_eq!(cluster.state.slots_at_home(cluster.node("n1")).len(), 1);
-        remove_first_node(&mut cluster);
-        assert!(!waits(&cluster, db, FIRST) && !waits(&cluster, db, Slot::Number(2)));
+    fn one_of_several_replicas_is_replaced_only_while_another_runs() {
+        for is_other_lost in [false, true] {
+            let mut cluster = Cluster::new(2);
+            cluster.state.level = FeatureLevel::FIFTH;
+            let db = cluster.create(with_backups(replicated("db", 2)));
+            cluster.settle();
+            let [(_, slot)] = cluster.state.slots_at_home(cluster.node("n1"))[..] else {
+                panic!("not spread")
+            };
+            if is_other_lost {
+                cluster.judge(cluster.node("n2"), Liveness::Down);
+            }
+            remove_first_node(&mut cluster);
+            assert_eq!(waits(&cluster, db, slot), is_other_lost);
+        }
     }
 
     #[test]
