@@ -51,9 +51,6 @@ pub use self::{
 };
 use crate::disruption::{DeletionPermit, Obstacle, is_unverified};
 
-/// Prefixes of the error messages for failed provider calls.
-pub const LIST: &str = "list: ";
-
 /// Demand often arrives in bursts. Instances that arrive within this time are counted together.
 pub const BATCH: Duration = Duration::from_millis(1_500);
 /// Maximum age of a provider's list. Nothing is decided from an older one.
