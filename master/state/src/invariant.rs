@@ -152,8 +152,10 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantV
         forward(!old.deleting || new.deleting || old.pruned, "deleting", &old.id);
         let decided = |service: &Service| service.schedule.map(ScheduleState::decided);
         forward(new.schedule.is_none() || decided(old) <= decided(new), "schedule", &old.id);
-        // A start waits for the dependencies again. Version 0.4 stops a service by scaling it to zero.
+        // A start waits for the dependencies again, unless the service still runs. Version 0.4 stops a service by
+        // scaling it to zero.
         let is_start = !new.is_stopped()
+            && !after.instances_of(new.id).any(|one| one.is_live() && one.node.is_some())
             && (old.is_stopped() || (old.spec.replicas() == Some(0) && new.spec.replicas() > Some(0)));
         let waits_again = !old.waits && new.waits && old.generation == new.generation && !is_start;
         forward(!waits_again, "release", &old.id);
