@@ -15,18 +15,21 @@ mod data;
 mod driver;
 mod engine;
 mod event;
+mod failures;
 mod interruptions;
 mod jobs;
 mod lifecycle;
 mod masters;
 mod network;
 mod node;
+mod outages;
 mod play;
 mod pool;
 mod raft;
 mod reboots;
 mod reload;
 mod restore;
+mod room;
 mod rules;
 mod sizing;
 mod stacks;
@@ -39,7 +42,7 @@ use std::{
     sync::Arc,
 };
 
-use skein_common::{InstanceId, Resources, Timestamp};
+use skein_common::{InstanceId, Resources, ServiceId, Timestamp};
 use skein_master_planner::volume_tasks::catalog::Snapshot;
 use skein_master_state::{ClusterState, volume_tasks::VolumeTask};
 
@@ -52,16 +55,19 @@ use self::{
     data::DataLedger,
     engine::Rows,
     event::SimEvent,
+    failures::FailedVersions,
     interruptions::InterruptionLedger,
     jobs::JobLedger,
     masters::SimLeader,
     network::{Direction, SimMessage, SimNetwork, StreamId},
     node::SimNode,
+    outages::OutageLedger,
     raft::{SimMaster, SimRaft},
     stacks::StackClient,
     user::SimUser,
 };
 use crate::{
+    coverage::Coverage,
     promise::{Promise, Violation},
     rng::SimRng,
     story::App,
@@ -152,6 +158,7 @@ pub struct SimOutcome {
     pub duration: u64,
     /// Number of events by reason.
     pub happened: BTreeMap<String, u64>,
+    pub coverage: Coverage,
     pub violations: BTreeMap<Promise, Violation>,
 }
 
@@ -192,10 +199,11 @@ pub struct SimCluster {
     interruptions: InterruptionLedger,
     symptoms: Symptoms,
     alerts: AlertModel,
-    /// When the last outage of the story ends.
-    disturbed_until: u64,
-    /// Whether the story has drained, interrupted or reclaimed a node.
-    has_disturbed_nodes: bool,
+    outages: OutageLedger,
+    failed_versions: FailedVersions,
+    /// How many replicas each service had when it lost one with a machine, limited by later scale-downs.
+    replicas_before_loss: BTreeMap<ServiceId, usize>,
+    coverage: Coverage,
     story: Vec<String>,
     trace: VecDeque<String>,
     violations: BTreeMap<Promise, Violation>,
@@ -240,8 +248,10 @@ impl SimCluster {
             interruptions: InterruptionLedger::default(),
             symptoms: Symptoms::new(),
             alerts: AlertModel::default(),
-            disturbed_until: 0,
-            has_disturbed_nodes: false,
+            outages: OutageLedger::default(),
+            failed_versions: FailedVersions::new(),
+            replicas_before_loss: BTreeMap::new(),
+            coverage: Coverage::default(),
             story: Vec::new(),
             trace: VecDeque::new(),
             violations: BTreeMap::new(),
@@ -297,11 +307,13 @@ impl SimCluster {
         if let Some(blocker) = self.convergence_blocker() {
             self.fail(format!("the cluster does not stay converged: {blocker}"));
         }
+        self.count_pending_instances();
         self.check_replay();
         SimOutcome {
             commits: self.raft.log.len(),
             duration: self.now,
             happened: self.happened,
+            coverage: self.coverage,
             violations: self.violations,
         }
     }

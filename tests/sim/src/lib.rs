@@ -7,6 +7,7 @@
 //! See `docs/design/simulator.md`. The integration and end-to-end tests cover gRPC, openraft, Docker and tokio.
 
 mod cluster;
+mod coverage;
 mod promise;
 mod rng;
 mod shrink;
@@ -15,6 +16,7 @@ mod workload;
 
 pub use self::{
     cluster::{CONTROL_PLANE, SimCluster, SimOutcome, SimSettings},
+    coverage::Coverage,
     promise::{Promise, Violation},
     rng::SimRng,
     shrink::shrink,

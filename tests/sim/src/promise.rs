@@ -9,7 +9,7 @@ pub enum Promise {
     DataIsKept,
     /// No machine is deleted with a master on it.
     MastersAreKept,
-    /// A service that the user has never run as several containers does not run twice, unless its node is lost.
+    /// A service with one replica and stop-first updates does not run twice, unless its node is lost.
     SingletonsRunOnce,
     /// An additional replica is not placed where the memory usage that was measured leaves no capacity for it.
     ExtraReplicasFit,
@@ -29,16 +29,20 @@ pub enum Promise {
     MigrationsRunFirst,
     /// The specs of a stack belong to one deployment, and each request creates at most one.
     DeploymentsAreAtomic,
-    /// A deployment succeeds only if it works, and fails only if it has a defect or meets an outage.
+    /// A deployment succeeds only if it works, and fails only if one of its services has failed or does not fit.
     OutcomesAreTrue,
+    /// A rollout, a migration or a restore is given up only after a failure of that version or machine.
+    FailuresHaveCauses,
     /// A route that moves to another service keeps a target.
     TrafficMovesWithoutGap,
     /// Maintenance takes out at most one machine.
     OneRebootAtATime,
     /// A request reboots each machine at most once.
     NoMachineRebootsTwice,
-    /// Every balancer reaches a service that has a healthy instance.
+    /// Every balancer reaches every healthy container.
     HealthyServicesAreReachable,
+    /// An instance gets a node if one has room, even while others are drained or dead and no operator helps.
+    InstancesArePlaced,
     /// Nothing that Skein chooses to do stops the last container of a service.
     NoChosenOutage,
     /// A machine without data or a master that hangs, or that the provider has reclaimed, leaves the cluster without an operator.
@@ -51,7 +55,7 @@ pub enum Promise {
     LogsOutliveMachines,
     /// A service is not reported as ready while its containers are missing.
     StatusIsTrue,
-    /// A service that has been unavailable for ten minutes has a firing alert.
+    /// A service that has been unavailable for ten minutes has the alert `ServiceUnavailable`.
     OutagesRaiseAlerts,
     /// A cluster that has been healthy for an hour has no alert.
     HealthyClustersAreQuiet,

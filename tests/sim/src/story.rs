@@ -76,9 +76,9 @@ pub enum StackControl {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LastingOutage {
     /// A new service crashes after every start.
-    CrashLoop,
+    CrashLoop { is_global: bool },
     /// A server that is restarted only on failure exits with code 0.
-    CleanExit,
+    CleanExit { is_global: bool },
     /// The selected machine loses power.
     PowerOff { machine: usize, seconds: u64 },
 }
@@ -139,7 +139,8 @@ impl Story {
     pub fn unattended(seed: u64) -> Self {
         let (mut story, mut rng) = (Self::drawn(seed), SimRng::new(seed ^ 0x00a1_e127));
         let power_off = LastingOutage::PowerOff { machine: rng.index(60), seconds: rng.range(700..1_200) };
-        let outages = [LastingOutage::CrashLoop, LastingOutage::CleanExit, power_off];
+        let crash_loop = LastingOutage::CrashLoop { is_global: seed % 3 == 1 };
+        let outages = [crash_loop, LastingOutage::CleanExit { is_global: seed % 3 == 2 }, power_off];
         let steps = outages.map(|outage| Step { action: Action::Leave(outage), pause: rng.range(30..400) });
         story.steps.extend(steps.into_iter().take(2 + rng.index(2)));
         story.steps.push(Step { action: Action::CrashLeader, pause: 1_500 });

@@ -6,6 +6,7 @@ use clap::ValueEnum;
 
 use crate::{
     cluster::{SimCluster, SimOutcome, SimSettings},
+    coverage::Coverage,
     promise::Promise,
     shrink::shrink,
     story::Story,
@@ -33,6 +34,7 @@ pub struct Survey {
     pub violations: BTreeMap<Promise, Vec<(u64, String)>>,
     /// Number of events by reason.
     pub happened: BTreeMap<String, u64>,
+    pub coverage: Coverage,
 }
 
 impl Workload {
@@ -55,6 +57,7 @@ impl Workload {
         let mut survey = Survey::default();
         for seed in seeds {
             let outcome = self.run(seed);
+            survey.coverage.add(outcome.coverage);
             for (promise, violation) in outcome.violations {
                 survey.violations.entry(promise).or_default().push((seed, violation.message));
             }

@@ -4,7 +4,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use skein_common::{ServiceId, Timestamp, alert::NO_SEVERITY, alert::SEVERITY};
+use skein_common::{
+    ServiceId, Timestamp,
+    alert::{Alert, NO_SEVERITY, SEVERITY},
+    service::ServiceMode,
+};
 use skein_master_leader::controller::Signal;
 use skein_master_metrics::{
     alerting::RecordingSince,
@@ -15,11 +19,14 @@ use skein_master_metrics::{
 use skein_master_planner::disruption::relief_blockers;
 use skein_master_state::state::Service;
 
-use super::{SimCluster, SimEvent, user::is_bad};
-use crate::promise::Promise;
+use super::{SimCluster, SimEvent, sizing::memory_of, user::is_bad};
+use crate::{coverage::Excuse, promise::Promise};
 
 const PERIOD: u64 = RECORD_EVERY.as_secs() * 1_000;
 const OUTAGE_LIMIT: u64 = 10 * 60_000;
+const OUTAGE_RULE: &str = "ServiceUnavailable";
+/// An overload ends below this share of the memory.
+const OVERLOAD_PERCENT: u64 = 82;
 const HOUR: u64 = 60 * 60_000;
 
 #[derive(Debug, Default)]
@@ -76,8 +83,15 @@ impl SimCluster {
     /// The working and the desired containers of a service. One that is about to crash does not work.
     fn containers(&self, service: &Service) -> (usize, usize) {
         let working = self.processes_of(service.id).filter(|one| !is_bad(&one.container.image)).count();
-        let desired = service.spec.replicas().filter(|_| !service.deleting && !service.is_stopped());
-        (working, desired.unwrap_or(0) as usize)
+        let desired = match service.spec.mode {
+            _ if service.deleting || service.is_stopped() => 0,
+            ServiceMode::Replicated { replicas } => replicas as usize,
+            ServiceMode::Global => {
+                self.machines().filter(|node| !self.user.has_drained(self.nodes[*node].id)).count()
+            }
+            ServiceMode::Job { .. } | ServiceMode::GlobalJob => 0,
+        };
+        (working, desired)
     }
 
     fn check_outages(&mut self) {
@@ -89,10 +103,11 @@ impl SimCluster {
             if self.now - since < OUTAGE_LIMIT {
                 continue;
             }
-            *self.happened.entry("LongOutage".to_owned()).or_default() += 1;
-            if !state.alerts().firing().any(|alert| alert.labels.get("service") == Some(name)) {
+            self.coverage.check(Promise::OutagesRaiseAlerts);
+            let mut firing = state.alerts().firing().filter(|alert| alert.rule() == OUTAGE_RULE);
+            if !firing.any(|alert| alert.labels.get("service") == Some(name)) {
                 let message = format!(
-                    "{name} has been unavailable for {} s without an alert",
+                    "{name} has been unavailable for {} s without {OUTAGE_RULE}",
                     (self.now - since) / 1_000
                 );
                 self.violate(Promise::OutagesRaiseAlerts, message);
@@ -107,6 +122,16 @@ impl SimCluster {
             && state.services().map(|one| self.containers(one)).all(|(working, desired)| working >= desired)
     }
 
+    /// All containers may work although their node is overloaded. The alert must name one of them.
+    fn real_overload(&self, alert: &Alert) -> Option<Excuse> {
+        let node = self.nodes.iter().find(|node| alert.labels.get("node") == Some(&node.name))?;
+        let used: u64 = node.engine.processes().map(|(_, one)| memory_of(one.service)).sum();
+        let is_there =
+            node.engine.processes().any(|(_, one)| alert.labels.get("service") == Some(&one.service_name));
+        let is_overloaded = used > self.settings.capacity.percent(OVERLOAD_PERCENT).memory_bytes;
+        (alert.rule() == "NodeReliefBlocked" && is_there && is_overloaded).then_some(Excuse::Overload)
+    }
+
     pub(super) fn check_quiet_hour(&mut self) {
         for _ in 0..HOUR / PERIOD {
             if !self.is_healthy() {
@@ -114,8 +139,11 @@ impl SimCluster {
             }
             self.wait(PERIOD);
         }
-        *self.happened.entry("HealthyHour".to_owned()).or_default() += 1;
-        let firing = self.raft.state.alerts().firing().map(|alert| &alert.labels);
+        self.coverage.check(Promise::HealthyClustersAreQuiet);
+        let firing = self.raft.state.alerts().firing().filter(|alert| {
+            !self.coverage.excuses(Promise::HealthyClustersAreQuiet, self.real_overload(alert))
+        });
+        let firing = firing.map(|alert| &alert.labels);
         // The heartbeat always fires.
         let firing: Vec<_> =
             firing.filter(|labels| labels.get(SEVERITY).is_none_or(|one| one != NO_SEVERITY)).collect();
@@ -159,10 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_breaks_the_promise_only_if_its_rules_are_disabled() {
-        for outage in [LastingOutage::CrashLoop, LastingOutage::CleanExit] {
+    fn an_outage_breaks_the_promise_only_if_its_rule_is_disabled() {
+        let outages =
+            |is_global| [LastingOutage::CrashLoop { is_global }, LastingOutage::CleanExit { is_global }];
+        for outage in [false, true].into_iter().flat_map(outages) {
             for (disabled, expected) in
-                [(vec![], vec![]), (vec!["*".to_owned()], vec![Promise::OutagesRaiseAlerts])]
+                [(vec![], vec![]), (vec![OUTAGE_RULE.to_owned()], vec![Promise::OutagesRaiseAlerts])]
             {
                 let mut cluster = cluster_with(AlertConfig { disabled, ..AlertConfig::default() });
                 cluster.leave(outage).unwrap();
@@ -170,6 +200,17 @@ mod tests {
                 assert_eq!(broken(cluster), expected, "{outage:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_global_service_is_unavailable_when_its_only_machine_is_off() {
+        let mut cluster = cluster_with(AlertConfig::default());
+        cluster.create_server("proxy", "plain:1", true);
+        cluster.wait(30_000);
+        cluster.leave(LastingOutage::PowerOff { machine: 0, seconds: 1_000 }).unwrap();
+        cluster.wait(900_000);
+        assert!(cluster.coverage.checked(Promise::OutagesRaiseAlerts) > 0);
+        assert_eq!(broken(cluster), []);
     }
 
     #[test]

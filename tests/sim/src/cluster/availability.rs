@@ -2,22 +2,27 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use skein_agent_core::ContainerStatus;
 use skein_common::{
-    ServiceId, instance::assignment::Assignment, routed::InstanceNetwork, service::ServiceSpec,
+    ServiceId,
+    instance::{Instance, assignment::Assignment},
+    routed::InstanceNetwork,
+    service::ServiceSpec,
 };
 use skein_master_planner::orchestrator::readiness::readiness;
 use skein_master_state::state::Service;
 
 use super::{SimCluster, SimEvent, engine, node::SimNode, user::is_bad};
-use crate::promise::Promise;
+use crate::{coverage::Excuse, promise::Promise};
 
 const PERIOD: u64 = 1_000;
-/// Time after an outage in which agents reconnect and balancers catch up.
-const RECOVERY: u64 = 20_000;
 /// How long a new container may be unknown to a balancer: its first probe, and a few slow commits.
-const UNREACHABLE_LIMIT: u64 = 15_000;
+const STARTUP: u64 = 15_000;
+/// How long a balancer may lag behind a change of a route.
+const UNREACHABLE_LIMIT: u64 = 2_000;
 /// How long a status may lag: several times the timeout for heartbeats.
 const STALE_LIMIT: u64 = 60_000;
+const PENDING_LIMIT: u64 = 30_000;
 const RECLAIMED_LIMIT: u64 = 120_000;
 
 /// Since when each service has had a problem that is tolerated for a while.
@@ -28,6 +33,7 @@ impl SimCluster {
         self.after(PERIOD, PERIOD + 1, SimEvent::Observe);
         self.read_and_write();
         self.confirm_lost_machine();
+        self.watch_dead_machines();
         let before = std::mem::take(&mut self.symptoms);
         let services: Vec<_> =
             self.raft.state.services().filter(|one| one.owner.is_none()).cloned().collect();
@@ -35,6 +41,7 @@ impl SimCluster {
             for (promise, limit, symptom) in [
                 (Promise::HealthyServicesAreReachable, UNREACHABLE_LIMIT, self.failed_request(&service)),
                 (Promise::StatusIsTrue, STALE_LIMIT, self.false_status(&service)),
+                (Promise::InstancesArePlaced, PENDING_LIMIT, self.forgotten_instance(&service)),
             ] {
                 let Some(symptom) = symptom else { continue };
                 let since = before.get(&(promise, service.id)).copied().unwrap_or(self.now);
@@ -58,11 +65,6 @@ impl SimCluster {
         })
     }
 
-    /// Whether no outage can explain a problem.
-    pub(super) fn is_undisturbed(&self) -> bool {
-        self.disturbed_until + RECOVERY <= self.now
-    }
-
     pub(super) fn processes_of(&self, service: ServiceId) -> impl Iterator<Item = &Assignment> {
         let all = self.nodes.iter().flat_map(|node| node.engine.processes());
         all.map(|(_, process)| process.as_ref()).filter(move |process| process.service == service)
@@ -71,41 +73,86 @@ impl SimCluster {
     fn failed_request(&self, service: &Service) -> Option<String> {
         let has_route =
             !service.spec.routes.is_empty() || self.raft.state.handovers_from(service.id).next().is_some();
-        let is_healthy = |process: &&Assignment| {
+        let is_healthy = |process: &Assignment| {
             let live = self.raft.state.instance(process.instance).filter(|instance| instance.is_live());
             // A new route must not lead to a private port of an earlier version.
             let is_public = |spec: &Arc<ServiceSpec>| !has_route || !spec.routes.is_empty();
             !is_bad(&process.container.image)
                 && live.and_then(|one| self.raft.state.spec_of(one)).is_some_and(is_public)
         };
-        let healthy = self.processes_of(service.id).find(is_healthy).filter(|_| self.is_undisturbed())?;
-        let mut entries = self.nodes.iter().filter(|node| node.description.balances && node.is_connected());
-        let entry = entries.find(|node| !self.responds(node, service.id))?;
-        let name = &service.spec.name;
-        Some(format!(
-            "requests to {name} fail on {}, although replica {} is healthy on port {}",
-            entry.name,
-            healthy.slot,
-            engine::port(&healthy.container)
-        ))
+        let entries = self.machines().filter(|node| self.nodes[*node].description.balances);
+        let entries: Vec<_> = entries.filter(|node| self.nodes[*node].agent.is_some()).collect();
+        let mut containers = self.machines().flat_map(|host| {
+            let own = self.nodes[host].engine.processes().filter(|(_, one)| one.service == service.id);
+            own.filter(|(_, one)| is_healthy(one)).map(move |(id, process)| (host, id, process))
+        });
+        containers.find_map(|(host, id, process)| {
+            let entry = entries.iter().find(|entry| {
+                self.coverage.check(Promise::HealthyServicesAreReachable);
+                !reaches(&self.nodes[**entry], process)
+                    && !self
+                        .coverage
+                        .excuses(Promise::HealthyServicesAreReachable, self.excuse_for_gap(**entry, host, id))
+            })?;
+            Some(format!(
+                "{} sends no requests to {}.{}, which is healthy on port {}",
+                self.nodes[*entry].name,
+                service.spec.name,
+                process.slot,
+                engine::port(&process.container)
+            ))
+        })
     }
 
-    /// Sends a request through the node's balancer, which retries refused connections on other endpoints.
-    fn responds(&self, entry: &SimNode, service: ServiceId) -> bool {
-        let listens = |host: &str, port| {
-            let address = host.parse().map(InstanceNetwork::Routed);
-            self.processes_of(service)
-                .any(|one| Ok(one.network) == address && engine::port(&one.container) == port)
+    /// Why the balancer of `entry` may not know a container on `host`.
+    fn excuse_for_gap(&self, entry: usize, host: usize, container: &str) -> Option<Excuse> {
+        if self.is_disturbed(entry) || self.is_disturbed(host) {
+            return Some(Excuse::NodeOutage);
+        }
+        let status = &self.nodes[host].engine.containers.get(container)?.status;
+        let ContainerStatus::Running { started_at, .. } = status else { return None };
+        let age = self.node_time(host).unix_ms().saturating_sub(started_at.unix_ms());
+        self.is_within(self.now - age, STARTUP).then_some(Excuse::NewContainer)
+    }
+
+    /// An instance that waits for nothing but a node, although one has room.
+    fn forgotten_instance(&self, service: &Service) -> Option<String> {
+        let state = &self.raft.state;
+        let is_due = |one: &&Arc<Instance>| {
+            let mut others =
+                state.instances_in(service.id, one.slot).filter(|other| Some(other.id) != one.beside);
+            one.node.is_none()
+                && one.not_before <= self.wall(0)
+                && (!service.waits || service.held_generation() == Some(one.generation))
+                && state.stopped_for(service.id, one.slot).is_none()
+                && others.all(|other| other.occupies().is_none() || other.lost)
         };
-        let mut endpoints = entry.agent.iter().flat_map(|agent| agent.balancer.targets(service));
-        endpoints.any(|endpoint| listens(&endpoint.host, endpoint.port))
+        let forgotten = state.instances_of(service.id).filter(is_due).find(|one| {
+            self.coverage.check(Promise::InstancesArePlaced);
+            !self
+                .coverage
+                .excuses(Promise::InstancesArePlaced, self.lacks_room(one).then_some(Excuse::NoRoom))
+        })?;
+        Some(format!("{} is pending: {}", state.instance_name(forgotten), forgotten.explanation))
     }
 
     fn false_status(&self, service: &Service) -> Option<String> {
         let (running, wanted) = (self.processes_of(service.id).count(), service.spec.replicas()? as usize);
+        if running < wanted {
+            self.coverage.check(Promise::StatusIsTrue);
+        }
         (running < wanted && !service.is_stopped() && readiness(&self.raft.state, service).obstacle.is_none())
             .then(|| {
                 format!("{} is reported as ready with {running} of {wanted} containers", service.spec.name)
             })
     }
+}
+
+/// Whether the node's balancer has the address and the port on which the process listens.
+fn reaches(entry: &SimNode, process: &Assignment) -> bool {
+    let mut endpoints = entry.agent.iter().flat_map(|agent| agent.balancer.targets(process.service));
+    endpoints.any(|endpoint| {
+        endpoint.host.parse().map(InstanceNetwork::Routed) == Ok(process.network)
+            && endpoint.port == engine::port(&process.container)
+    })
 }

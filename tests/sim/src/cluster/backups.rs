@@ -139,6 +139,9 @@ impl SimCluster {
                 let volume = &spec.container.mounts.first()?.source;
                 let rows: Rows = self.nodes[node].engine.disk.get(volume)?.clone();
                 let stops = spec.backup.as_ref().is_some_and(|policy| policy.method == BackupMethod::Stop);
+                if stops {
+                    self.coverage.check(Promise::BackupsAreConsistent);
+                }
                 if let Some(writer) = self.nodes[node].engine.user_of(volume).filter(|_| stops) {
                     self.violate(
                         Promise::BackupsAreConsistent,
@@ -159,6 +162,8 @@ impl SimCluster {
             (VolumeWork::Restore(restore), TaskStep::Writing) => {
                 let (volume, source) = (restore.volumes.first()?, restore.backup.as_ref()?);
                 let (_, rows) = self.repository.iter().find(|(backup, _)| backup.id == source.id)?.clone();
+                self.coverage.check(Promise::BackupsAreConsistent);
+                self.nodes[node].stored.insert(volume.clone());
                 if let Some(writer) = self.nodes[node].engine.user_of(volume) {
                     self.violate(
                         Promise::BackupsAreConsistent,

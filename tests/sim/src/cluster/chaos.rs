@@ -149,6 +149,7 @@ impl SimCluster {
         let code = if self.dice.percent(25) { 0 } else { 137 };
         let now = self.node_time(node);
         self.nodes[node].engine.exit(&id, code, now);
+        self.record_failure(instance);
         self.notify(node, instance, id);
     }
 
@@ -156,6 +157,8 @@ impl SimCluster {
         let now = self.node_time(node);
         self.nodes[node].powered = false;
         self.crash_agent(node);
+        let killed: Vec<_> = self.nodes[node].engine.running().map(|each| each.instance).collect();
+        killed.into_iter().for_each(|instance| self.record_failure(instance));
         self.nodes[node].engine.power_cut(now);
         self.nodes[node].silence = self.now..until;
         self.at(until, SimEvent::NodeBoots { node });
@@ -168,8 +171,9 @@ impl SimCluster {
         }
         if !std::mem::replace(&mut machine.powered, true) {
             machine.system.boot();
+            self.disturb(node, 0);
         }
-        machine.silence.end = machine.silence.end.min(self.now);
+        self.nodes[node].silence.end = self.nodes[node].silence.end.min(self.now);
         self.start_agent(node);
     }
 
@@ -252,7 +256,7 @@ impl SimCluster {
         }
     }
 
-    /// The user resumes rollouts that failed because of the faults.
+    /// The user resumes rollouts. `failures` has checked that each was paused for a cause.
     pub(super) fn resume_rollouts(&mut self) {
         let is_paused = |service: &Service| {
             service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Paused)

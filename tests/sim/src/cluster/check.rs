@@ -20,8 +20,10 @@ use skein_master_state::{
 };
 
 use super::{
-    STAYS, SimCluster, autoscale::is_same, lifecycle::finished_without_instance, reload, rules, user::is_bad,
+    STAYS, SimCluster, autoscale::is_same, lifecycle::finished_without_instance, reload, room, rules,
+    user::is_bad,
 };
+use crate::{coverage::Excuse, promise::Promise};
 
 /// Time without heartbeats after which a master declares a node down (`LivenessConfig::default`).
 const DOWN_AFTER: u64 = 10_000;
@@ -29,8 +31,6 @@ const DOWN_AFTER: u64 = 10_000;
 const LATE_AFTER: u64 = 6_000;
 /// Minimum time without heartbeats if other nodes have seen the machine stop responding.
 const WITNESSED_AFTER: u64 = 1_000;
-/// Phrases in explanations which mean that no node has capacity, however long the instance waits.
-const NO_ROOM: [&str; 5] = ["insufficient", "port", "reserved for", "already", "local volumes"];
 
 impl SimCluster {
     pub(super) fn check_commit(
@@ -39,6 +39,8 @@ impl SimCluster {
         command: &Command,
         applied: &AppliedCommand,
     ) {
+        self.coverage.check(Promise::Invariants);
+        self.check_failures(before, command);
         self.check_lifecycle(before, command, applied);
         let of_jobs = self.job_violation(before, command, applied);
         let of_scaling = self.scaling_violation(before, command, applied);
@@ -308,13 +310,10 @@ impl SimCluster {
             return missing.is_none().then(|| format!("service {} still waits", spec.name));
         }
         if spec.mode.is_job() {
-            return unconverged_job(state, service);
+            return self.unconverged_job(service);
         }
-        // An instance that waits for its backoff also mentions the previous error, such as a port.
-        let mut placeable =
-            state.pending().filter(|instance| !instance.explanation.starts_with("backing off until"));
-        let crowded =
-            placeable.any(|instance| NO_ROOM.iter().any(|reason| instance.explanation.contains(reason)));
+        // A rollout cannot proceed while one of the service's own instances fits nowhere.
+        let crowded = state.instances_of(service.id).any(|instance| self.lacks_room(instance));
         let mut held = finished_without_instance(state, service);
         for instance in
             state.instances_of(service.id).filter(|instance| instance.desired == DesiredState::Run)
@@ -323,10 +322,10 @@ impl SimCluster {
             let phase = instance.observed.progress.phase;
             // The replacement of an instance with a bad image may not fit on any node, and then the instance keeps
             // failing.
-            let fails = state.spec_of(instance).is_some_and(|spec| is_bad(&spec.container.image));
             let fine = instance.is_ready()
                 || is_completed(instance, spec)
-                || (crowded && (fails || phase == InstancePhase::Pending));
+                || self.lacks_room(instance)
+                || (crowded && self.fails_until_replaced(instance));
             if !fine {
                 return Some(format!(
                     "{} is {phase}: {}",
@@ -349,6 +348,28 @@ impl SimCluster {
         });
         let held = if crowded { held - beside.count() } else { held };
         (held != wanted).then(|| format!("service {} has {held} of {wanted} instances", spec.name))
+    }
+
+    /// Checks that a job finishes, successfully or not. Schedules have been suspended by then.
+    fn unconverged_job(&self, service: &Service) -> Option<String> {
+        let (state, name) = (&self.raft.state, &service.spec.name);
+        let crowded = || state.instances_of(service.id).any(|i| self.lacks_room(i));
+        // Running instances of any job will finish and free their resources.
+        let ends = |i: &Instance| {
+            i.is_live() && i.node.is_some() && state.spec_of(i).is_some_and(|spec| spec.mode.is_job())
+        };
+        if service.runs_now() && (!crowded() || state.instances().any(|i| ends(i))) {
+            return Some(format!("job {name} still runs"));
+        }
+        let is_due = service.spec.schedule.as_ref().is_some_and(|schedule| !schedule.suspend);
+        is_due.then(|| format!("job {name} goes on for ever"))
+    }
+
+    /// Counts the instances that the converged cluster has not placed.
+    pub(super) fn count_pending_instances(&self) {
+        for instance in self.raft.state.pending() {
+            self.coverage.excuses(Promise::Invariants, self.lacks_room(instance).then_some(Excuse::NoRoom));
+        }
     }
 
     /// Checks that replaying the log gives the same state.
@@ -412,23 +433,6 @@ fn stale_verdicts(
     })
 }
 
-/// Checks that a job finishes, successfully or not. Schedules have been suspended by then.
-fn unconverged_job(state: &ClusterState, service: &Service) -> Option<String> {
-    let name = &service.spec.name;
-    // An instance that waits for its backoff will run, but one that waits for capacity may wait forever.
-    let is_crowded_out = |i: &Instance| i.is_live() && i.node.is_none() && i.not_before <= state.time();
-    let crowded = || state.instances_of(service.id).any(|i| is_crowded_out(i));
-    // Running instances of any job will finish and free their resources.
-    let ends = |i: &Instance| {
-        i.is_live() && i.node.is_some() && state.spec_of(i).is_some_and(|spec| spec.mode.is_job())
-    };
-    if service.runs_now() && (!crowded() || state.instances().any(|i| ends(i))) {
-        return Some(format!("job {name} still runs"));
-    }
-    let is_due = service.spec.schedule.as_ref().is_some_and(|schedule| !schedule.suspend);
-    is_due.then(|| format!("job {name} goes on for ever"))
-}
-
 fn unconverged_instance(state: &ClusterState, instance: &Instance) -> Option<String> {
     let name = state.instance_name(instance);
     let ended = instance.observed.progress.phase.is_terminal();
@@ -469,12 +473,12 @@ pub fn unjustified_stops(before: &ClusterState, plan: &Plan) -> Option<String> {
     plan.desire.iter().find_map(|change| {
         let instance = before.instance(change.instance)?;
         let touched = instance.is_live() && instance.node.is_some();
-        (touched && !has_reason(before, instance, change))
+        (touched && !has_reason(before, plan, instance, change))
             .then(|| format!("the plan ends {} without a reason: {change:?}", before.instance_name(instance)))
     })
 }
 
-fn has_reason(state: &ClusterState, instance: &Instance, change: &DesiredChange) -> bool {
+fn has_reason(state: &ClusterState, plan: &Plan, instance: &Instance, change: &DesiredChange) -> bool {
     let node = instance.node.and_then(|node| state.node(node));
     if node.is_none_or(|node| node.liveness == Liveness::Down || node.availability == Availability::Drained) {
         return true;
@@ -497,10 +501,8 @@ fn has_reason(state: &ClusterState, instance: &Instance, change: &DesiredChange)
         let successor = other.beside == Some(instance.id) && other.is_ready();
         other.is_live() && (successor || instance.beside == Some(other.id))
     });
-    // The scheduler's tests check which instance preempts it.
-    let gives_way = change.reason.starts_with("gives way to ") && change.desired == DesiredState::Stop;
-    let moves = state.settings().rebalance.is_some() && change.reason.starts_with("moves to node ");
-    if gives_way || moves || super::interruptions::escapes_kill(state, &service.spec, instance) {
+    let gives_way = change.desired == DesiredState::Stop && room::is_preempted(state, plan, instance);
+    if gives_way || super::interruptions::escapes_kill(state, &service.spec, instance) {
         return !change.lost;
     }
     let is_over = service.job.as_ref().is_some_and(|run| run.phase != JobPhase::Running);

@@ -8,14 +8,19 @@ use std::{
     sync::Arc,
 };
 
-use skein_common::{event::EventSeverity, instance::assignment::Assignment, node::Liveness};
+use skein_common::{
+    Revision,
+    event::{Event, EventSeverity, EventSubject},
+    instance::assignment::Assignment,
+    node::Liveness,
+};
 use skein_master_state::ClusterState;
 
 use super::{
     SimCluster,
     engine::{Directory, DirectoryKind, Rows},
 };
-use crate::promise::Promise;
+use crate::{coverage::Excuse, promise::Promise};
 
 #[derive(Debug, Default)]
 pub struct DataLedger {
@@ -30,6 +35,7 @@ struct WrittenRow {
     row: usize,
     node: usize,
     at: u64,
+    revision: Revision,
     writer: Arc<Assignment>,
 }
 
@@ -77,7 +83,10 @@ impl SimCluster {
             }
             self.nodes[node].engine.disk.entry(directory.name).or_default().insert(row);
             self.data.writers.insert(container);
-            self.data.latest.insert(key, WrittenRow { row, node, at: self.now, writer });
+            self.data.latest.insert(
+                key,
+                WrittenRow { row, node, at: self.now, revision: self.raft.state.revision(), writer },
+            );
         }
     }
 
@@ -85,15 +94,25 @@ impl SimCluster {
         let (here, there) = (&self.nodes[node], &self.nodes[written.node]);
         let is_present =
             here.engine.disk.get(&directory.name).is_some_and(|rows| rows.contains(&written.row));
-        let had_to_leave = node != written.node && there.unavailable_until >= written.at;
-        let was_warned = || {
-            let mut warnings =
-                self.raft.state.events().filter(|event| event.severity == EventSeverity::Warning);
-            warnings
-                .any(|event| event.message.contains(&directory.name) && event.message.contains(&there.name))
+        let had_to_leave =
+            node != written.node && (there.is_interrupted || there.unavailable_until >= written.at);
+        let is_warning = |event: &Event| {
+            event.severity == EventSeverity::Warning
+                && matches!(event.subject, EventSubject::Instance { service, .. } if service == reader.service)
+                && event.message.contains(&directory.name)
+                && event.message.contains(&there.name)
         };
+        let was_warned =
+            || self.raft.state.events().any(|event| event.revision > written.revision && is_warning(event));
         let may_leave = directory.kind != DirectoryKind::Volume && had_to_leave;
-        if is_present || there.destroyed_at.is_some() || there.is_interrupted || (may_leave && was_warned()) {
+        let is_own = reader.service_name == written.writer.service_name;
+        let promise = if is_own { Promise::DataStaysWithReplica } else { Promise::VolumesAreShared };
+        let excuse = || match there.destroyed_at {
+            Some(_) => Some(Excuse::DiskDestroyed),
+            None => (may_leave && was_warned()).then_some(Excuse::WarnedDeparture),
+        };
+        self.coverage.check(promise);
+        if is_present || self.coverage.excuses(promise, excuse()) {
             return;
         }
         let (name, writer) = (&reader.service_name, &written.writer.service_name);
@@ -101,13 +120,11 @@ impl SimCluster {
             "{name}.{} runs on {} without what {writer} wrote to {} on {}",
             reader.slot, here.name, directory.name, there.name
         );
-        self.violate(
-            if name == writer { Promise::DataStaysWithReplica } else { Promise::VolumesAreShared },
-            message,
-        );
+        self.violate(promise, message);
     }
 
     pub(super) fn check_disk_is_unused(&mut self, node: usize) {
+        self.coverage.check(Promise::DataIsKept);
         if let Some(written) = self.data.latest.values().find(|written| written.node == node) {
             let (name, writer) = (&self.nodes[node].name, &written.writer);
             let message = format!("{name} had the data of {}.{}", writer.service_name, writer.slot);

@@ -197,13 +197,9 @@ impl SimCluster {
         let node = self.nodes.iter().position(|node| node.id == key.node && node.is_connected())?;
         let (action, now) = (EngineAction::Pull { image }, self.node_time(node));
         let mut attempt = || self.nodes[node].engine.perform(&action, now, &mut self.dice);
-        Some(
-            attempt()
-                .or_else(|_| attempt())
-                .or_else(|_| attempt())
-                .map(drop)
-                .map_err(|error| error.to_string()),
-        )
+        let result = attempt().or_else(|_| attempt()).or_else(|_| attempt());
+        self.failed_versions.extend(result.is_err().then_some((key.service, key.generation)));
+        Some(result.map(drop).map_err(|error| error.to_string()))
     }
 
     fn call_provider(&mut self, master: usize, term: u64, call: ProviderCall) -> Option<Event> {

@@ -22,7 +22,7 @@ use skein_common::{
 
 use crate::{
     rng::SimRng,
-    story::{CRASHING_IMAGE, PORT, VOLUME_IMAGE},
+    story::{CRASHING_IMAGE, NETWORK_SHARE, PORT, VOLUME_IMAGE},
 };
 
 /// An image that must be pulled before its first use on a node, and that exposes a port.
@@ -51,6 +51,14 @@ pub enum DirectoryKind {
 
 pub fn port(container: &ContainerSpec) -> u16 {
     container.environment.get(PORT).and_then(|port| port.parse().ok()).unwrap_or(80)
+}
+
+/// Names what a container stores on its node, across all versions of its service.
+pub fn storage_of<'a>(service: &'a str, container: &'a ContainerSpec) -> Option<&'a str> {
+    match container.mounts.first() {
+        Some(mount) => (mount.source != NETWORK_SHARE).then_some(mount.source.as_str()),
+        None => (container.image == VOLUME_IMAGE).then_some(service),
+    }
 }
 
 #[derive(Debug, Default)]
@@ -238,7 +246,7 @@ impl SimEngine {
     pub fn directory(&self, id: &str) -> Option<Directory> {
         let assignment = self.assignments.get(id)?;
         let (kind, name) = match assignment.container.mounts.first() {
-            Some(mount) if mount.source == crate::story::NETWORK_SHARE => return None,
+            Some(mount) if mount.source == NETWORK_SHARE => return None,
             Some(mount) if mount.kind == MountKind::Bind => (DirectoryKind::BindMount, mount.source.clone()),
             Some(mount) => (DirectoryKind::Volume, mount.source.clone()),
             None => (DirectoryKind::ImageVolume, self.containers.get(id)?.volumes.first()?.name.clone()),

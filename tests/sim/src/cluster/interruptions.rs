@@ -10,50 +10,46 @@ use skein_agent_core::EngineAction;
 use skein_common::{
     InstanceId, ServiceId,
     instance::{Instance, Slot, assignment::Assignment},
-    node::maintenance::DrainedBy,
-    pool::Retirement,
+    node::Availability,
     service::{RestartCondition, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{AppliedCommand, ClusterState, command_runs::RunPurpose, state::StateChange};
 
-use super::{SimCluster, sizing::memory_of, user::is_bad};
+use super::{SimCluster, engine::storage_of, sizing::memory_of, user::is_bad};
 use crate::{
+    coverage::Excuse,
     promise::Promise,
     story::{FAILING_COMMAND, VERSION},
 };
 
 #[derive(Debug, Default)]
 pub struct InterruptionLedger {
-    /// Instances that the masters have given up although no command of the user requires it.
-    unrequested: BTreeSet<InstanceId>,
+    /// Instances that the masters have given up, and why each may stop as the last container of its service.
+    given_up: BTreeMap<InstanceId, Option<Excuse>>,
+    /// Instances that have had a running container.
+    started: BTreeSet<InstanceId>,
     /// The latest placed instance of each slot.
     placed: BTreeMap<(ServiceId, Slot), InstanceId>,
     /// Instances whose direct successor is on the same node.
     replaced_in_place: BTreeSet<InstanceId>,
     started_commands: BTreeSet<ServiceId>,
-    /// Services that the user has ever allowed to run as several containers.
-    replicated: BTreeSet<ServiceId>,
+    /// Instances that were created while their service could run as several containers.
+    replicated: BTreeSet<InstanceId>,
 }
 
 pub(super) fn is_singleton(spec: &ServiceSpec) -> bool {
     spec.replicas() <= Some(1) && spec.autoscale.is_none() && spec.update.order == UpdateOrder::StopFirst
 }
 
-/// A reboot or a replacement that the user has requested counts as a drain.
-fn is_drained_on_request(state: &ClusterState, instance: &Instance) -> bool {
-    instance.node.and_then(|node| state.node(node)).is_some_and(|node| {
-        let is_replaced =
-            state.pool_record(node.id).is_some_and(|one| one.retirement == Some(Retirement::Outdated));
-        state.drained_by(node).is_some_and(|by| by == DrainedBy::Reboot || is_replaced)
-    })
+fn stores_data(spec: &ServiceSpec) -> bool {
+    storage_of(&spec.name, &spec.container).is_some()
 }
 
 /// Whether the node runs out of memory even without its interchangeable instances, and would kill this one.
 fn would_be_killed(state: &ClusterState, instance: &Instance) -> bool {
     let Some(node) = instance.node.and_then(|node| state.node(node)) else { return false };
     let stays = |one: &Instance| {
-        state.service(one.service).is_some_and(|own| is_singleton(&own.spec) || own.spec.has_local_volumes())
-            || !state.data_of(one).is_empty()
+        state.service(one.service).is_some_and(|own| is_singleton(&own.spec) || stores_data(&own.spec))
     };
     let staying = || {
         state
@@ -68,29 +64,35 @@ fn would_be_killed(state: &ClusterState, instance: &Instance) -> bool {
         && rank(instance).is_some_and(|own| staying().filter_map(|one| rank(one)).all(|other| own <= other))
 }
 
-fn may_restart(state: &ClusterState, spec: &ServiceSpec, instance: &Instance) -> bool {
-    spec.restart.condition != RestartCondition::None && state.data_of(instance).is_empty()
+fn may_restart(spec: &ServiceSpec) -> bool {
+    is_singleton(spec) && spec.restart.condition != RestartCondition::None && !stores_data(spec)
 }
 
 /// Whether the instance may restart elsewhere because of a memory shortage.
 pub(super) fn escapes_kill(state: &ClusterState, spec: &ServiceSpec, instance: &Instance) -> bool {
-    is_singleton(spec) && may_restart(state, spec, instance) && would_be_killed(state, instance)
+    may_restart(spec) && would_be_killed(state, instance)
 }
 
 impl SimCluster {
     pub(super) fn record_interruptions(&mut self, before: &ClusterState, applied: &AppliedCommand) {
         let (mut ledger, after) = (std::mem::take(&mut self.interruptions), &self.raft.state);
-        ledger.replicated.extend(after.services().filter(|one| !is_singleton(&one.spec)).map(|one| one.id));
         for change in &applied.changes {
             let StateChange::Instance { instance, .. } = change else { continue };
             if instance.lost || instance.node.is_some_and(|node| after.node(node).is_none()) {
                 ledger.started_commands.remove(&instance.service);
             }
             let old = before.instance(instance.id).filter(|old| old.node.is_some());
-            if old.is_some_and(|old| old.is_live()) && !instance.is_live() {
-                ledger.unrequested.insert(instance.id);
+            let specs = [after.spec_of(instance), after.service(instance.service).map(|one| &one.spec)];
+            if before.instance(instance.id).is_none()
+                && specs.into_iter().flatten().any(|one| !is_singleton(one))
+            {
+                ledger.replicated.insert(instance.id);
+            }
+            if let Some(old) = old.filter(|old| old.is_live() && !instance.is_live()) {
+                let is_unused = !old.is_ready() && is_outdated(before, old);
+                ledger.given_up.insert(instance.id, is_unused.then_some(Excuse::NeverServed));
             } else if old.is_some() && instance.is_live() {
-                ledger.unrequested.remove(&instance.id);
+                ledger.given_up.remove(&instance.id);
             } else if old.is_none() && instance.node.is_some() {
                 let previous = ledger.placed.insert((instance.service, instance.slot), instance.id);
                 let is_here =
@@ -98,27 +100,42 @@ impl SimCluster {
                 ledger.replaced_in_place.extend(previous.filter(is_here));
             }
         }
-        let is_unrequested =
-            |state: &ClusterState, id| state.instance(id).is_some_and(|one| !self.is_requested(state, one));
-        ledger.unrequested.retain(|id| is_unrequested(before, *id) && is_unrequested(after, *id));
+        ledger.given_up.retain(|id, _| after.instance(*id).is_some_and(|one| one.occupies().is_some()));
+        for (id, excuse) in ledger.given_up.iter_mut().filter(|(_, excuse)| excuse.is_none()) {
+            *excuse = [before, after]
+                .into_iter()
+                .find_map(|state| self.reason_to_stop(state, state.instance(*id)?));
+        }
         self.interruptions = ledger;
     }
 
-    /// Whether a command of the user, or a change in demand, is a reason to stop the instance.
-    fn is_requested(&self, state: &ClusterState, instance: &Instance) -> bool {
-        let Some(service) = state.service(instance.service) else { return true };
-        let slots: BTreeSet<_> =
-            state.instances_of(service.id).filter(|i| i.is_live()).map(|i| i.slot).collect();
-        service.deleting
+    /// Why the instance may stop even if no other container of its service runs.
+    fn reason_to_stop(&self, state: &ClusterState, instance: &Instance) -> Option<Excuse> {
+        let Some(service) = state.service(instance.service) else { return Some(Excuse::Requested) };
+        let (spec, machine) = (&service.spec, self.nodes.iter().find(|node| Some(node.id) == instance.node)?);
+        let live = || state.instances_of(service.id).filter(|one| one.is_live());
+        let slots: BTreeSet<_> = live().map(|one| one.slot).collect();
+        let is_requested = service.deleting
             || service.is_stopped()
-            || service.spec.replicas().is_none_or(|replicas| slots.len() > replicas as usize)
-            || service.rolls_out_from().is_some()
+            || spec.mode.is_job()
+            || spec.replicas().is_some_and(|replicas| slots.len() > replicas as usize)
             || state.stopped_for(service.id, instance.slot).is_some()
-            || instance.node.is_some_and(|node| self.user.has_drained(node))
-            || (is_singleton(&service.spec) || service.spec.has_local_volumes())
-                && may_restart(state, &service.spec, instance)
-                && is_drained_on_request(state, instance)
-            || escapes_kill(state, &service.spec, instance)
+            || self.user.has_drained(machine.id);
+        let is_alone = || live().all(|other| other.slot == instance.slot || self.lacks_room(other));
+        let is_drained =
+            state.node(machine.id).is_some_and(|node| node.availability == Availability::Drained);
+        let is_due = machine.system.is_in_maintenance() || machine.is_outdated;
+        if is_requested {
+            Some(Excuse::Requested)
+        } else if is_outdated(state, instance) && spec.update.order == UpdateOrder::StopFirst && is_alone() {
+            Some(Excuse::StopFirstUpdate)
+        } else if is_drained && is_due && (may_restart(spec) || spec.mode.is_per_node()) {
+            Some(Excuse::Maintenance)
+        } else if machine.is_interrupted {
+            Some(Excuse::NodeOutage)
+        } else {
+            escapes_kill(state, spec, instance).then_some(Excuse::OutOfMemory)
+        }
     }
 
     pub(super) fn check_interruption(&mut self, node: usize, action: &EngineAction) {
@@ -131,7 +148,8 @@ impl SimCluster {
         match (action, is_running) {
             (EngineAction::Start { .. }, false) => {
                 self.check_started(&process);
-                self.check_runs_once(&process);
+                self.check_runs_once(node, &process);
+                self.interruptions.started.insert(process.instance);
             }
             (EngineAction::Stop { .. }, true) if !is_bad(&process.container.image) => {
                 self.check_stopped(&process);
@@ -140,15 +158,31 @@ impl SimCluster {
         }
     }
 
-    fn check_runs_once(&mut self, process: &Assignment) {
-        let is_reachable = |id| self.raft.state.instance(id).is_some_and(|one| !one.lost);
-        let is_twin = |other: &Assignment| other.instance != process.instance && is_reachable(other.instance);
-        if self.settings.story
-            && !self.interruptions.replicated.contains(&process.service)
-            && is_reachable(process.instance)
-            && self.processes_of(process.service).any(is_twin)
-        {
-            self.violate(Promise::SingletonsRunOnce, format!("{} runs twice", process.service_name));
+    fn check_runs_once(&mut self, node: usize, process: &Assignment) {
+        let (state, promise) = (&self.raft.state, Promise::SingletonsRunOnce);
+        let replicated = &self.interruptions.replicated;
+        let is_single = state
+            .service(process.service)
+            .is_some_and(|one| is_singleton(&one.spec) && !one.spec.mode.is_per_node());
+        if !is_single || replicated.contains(&process.instance) {
+            return;
+        }
+        self.coverage.check(promise);
+        let is_lost = |node, one: &Assignment| {
+            self.is_disturbed(node) && state.instance(one.instance).is_none_or(|known| known.lost)
+        };
+        let runs_twice = self.machines().any(|host| {
+            let others = self.nodes[host].engine.processes().map(|(_, other)| other);
+            let mut twins =
+                others.filter(|other| other.service == process.service && other.instance != process.instance);
+            twins.any(|twin| {
+                let is_surplus = twin.slot != process.slot && replicated.contains(&twin.instance);
+                let outage = (is_lost(host, twin) || is_lost(node, process)).then_some(Excuse::NodeOutage);
+                !self.coverage.excuses(promise, outage.or(is_surplus.then_some(Excuse::Replicated)))
+            })
+        });
+        if runs_twice {
+            self.violate(promise, format!("{} runs twice", process.service_name));
         }
     }
 
@@ -156,9 +190,14 @@ impl SimCluster {
         let (state, name) = (&self.raft.state, &process.service_name);
         let is_command =
             state.service(process.service).is_some_and(|run| run.purpose == Some(RunPurpose::OneOff));
-        let mut steps =
-            state.spec(process.service, process.generation).into_iter().flat_map(|spec| &spec.pre_start);
-        if steps.any(|step| step.process.command == [FAILING_COMMAND]) {
+        let steps = state.spec(process.service, process.generation).map_or(&[][..], |spec| &spec.pre_start);
+        if !steps.is_empty() {
+            self.coverage.check(Promise::MigrationsRunFirst);
+        }
+        if is_command {
+            self.coverage.check(Promise::CommandsRunOnce);
+        }
+        if steps.iter().any(|step| step.process.command == [FAILING_COMMAND]) {
             let version = &process.container.environment[VERSION];
             self.violate(
                 Promise::MigrationsRunFirst,
@@ -172,19 +211,47 @@ impl SimCluster {
 
     fn check_stopped(&mut self, process: &Assignment) {
         let (state, ledger) = (&self.raft.state, &self.interruptions);
-        let instance = state.instance(process.instance).filter(|one| ledger.unrequested.contains(&one.id));
-        let Some(instance) = instance else { return };
+        let Some((instance, excuse)) =
+            state.instance(process.instance).zip(ledger.given_up.get(&process.instance))
+        else {
+            return;
+        };
         let (name, reason) = (state.instance_name(instance), &instance.explanation);
-        if instance.lost && ledger.replaced_in_place.contains(&instance.id) {
-            self.violate(
+        let (promise, finding, excuse) = if instance.lost {
+            let finding = format!("{name} is healthy, but is replaced on its own node");
+            let update = is_outdated(state, instance).then_some(Excuse::Requested);
+            (
                 Promise::NoNeedlessRestart,
-                format!("{name} is healthy, but is replaced on its own node"),
-            );
-        } else if !instance.lost && self.is_undisturbed() && self.processes_of(process.service).count() == 1 {
-            self.violate(
+                ledger.replaced_in_place.contains(&instance.id).then_some(finding),
+                excuse.or(update),
+            )
+        } else {
+            let finding = format!("{name} is the last container, and stops: {reason}");
+            let is_last = self.processes_of(process.service).count() == 1;
+            (
                 Promise::NoChosenOutage,
-                format!("{name} is the last container, and stops: {reason}"),
-            );
+                is_last.then_some(finding),
+                excuse.or_else(|| self.loss_of_others(instance)),
+            )
+        };
+        self.coverage.check(promise);
+        if let Some(finding) = finding.filter(|_| !self.coverage.excuses(promise, excuse)) {
+            self.violate(promise, finding);
         }
     }
+
+    /// Why the containers that should have taken over from this instance may be gone.
+    fn loss_of_others(&self, instance: &Instance) -> Option<Excuse> {
+        let others = self.raft.state.instances_of(instance.service).filter(|one| one.id != instance.id);
+        let restarting = others.filter(|one| one.is_live() && one.node.is_some());
+        let mut failed = restarting.filter(|one| self.interruptions.started.contains(&one.id));
+        let cause = failed.find_map(|one| self.cause_of_failure(one.service, one.generation));
+        cause.or_else(|| self.is_hit_by_outage(instance.service).then_some(Excuse::NodeOutage))
+    }
+}
+
+/// Whether the instance runs another version than the user has deployed last.
+fn is_outdated(state: &ClusterState, instance: &Instance) -> bool {
+    let specs = state.spec_of(instance).zip(state.service(instance.service));
+    specs.is_some_and(|(own, service)| own.container != service.spec.container)
 }

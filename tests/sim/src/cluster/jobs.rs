@@ -126,6 +126,9 @@ impl SimCluster {
         let running = engine.containers.get(container).filter(|each| each.status.is_running());
         let Some(instance) = running.map(|each| each.instance) else { return };
         engine.exit(container, i64::from(fails), now);
+        if fails {
+            self.record_failure(instance);
+        }
         self.notify(node, instance, container.to_owned());
     }
 

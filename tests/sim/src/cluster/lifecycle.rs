@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
-    ServiceId,
+    Revision, ServiceId,
     instance::{DesiredState, Instance, Slot},
     service::Generation,
 };
@@ -27,6 +27,8 @@ pub struct LifecycleLedger {
     /// The slots that have completed since the user last scaled or restarted their service.
     completed: BTreeSet<(ServiceId, Generation, Slot)>,
     pub has_requested_removal: bool,
+    /// When the user last stopped, restarted or removed the stack.
+    pub last_stop: Option<Revision>,
 }
 
 /// The number of slots that a result holds instead of an instance.
@@ -66,6 +68,11 @@ impl SimCluster {
         {
             self.lifecycle.completed.retain(|(service, ..)| service != id);
         }
+        if let CommandKind::ControlStack(control) = &command.kind
+            && !matches!(control.action, StackAction::Start(_))
+        {
+            self.lifecycle.last_stop = Some(self.raft.state.revision());
+        }
         for change in &applied.changes {
             let StateChange::Instance { instance, deleted: false } = change else { continue };
             let Some(service) = before.service(instance.service) else { continue };
@@ -90,6 +97,7 @@ impl SimCluster {
         if service.stop_phase() != Some(StopPhase::Stopping) {
             return;
         }
+        self.coverage.check(Promise::DependenciesStopLast);
         let (state, name) = (&self.raft.state, &service.spec.name);
         let is_reachable = |id| state.instance(id).is_some_and(|one| !state.is_out_of_reach(one));
         let dependent = state.services().find(|other| {

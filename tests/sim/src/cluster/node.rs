@@ -31,7 +31,7 @@ use super::{
     SKEW, SimCluster, SimEvent, SimSettings,
     balancers::SimBalancer,
     check,
-    engine::SimEngine,
+    engine::{SimEngine, storage_of},
     network::{Direction, SimMessage, StreamId},
     reboots::SimSystem,
     reload,
@@ -69,6 +69,12 @@ pub struct SimNode {
     /// Since when the machine has been dead, although its provider lists it.
     pub hung_at: Option<u64>,
     pub is_interrupted: bool,
+    /// Since when the pool could have replaced the hung machine.
+    pub repairable_since: u64,
+    /// The user has requested the replacement of the pool's machines while this one existed.
+    pub is_outdated: bool,
+    /// The storage that containers have mounted or restores have written. This record outlives the disk.
+    pub stored: BTreeSet<String>,
     /// Until when the provider omits the machine from its list.
     pub omitted_until: u64,
 }
@@ -133,6 +139,9 @@ impl SimNode {
             destroyed_at: None,
             hung_at: None,
             is_interrupted: false,
+            repairable_since: 0,
+            is_outdated: false,
+            stored: BTreeSet::new(),
             omitted_until: 0,
         }
     }
@@ -387,6 +396,7 @@ impl SimCluster {
         let ProbeRun { instance, container, kind, .. } = run;
         if can_be_fatal && matches!(outcome, ProbeOutcome::Failed(_)) {
             self.unhealthy.insert(container.clone());
+            self.record_failure(instance);
         }
         let result = ProbeResult { instance, container, kind, outcome };
         self.after(1, 900, SimEvent::Probed { node, life, result });
@@ -432,6 +442,7 @@ impl SimCluster {
             check::format_action(&action),
             check::format_action_result(&outcome)
         ));
+        self.record_effect(node, &action, outcome.is_ok());
         if let (EngineAction::Start { container, .. }, Ok(_)) = (&action, &outcome)
             && self.nodes[node].engine.has_check(container)
         {
@@ -456,6 +467,16 @@ impl SimCluster {
             self.notify(node, instance, container);
         }
         self.after(0, 15, SimEvent::Answer { node, life, action, outcome });
+    }
+
+    fn record_effect(&mut self, node: usize, action: &EngineAction, has_succeeded: bool) {
+        if let EngineAction::Create { assignment, .. } = action {
+            let storage = storage_of(&assignment.service_name, &assignment.container);
+            self.nodes[node].stored.extend(storage.map(str::to_owned));
+        }
+        if let Some(instance) = action.instance().filter(|_| !has_succeeded) {
+            self.record_failure(instance);
+        }
     }
 
     pub(super) fn answered(
@@ -570,6 +591,7 @@ impl SimCluster {
         let running = engine.containers.get(container).filter(|each| each.status.is_running());
         let Some(instance) = running.map(|each| each.instance) else { return };
         engine.exit(container, 1, now);
+        self.record_failure(instance);
         self.notify(node, instance, container.to_owned());
     }
 
@@ -588,6 +610,9 @@ impl SimCluster {
         let known = engine.containers.get(container);
         let running = known.filter(|each| matches!(each.status, ContainerStatus::Running { .. }));
         if let Some(instance) = running.map(|each| each.instance) {
+            if unhealthy {
+                self.record_failure(instance);
+            }
             self.notify(node, instance, container.to_owned());
         }
     }

@@ -41,16 +41,12 @@ impl SimCluster {
             }
             cluster.wait(step.pause * 1_000);
         }
-        cluster.wait(cluster.disturbed_until.saturating_sub(cluster.now) + QUIET);
+        cluster.wait(cluster.outages.end.saturating_sub(cluster.now) + QUIET);
         cluster.narrate("the user activates all nodes, and repairs failed deployments");
         cluster.restart_exited_server();
         cluster.heal();
         cluster.check_settling();
         cluster.check_for_leaks();
-        // An instance that fits nowhere would excuse other pending ones.
-        if cluster.perform_on_service(pool::OVERSIZED, ServiceAction::Remove).is_some() {
-            cluster.check_settling();
-        }
         if is_unattended {
             cluster.remove_causes_of_alerts();
             cluster.check_settling();
@@ -69,6 +65,7 @@ impl SimCluster {
                 this.raft.state.pool_by_name(pool::NAME).map(|pool| pool.modified_revision),
             )
         };
+        self.coverage.check(Promise::Settles);
         for _ in 0..SETTLING_INTERVALS {
             self.converge();
             let before = census(self);
@@ -85,14 +82,6 @@ impl SimCluster {
 
     /// Returns the line of the story, or `None` if the action does not apply.
     fn perform(&mut self, action: Action) -> Option<String> {
-        self.has_disturbed_nodes |= matches!(
-            action,
-            Action::Leave(_)
-                | Action::Node(..)
-                | Action::RebootAll { .. }
-                | Action::Reclaim(_)
-                | Action::Cloud(_)
-        );
         Some(match action {
             Action::Deploy(app) if self.user.expected.contains_key(app.name) => return None,
             Action::Deploy(app) => {
@@ -113,7 +102,6 @@ impl SimCluster {
                 let reclaimed: Vec<_> = self.pool_machines().into_iter().take(count).collect();
                 reclaimed.first()?;
                 reclaimed.iter().for_each(|node| self.destroy(*node));
-                self.disturb(0);
                 let names: Vec<_> = reclaimed.iter().map(|node| self.nodes[*node].name.as_str()).collect();
                 format!("the provider reclaims {}", names.join(", "))
             }
@@ -178,7 +166,6 @@ impl SimCluster {
                     ))
                 })?;
                 self.crash_on_start(node, &container);
-                self.disturb(0);
                 return Some(format!("a container of {name} crashes"));
             }
         };
@@ -224,13 +211,13 @@ impl SimCluster {
             }
             _ if !self.nodes[node].is_connected() => return None,
             NodeAction::Unplug { seconds } => {
-                let end = self.disturb(seconds);
+                let end = self.disturb(node, seconds);
                 (self.nodes[node].cut, self.nodes[node].silence) = ([true; 2], self.now..end);
                 self.at(end, SimEvent::NodeHeals { node });
                 format!("{name} loses its network for {seconds} s")
             }
             NodeAction::PowerOff { seconds } => {
-                let end = self.disturb(seconds);
+                let end = self.disturb(node, seconds);
                 self.power_off(node, end);
                 format!("{name} loses power for {seconds} s")
             }
@@ -239,7 +226,7 @@ impl SimCluster {
                 format!("root reboots {name}")
             }
             NodeAction::RestartAgent => {
-                let end = self.disturb(1);
+                let end = self.disturb(node, 1);
                 self.crash_agent(node);
                 self.at(end, SimEvent::AgentStarts { node });
                 format!("the agent of {name} restarts")
@@ -250,19 +237,12 @@ impl SimCluster {
     pub(super) fn crash_leader(&mut self) {
         let Some(leader) = self.raft.leader.filter(|_| !self.calm) else { return };
         self.crash_master(leader);
-        self.disturb(10);
+        self.record_leader_crash();
         self.narrate("the leader crashes");
         *self.happened.entry("LeaderCrashed".to_owned()).or_default() += 1;
     }
 
     pub(super) fn select_machine(&self, number: usize) -> usize {
         self.machines().nth(number % self.machines().count()).unwrap_or_default()
-    }
-
-    /// Records an outage, and returns when it ends.
-    pub(super) fn disturb(&mut self, seconds: u64) -> u64 {
-        let end = self.now + seconds * 1_000;
-        self.disturbed_until = self.disturbed_until.max(end);
-        end
     }
 }

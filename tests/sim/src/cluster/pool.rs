@@ -23,6 +23,7 @@ use super::{
     user::{COST_LIMIT, UserCommand},
 };
 use crate::{
+    coverage::Excuse,
     promise::Promise,
     story::{CloudAction, NodeAction},
 };
@@ -33,6 +34,12 @@ const PRICE: HourlyCost = HourlyCost(5_600);
 const INTERRUPTION_NOTICE: u64 = 120_000;
 /// After this time, a hung machine must be gone, or an alert must ask for an operator.
 const HUNG_LIMIT: u64 = 240_000;
+/// The leader takes more silent machines than this for a partition.
+const PLAUSIBLE_FAILURES: usize = 2;
+
+fn is_precious(machine: &SimNode) -> bool {
+    machine.system.has_master || !machine.stored.is_empty()
+}
 
 pub fn spec(min: u32, capacity: Resources) -> PoolSpec {
     let program = || vec![NAME.to_owned()];
@@ -81,23 +88,28 @@ impl SimCluster {
             self.pool_machines().into_iter().filter(is_node).find(|node| self.nodes[*node].is_connected());
         Some(match action {
             CloudAction::Hang => {
-                self.power_off(victim?, u64::MAX);
-                self.nodes[victim?].hung_at = Some(self.now);
                 // Repair leaves a rebooting machine alone until it is overdue.
-                let node = self.raft.state.node(self.nodes[victim?].id);
-                let grace = node.and_then(|node| node.reboot()).map_or(0, |_| RETURN_LIMIT.as_secs());
-                self.disturb(HUNG_LIMIT / 1_000 + grace);
+                let system = &self.nodes[victim?].system;
+                let reboot = system.is_in_maintenance().then_some(self.now).or(system.rebooted_at);
+                let end = reboot.map_or(0, |at| at + RETURN_LIMIT.as_secs() * 1_000).max(self.now);
+                self.disturb(victim?, 0);
+                self.outages.end = self.outages.end.max(end + HUNG_LIMIT);
+                self.power_off(victim?, u64::MAX);
+                (self.nodes[victim?].hung_at, self.nodes[victim?].repairable_since) = (Some(self.now), end);
                 format!("{} hangs", self.nodes[victim?].name)
             }
             CloudAction::Interrupt => {
                 self.nodes[victim?].is_interrupted = true;
-                let end = self.disturb(INTERRUPTION_NOTICE / 1_000);
+                let end = self.now + INTERRUPTION_NOTICE;
+                self.outages.end = self.outages.end.max(end);
                 self.at(end, SimEvent::MachineReclaimed { node: victim? });
                 format!("the provider will reclaim {}", self.nodes[victim?].name)
             }
             CloudAction::AddMaster => self.add_master(victim?)?,
             CloudAction::Omit => {
                 self.nodes[victim?].omitted_until = self.now + 60_000;
+                // If the pool removes the machine, it joins again after the next list that contains it.
+                self.disturb(victim?, 80);
                 *self.happened.entry("MachineOmitted".to_owned()).or_default() += 1;
                 format!(
                     "{}, and the provider omits it",
@@ -106,6 +118,7 @@ impl SimCluster {
             }
             CloudAction::RestoreState(age) => self.restore_state(age).and(None)?,
             CloudAction::Replace => {
+                self.pool_machines().into_iter().for_each(|node| self.nodes[node].is_outdated = true);
                 self.ask(UserCommand::ControlPool(PoolControl::Replace));
                 "replace the pool's machines".to_owned()
             }
@@ -125,7 +138,7 @@ impl SimCluster {
 
     fn add_master(&mut self, node: usize) -> Option<String> {
         let record = self.raft.state.pool_record(self.nodes[node].id);
-        record.filter(|record| record.phase == PoolPhase::Joined && self.is_undisturbed())?;
+        record.filter(|record| record.phase == PoolPhase::Joined && !self.is_disturbed(node))?;
         self.nodes[node].agent.as_mut()?.machine.facts.has_master = true;
         self.nodes[node].system.has_master = true;
         // Joining takes a few heartbeats.
@@ -142,6 +155,7 @@ impl SimCluster {
             self.nodes.iter().filter(|node| node.destroyed_at.is_some_and(|at| at + 30_000 <= self.now));
         let lost = destroyed.find(|node| {
             state.node(node.id).is_some()
+                && is_precious(node)
                 && (node.system.has_master || !state.data_on(node.id, state.time()).is_empty())
         })?;
         let removal = CommandKind::DeleteNode { id: lost.id, expected: None, force: true };
@@ -150,25 +164,50 @@ impl SimCluster {
         Some(())
     }
 
-    /// A machine that has hung for long, without an alert that explains why it is kept.
-    pub(super) fn unrepaired_machine(&self) -> Option<usize> {
-        let is_overdue = |node: &usize| {
-            self.nodes[*node].hung_at.is_some_and(|at| at.max(self.disturbed_until) + HUNG_LIMIT <= self.now)
-        };
-        self.pool_machines().into_iter().find(is_overdue).filter(|_| !self.needs_operator())
+    /// Restarts the count toward [`HUNG_LIMIT`] while the pool has a reason to keep a hung machine, and shows it.
+    pub(super) fn watch_dead_machines(&mut self) {
+        for node in 0..self.nodes.len() {
+            let machine = &self.nodes[node];
+            if machine.destroyed_at.or(machine.hung_at).is_none()
+                || self.raft.state.node(machine.id).is_none()
+            {
+                continue;
+            }
+            self.coverage.check(Promise::LostMachinesAreReplaced);
+            if self.coverage.excuses(Promise::LostMachinesAreReplaced, self.needs_operator(node)) {
+                self.nodes[node].repairable_since = self.nodes[node].repairable_since.max(self.now);
+            }
+        }
     }
 
-    /// Whether `PoolRepairBlocked` or `NodesHeld` fires.
-    fn needs_operator(&self) -> bool {
-        let state = &self.raft.state;
-        state.pools().any(|pool| pool.obstacles.contains_key(&PoolObstacle::Repair))
-            || state.nodes().any(|node| node.liveness == Liveness::Unknown)
+    /// A machine that has hung for long, without a reason to keep it.
+    pub(super) fn unrepaired_machine(&self) -> Option<usize> {
+        self.pool_machines().into_iter().find(|node| {
+            self.nodes[*node].hung_at.is_some() && self.nodes[*node].repairable_since + HUNG_LIMIT <= self.now
+        })
+    }
+
+    /// Why the pool may keep this hung machine. `PoolRepairBlocked` or `NodesHeld` must also call the operator.
+    fn needs_operator(&self, node: usize) -> Option<Excuse> {
+        let (state, machine) = (&self.raft.state, &self.nodes[node]);
+        machine.hung_at.filter(|_| machine.destroyed_at.is_none())?;
+        let is_blocked = state.pool_by_name(NAME)?.obstacles.contains_key(&PoolObstacle::Repair);
+        if is_blocked && is_precious(machine) {
+            return Some(Excuse::PreciousMachine);
+        }
+        if is_blocked && machine.omitted_until > 0 {
+            return Some(Excuse::Unlisted);
+        }
+        let members = self.nodes.iter().filter(|other| state.node(other.id).is_some());
+        let silent = members.filter(|other| !other.powered || other.cut != [false; 2]).count();
+        let is_held = state.node(machine.id)?.liveness == Liveness::Unknown;
+        (is_held && silent > PLAUSIBLE_FAILURES).then_some(Excuse::MassOutage)
     }
 
     /// An operator who is alerted deletes the machines at the provider.
     pub(super) fn give_up_hung_machines(&mut self) {
         for node in self.pool_machines() {
-            if self.nodes[node].hung_at.is_some() && self.needs_operator() {
+            if self.needs_operator(node).is_some() {
                 self.narrate(&format!("the user deletes {}", self.nodes[node].name));
                 self.destroy(node);
             }
@@ -179,6 +218,7 @@ impl SimCluster {
         let records = self.raft.state.pools().flat_map(|pool| pool.nodes.values());
         let joined: Vec<_> =
             records.filter(|one| one.phase.is_staying()).filter_map(|one| one.node).collect();
+        self.pool_machines().iter().for_each(|_| self.coverage.check(Promise::NoMachineLeaks));
         let leaked = self.pool_machines().into_iter().find(|node| !joined.contains(&self.nodes[*node].id));
         if let Some(node) = leaked.filter(|_| !self.has_failed()) {
             self.violate(
@@ -224,6 +264,7 @@ impl SimCluster {
             .filter(is_visible)
             .map(|_| PRICE)
             .sum();
+        self.coverage.check(Promise::CostIsLimited);
         if cost > COST_LIMIT {
             self.violate(
                 Promise::CostIsLimited,
@@ -237,6 +278,7 @@ impl SimCluster {
         let node = self.pool_machines().into_iter().find(|node| self.nodes[*node].name == name)?;
         self.narrate(&format!("  the pool deletes {name}"));
         self.check_disk_is_unused(node);
+        self.coverage.check(Promise::MastersAreKept);
         if self.nodes[node].system.has_master {
             self.violate(Promise::MastersAreKept, format!("{name} ran a master"));
         }
@@ -260,6 +302,9 @@ impl SimCluster {
         let is_released = state.released_nodes().contains(&self.nodes[from].id);
         let is_lost = keeper == Some(from)
             || permanent.iter().any(works) && keeper.is_none_or(|node| node >= permanent.len());
+        if is_released {
+            self.coverage.check(Promise::LogsOutliveMachines);
+        }
         if is_released && is_lost {
             let to = keeper.map_or("no node", |node| self.nodes[node].name.as_str());
             self.violate(
@@ -270,6 +315,7 @@ impl SimCluster {
     }
 
     pub(super) fn destroy(&mut self, node: usize) {
+        self.disturb(node, 0);
         self.power_off(node, u64::MAX);
         self.nodes[node].destroyed_at.get_or_insert(self.now);
         self.nodes[node].engine = Default::default();

@@ -102,6 +102,7 @@ impl SimCluster {
         if self.settings.story {
             self.record_interruptions(&before, &applied);
             self.record_unavailable_nodes(&before);
+            self.record_lost_replicas(&before);
             self.check_stack(&before, &command);
         }
         self.check_commit(&before, &command, &applied);

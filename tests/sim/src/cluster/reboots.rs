@@ -24,6 +24,8 @@ pub struct SimSystem {
     owes_reboot: bool,
     /// From an order to reboot until the next boot.
     is_out: bool,
+    /// The time of the latest order to reboot.
+    pub rebooted_at: Option<u64>,
 }
 
 impl SimSystem {
@@ -34,6 +36,11 @@ impl SimSystem {
 
     pub const fn is_shutting_down(&self) -> bool {
         self.shutdown_since.is_some()
+    }
+
+    /// Whether a reboot that the user has requested is pending or in progress.
+    pub const fn is_in_maintenance(&self) -> bool {
+        self.owes_reboot || self.is_out
     }
 
     pub fn new_agent(&self) -> MachineState {
@@ -96,6 +103,8 @@ impl SimCluster {
             return;
         }
         self.narrate(&format!("  maintenance reboots {name}"));
+        self.coverage.check(Promise::OneRebootAtATime);
+        self.coverage.check(Promise::NoMachineRebootsTwice);
         let other = self.machines().find(|other| self.nodes[*other].system.is_out);
         if let Some(other) = other {
             self.violate(Promise::OneRebootAtATime, format!("{} has not returned", self.nodes[other].name));
@@ -104,6 +113,7 @@ impl SimCluster {
             self.violate(Promise::NoMachineRebootsTwice, format!("{name} reboots again"));
         }
         self.nodes[node].system.is_out = true;
+        self.nodes[node].system.rebooted_at = Some(self.now);
         self.begin_shutdown(node);
     }
 
@@ -125,13 +135,13 @@ impl SimCluster {
             self.store(node, life);
             // Some boots take longer than the steps of the next node would.
             let seconds = self.dice.range(1..120);
-            let end = self.disturb(seconds);
+            let end = self.disturb(node, seconds);
             return self.power_off(node, end);
         }
         if u128::from(self.now - since) > 2 * ORDER_LIMIT.as_millis() {
             self.fail(format!("{} does not shut down", self.nodes[node].name));
         }
-        self.disturb(1);
+        self.disturb(node, 1);
         self.at(self.now + PERIOD, SimEvent::ShutDown { node });
     }
 

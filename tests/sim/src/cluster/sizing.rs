@@ -3,7 +3,7 @@
 //! Invariant: the replicas of the autoscaled service share its demand, so sizes, replica counts and pools affect each
 //! other. `Promise::Settles` checks that they do not oscillate.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp, instance::Instance, metric::usage::InstanceUsage,
@@ -12,7 +12,7 @@ use skein_master_planner::{PlanScope, plan};
 use skein_master_state::{ClusterState, command::Plan};
 
 use super::{SimCluster, SimLeader};
-use crate::{promise::Promise, story::AUTOSCALED};
+use crate::{coverage::Excuse, promise::Promise, story::AUTOSCALED};
 
 /// At its target, a replica uses over a third of a machine.
 const CPU_PER_DEMAND: u64 = 300;
@@ -36,7 +36,36 @@ fn known_memory(state: &ClusterState, node: NodeId) -> u64 {
     known.map(|one| memory_of(one.service)).sum()
 }
 
+fn placed_replicas(state: &ClusterState, service: ServiceId) -> usize {
+    let placed = state.instances_of(service).filter(|one| one.is_live() && one.node.is_some());
+    placed.map(|one| one.slot).collect::<BTreeSet<_>>().len()
+}
+
 impl SimCluster {
+    /// Remembers the size of each service that has a replica on a machine with an outage.
+    pub(super) fn record_lost_replicas(&mut self, before: &ClusterState) {
+        let disturbed = (0..self.nodes.len()).filter(|node| self.is_disturbed(*node));
+        let there = disturbed.flat_map(|node| before.instances_on(self.nodes[node].id));
+        let is_gone = |id| self.raft.state.instance(id).is_none_or(|one| one.lost);
+        let hit: Vec<_> =
+            there.filter(|one| one.is_live() && is_gone(one.id)).map(|one| one.service).collect();
+        for service in hit {
+            let known = self.replicas_before_loss.entry(service).or_default();
+            *known = placed_replicas(before, service).max(*known);
+        }
+        for (service, known) in &mut self.replicas_before_loss {
+            let replicas = self.raft.state.service(*service).and_then(|one| one.spec.replicas());
+            *known = (replicas.unwrap_or(0) as usize).min(*known);
+        }
+    }
+
+    /// How many of the replicas that the service has lost with machines are not replaced yet.
+    pub(super) fn missing_replicas(&self, state: &ClusterState, service: ServiceId) -> usize {
+        self.replicas_before_loss
+            .get(&service)
+            .map_or(0, |had| had.saturating_sub(placed_replicas(state, service)))
+    }
+
     /// Checks a plan against the state that it was made for.
     pub(super) fn check_extra_replicas(&mut self, master: usize, plan: &Plan) -> Option<()> {
         let state = &self.masters[master].leads.as_ref()?.state;
@@ -46,15 +75,19 @@ impl SimCluster {
             state.sizing(service.id)?;
             let total = used.entry(node).or_insert_with(|| known_memory(state, node));
             let is_new = state.instances_in(service.id, new.slot).next().is_none();
-            let lost = lost.entry(service.id).or_insert_with(|| state.untraced_replicas(service.id));
+            let lost = lost.entry(service.id).or_insert_with(|| self.missing_replicas(state, service.id));
+            let replaces = (*lost > 0).then_some(Excuse::LostReplica);
+            *lost = lost.saturating_sub(usize::from(new.beside.is_none()));
             let is_extra = is_new
-                && *lost == 0
                 && state.serving_replicas(service.id, None) > 0
+                && service.spec.replicas().is_some()
                 && !service.spec.has_local_volumes()
                 && state.data_records(service, new.slot).is_empty();
-            *lost = lost.saturating_sub(is_new.into());
             *total += is_extra.then(|| memory_of(service.id))?;
-            (*total > self.settings.capacity.memory_bytes).then_some((service, node))
+            self.coverage.check(Promise::ExtraReplicasFit);
+            let overfills = *total > self.settings.capacity.memory_bytes;
+            (overfills && !self.coverage.excuses(Promise::ExtraReplicasFit, replaces))
+                .then_some((service, node))
         })?;
         let message = format!("another replica of {} overfills {}", service.spec.name, state.node_name(node));
         self.violate(Promise::ExtraReplicasFit, message);

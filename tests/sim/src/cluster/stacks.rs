@@ -14,6 +14,7 @@ use skein_master_state::{
 
 use super::{ProposalOrigin, SimCluster, SimEvent};
 use crate::{
+    coverage::Excuse,
     promise::Promise,
     story::{Release, STACK, STACK_HOST, VERSION},
 };
@@ -104,7 +105,11 @@ impl SimCluster {
             kind => matches!(kind, CommandKind::DeployStack(_) | CommandKind::ConcludeDeployment(_)),
         };
         let after = &self.raft.state;
-        let has_gap = moves_traffic && has_target(before, true) && !has_target(after, false);
+        let is_at_risk = moves_traffic && has_target(before, true);
+        if is_at_risk {
+            self.coverage.check(Promise::TrafficMovesWithoutGap);
+        }
+        let has_gap = is_at_risk && !has_target(after, false);
         let gap = has_gap.then(|| format!("{STACK_HOST} has lost its last target"));
         let is_new = |one: &&Arc<Deployment>| before.deployment(STACK, one.number) != Some(*one);
         let outcome = after.deployments(STACK).iter().filter(is_new).find_map(|one| self.false_outcome(one));
@@ -139,18 +144,36 @@ impl SimCluster {
         };
         let stored: BTreeSet<_> = state.services_of_stack(STACK).map(|one| describe(&one.spec)).collect();
         let (version, release) = self.release_of(&state.services_of_stack(STACK).next()?.spec)?;
+        self.coverage.check(Promise::DeploymentsAreAtomic);
         let deployed: BTreeSet<_> = release.specs(version).iter().map(describe).collect();
         (stored != deployed).then(|| format!("{STACK} has {stored:?} instead of {deployed:?}"))
     }
 
     fn false_outcome(&self, deployment: &Deployment) -> Option<String> {
         let (_, release) = self.release_of(&deployment.services.first()?.spec)?;
-        let is_false = match deployment.result.outcome {
-            DeploymentOutcome::Succeeded => release.defect.is_some(),
-            DeploymentOutcome::Failed => release.defect.is_none() && !self.has_disturbed_nodes,
-            DeploymentOutcome::InProgress | DeploymentOutcome::Superseded => false,
+        let outcome = deployment.result.outcome;
+        if outcome == DeploymentOutcome::InProgress {
+            return None;
+        }
+        self.coverage.check(Promise::OutcomesAreTrue);
+        let is_false = match outcome {
+            DeploymentOutcome::Failed => {
+                !self.coverage.excuses(Promise::OutcomesAreTrue, self.cause_of_failed_deployment(deployment))
+            }
+            DeploymentOutcome::Superseded => {
+                let is_latest = self.raft.state.deployment(STACK, deployment.number + 1).is_none();
+                is_latest && self.lifecycle.last_stop < Some(deployment.revision)
+            }
+            _ => release.defect.is_some(),
         };
         is_false.then(|| format!("{deployment} of {release} has the result {:?}", deployment.result))
+    }
+
+    /// The cause must be in a service that the result names.
+    fn cause_of_failed_deployment(&self, deployment: &Deployment) -> Option<Excuse> {
+        let is_named = |name: &str| deployment.result.failures.iter().any(|one| one.service == name);
+        let named = deployment.services.iter().filter(|one| is_named(&one.spec.name));
+        named.filter_map(|one| self.cause_of_failure(one.id, one.generation)).min()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_common::service::{ContainerSpec, RestartCondition, Route, ServiceSpec};
+use skein_common::service::{ContainerSpec, RestartCondition, Route, ServiceMode, ServiceSpec};
 
 use super::{SimCluster, pool, user::UserCommand};
 use crate::story::{CRASHING_IMAGE, LastingOutage, NodeAction, listen_on};
@@ -14,23 +14,21 @@ impl SimCluster {
     /// Returns the line of the story, or `None` if the outage does not apply.
     pub(super) fn leave(&mut self, outage: LastingOutage) -> Option<String> {
         match outage {
-            LastingOutage::CrashLoop => {
-                self.create_server(CRASHING, CRASHING_IMAGE);
+            LastingOutage::CrashLoop { is_global } => {
+                self.create_server(CRASHING, CRASHING_IMAGE, is_global);
                 Some(format!("{CRASHING} keeps crashing"))
             }
-            LastingOutage::CleanExit => {
-                self.create_server(EXITING, "plain:1");
+            LastingOutage::CleanExit { is_global } => {
+                self.create_server(EXITING, "plain:1", is_global);
                 self.wait(30_000);
-                let (node, container, instance) =
-                    self.nodes.iter().enumerate().find_map(|(index, node)| {
-                        let (id, process) =
-                            node.engine.processes().find(|(_, one)| one.service_name == EXITING)?;
-                        Some((index, id.clone(), process.instance))
-                    })?;
-                let now = self.node_time(node);
-                self.nodes[node].engine.exit(&container, 0, now);
-                self.notify(node, instance, container);
-                self.disturb(0);
+                for node in 0..self.nodes.len() {
+                    let server =
+                        self.nodes[node].engine.processes().find(|(_, one)| one.service_name == EXITING);
+                    let server = server.map(|(id, one)| (id.clone(), one.instance));
+                    let (Some((container, instance)), now) = (server, self.node_time(node)) else { continue };
+                    self.nodes[node].engine.exit(&container, 0, now);
+                    self.notify(node, instance, container);
+                }
                 Some(format!("{EXITING} exits with code 0"))
             }
             LastingOutage::PowerOff { machine, seconds } => {
@@ -40,8 +38,11 @@ impl SimCluster {
     }
 
     /// Restarts nothing that has succeeded, like a service of a Compose project without `restart`.
-    fn create_server(&mut self, name: &str, image: &str) {
+    pub(super) fn create_server(&mut self, name: &str, image: &str, is_global: bool) {
         let mut spec = ServiceSpec::new(name, ContainerSpec::new(image));
+        if is_global {
+            spec.mode = ServiceMode::Global;
+        }
         spec.restart.condition = RestartCondition::OnFailure;
         spec.routes.push(Route::new(format!("{name}.example"), "/", 80));
         listen_on(&mut spec, 80);
@@ -57,9 +58,11 @@ impl SimCluster {
         self.ask_and_wait(UserCommand::Update(Arc::new(spec)));
     }
 
-    /// The load falls below the autoscaler's maximum, and the user accepts the machines that the pool has kept.
+    /// The load falls below the autoscaler's maximum. The user removes the service that fits nowhere, and accepts the
+    /// machines that the pool has kept.
     pub(super) fn remove_causes_of_alerts(&mut self) {
         self.set_demand(1);
+        self.ask_and_wait(UserCommand::Delete { name: pool::OVERSIZED.to_owned() });
         if self.raft.state.pool_by_name(pool::NAME).is_some() {
             let size = u32::try_from(self.pool_machines().len()).unwrap_or_default();
             self.ask_and_wait(UserCommand::ApplyPool(Arc::new(pool::spec(size, self.settings.capacity))));

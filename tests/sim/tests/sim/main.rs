@@ -8,8 +8,8 @@ mod isolation;
 mod visibility;
 
 use skein_sim::{
-    Action, CONTROL_PLANE, Defect, Release, SimCluster, SimOutcome, SimSettings, StackControl, Step, Story,
-    Survey, Workload,
+    Action, CONTROL_PLANE, Defect, Promise, Release, SimCluster, SimOutcome, SimSettings, StackControl, Step,
+    Story, Survey, Workload,
 };
 
 /// Number of short runs. They are split, so that two cores share them.
@@ -79,6 +79,7 @@ fn assert_covers(survey: &Survey, events: &[&str]) {
 #[track_caller]
 fn run_all(workload: Workload, seeds: impl Iterator<Item = u64>) -> Survey {
     let survey = workload.survey(seeds.step_by(stride()));
+    println!("{}", survey.coverage);
     if let Some((promise, seeds)) = survey.violations.first_key_value() {
         panic!("{}\n{promise:?} is broken by: {seeds:#?}", workload.explain(seeds[0].0, *promise, false));
     }
@@ -117,7 +118,9 @@ fn further_stories_keep_the_promises() {
 #[test]
 fn alerts_fire_during_outages_and_only_then() {
     let survey = run_all(Workload::Unattended, 0..3);
-    assert_covers(&survey, &["LongOutage", "HealthyHour"]);
+    for promise in [Promise::OutagesRaiseAlerts, Promise::HealthyClustersAreQuiet] {
+        assert!(stride() > 1 || survey.coverage.checked(promise) > 0, "no story checks {promise:?}");
+    }
 }
 
 #[test]
@@ -213,7 +216,10 @@ fn regression_seeds_converge() {
         (FOUND_WITH_JOBS, Workload::StormWithJobs),
         (FOUND_IN_THE_MIXTURE, Workload::MixedStorm),
     ] {
-        run_all(workload, found.iter().map(|(seed, _)| *seed));
+        // One at a time, so that the stride skips none.
+        for (seed, _) in found {
+            run_all(workload, std::iter::once(*seed));
+        }
     }
 }
 

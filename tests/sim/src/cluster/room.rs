@@ -1,0 +1,166 @@
+//! Decides from the sizes of machines and services whether an instance fits, and whether a preemption is needed.
+//!
+//! Invariant: this calls no code of the scheduler, and reads none of its explanations.
+
+use std::sync::Arc;
+
+use skein_common::{
+    NodeId,
+    instance::{DesiredState, Instance, Slot},
+    node::{Availability, Node},
+    service::{PortPublishing, ServiceSpec},
+};
+use skein_master_state::{ClusterState, command::Plan};
+
+use super::{SimCluster, engine::storage_of, sizing::memory_of};
+
+/// A victim's priority is lower by at least this.
+const PREEMPTION_GAP: u8 = 10;
+/// Each machine has one device, with this many shares.
+const DEVICE_MILLIS: u64 = 1_000;
+/// The share of its measured memory that is set aside for an instance.
+const MARGIN_PERCENT: u64 = 115;
+
+fn occupants(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Arc<Instance>> {
+    state.instances_on(node).filter(|one| one.occupies().is_some())
+}
+
+fn specs_on(state: &ClusterState, node: NodeId) -> Vec<&ServiceSpec> {
+    occupants(state, node).filter_map(|one| state.spec_of(one)).map(AsRef::as_ref).collect()
+}
+
+/// Whether the node has the CPU, the memory and the device for all these reservations.
+fn holds<'a>(node: &Node, specs: impl Iterator<Item = &'a ServiceSpec>) -> bool {
+    let (mut cpu, mut memory, mut device) = (0, 0, 0);
+    for spec in specs {
+        cpu += spec.resources.reservation.cpu_millis;
+        memory += spec.resources.reservation.memory_bytes;
+        device += spec.placement.generic.iter().map(|request| u64::from(request.millis)).sum::<u64>();
+    }
+    let capacity = node.description.capacity;
+    cpu <= capacity.cpu_millis && memory <= capacity.memory_bytes && device <= DEVICE_MILLIS
+}
+
+/// Whether the constraints, the limit per node and the ports of the service allow another instance on the node.
+fn admits(state: &ClusterState, node: &Node, spec: &ServiceSpec) -> bool {
+    let own = specs_on(state, node.id).iter().filter(|other| other.name == spec.name).count();
+    let is_taken = |port| {
+        let machine = state.nodes().filter(|other| other.description.address == node.description.address);
+        let mut all = machine.flat_map(|other| occupants(state, other.id)).flat_map(|one| &one.ports);
+        all.any(|binding| binding.host_port == port)
+    };
+    node.satisfies(&spec.placement.constraints)
+        && spec.placement.max_replicas_per_node.is_none_or(|most| own < most as usize)
+        && !spec
+            .ports
+            .iter()
+            .any(|one| matches!(one.publish, PortPublishing::Host { port } if is_taken(port)))
+}
+
+/// Whether a pending instance of a higher priority needs the victim's node, and fits there only after preemptions.
+pub(super) fn is_preempted(state: &ClusterState, plan: &Plan, victim: &Instance) -> bool {
+    let Some(node) = victim.node.and_then(|node| state.node(node)) else { return false };
+    let priority =
+        |spec: &ServiceSpec| state.service_by_name(&spec.name).map(|one| one.spec.placement.priority);
+    let known = state.pending().map(|one| {
+        let placement = plan.place.iter().find(|placement| placement.instance == one.id);
+        (placement.map(|placement| placement.node), one.service, one.generation)
+    });
+    let new = plan.create.iter().map(|new| (new.placed.as_ref().map(|to| to.0), new.service, new.generation));
+    let (mut present, mut waiting) = (specs_on(state, node.id), Vec::new());
+    for (target, service, generation) in known.chain(new) {
+        let spec = state.spec(service, generation).map(AsRef::as_ref);
+        present.extend(spec.filter(|_| target == Some(node.id)));
+        waiting.extend(spec.filter(|_| target.is_none()));
+    }
+    waiting.into_iter().any(|spec| {
+        let highest = priority(spec).and_then(|own| own.checked_sub(PREEMPTION_GAP));
+        let staying = occupants(state, node.id).filter(|one| one.is_live());
+        let staying = staying.filter_map(|one| state.spec_of(one)).filter(|one| priority(one) > highest);
+        state.spec_of(victim).is_some_and(|own| priority(own) <= highest)
+            && admits(state, node, spec)
+            && (spec.job.gang || !holds(node, present.iter().copied().chain([spec])))
+            && holds(node, staying.map(AsRef::as_ref).chain([spec]))
+    })
+}
+
+impl SimCluster {
+    /// Whether the instance is pending, and no machine that it may use can take it.
+    pub(super) fn lacks_room(&self, instance: &Instance) -> bool {
+        let state = &self.raft.state;
+        let Some(spec) = state.spec_of(instance).filter(|_| instance.node.is_none()) else { return false };
+        if spec.job.gang {
+            let size = state.pending().filter(|other| other.service == instance.service).count();
+            let room = |node| (1..=size).filter(|count| self.takes(node, instance, spec, *count)).count();
+            return self.machines().map(room).sum::<usize>() < size;
+        }
+        let is_full = |node: usize| !self.takes(node, instance, spec, 1);
+        let storage = storage_of(&spec.name, &spec.container);
+        let has_data = |node: usize| storage.is_some_and(|name| self.nodes[node].stored.contains(name));
+        let mut members = (0..self.nodes.len()).filter(|node| state.node(self.nodes[*node].id).is_some());
+        self.machines().all(is_full) || members.any(|node| has_data(node) && is_full(node))
+    }
+
+    fn takes(&self, index: usize, instance: &Instance, spec: &ServiceSpec, count: usize) -> bool {
+        let (state, machine) = (&self.raft.state, &self.nodes[index]);
+        let Some(node) = state.node(machine.id) else { return false };
+        let specs = specs_on(state, node.id).into_iter().chain(std::iter::repeat_n(spec, count));
+        // Only a pool or a reboot may close a node without the user.
+        let may_be_closed = index >= self.settings.nodes
+            || machine.system.is_in_maintenance()
+            || machine.system.rebooted_at.is_some();
+        !self.is_disturbed(index)
+            && (node.availability == Availability::Active || !may_be_closed)
+            && self.user.availability.get(&node.id).is_none_or(|one| *one == Availability::Active)
+            && !matches!(instance.slot, Slot::Node(own) if own != node.id)
+            && admits(state, node, spec)
+            && holds(node, specs)
+            && !(self.may_wait_for_memory(instance) && overfills(state, node, instance))
+    }
+
+    /// Only an additional container waits for measured memory, not the first one or a replacement.
+    fn may_wait_for_memory(&self, instance: &Instance) -> bool {
+        let state = &self.raft.state;
+        let mut earlier = state.instances_in(instance.service, instance.slot);
+        let is_new = earlier.all(|one| one.node.is_none() || one.desired == DesiredState::Remove);
+        let has_instance =
+            state.instances_of(instance.service).any(|one| one.is_live() && one.node.is_some());
+        self.settings.story
+            && has_instance
+            && (instance.beside.is_some() || is_new && self.missing_replicas(state, instance.service) == 0)
+    }
+}
+
+fn overfills(state: &ClusterState, node: &Node, instance: &Instance) -> bool {
+    let size = |one: &Arc<Instance>| {
+        let reserved = state.spec_of(one).map_or(0, |spec| spec.resources.reservation.memory_bytes);
+        reserved.max(memory_of(one.service) / 100 * MARGIN_PERCENT)
+    };
+    let used: u64 = occupants(state, node.id).map(size).sum();
+    used + memory_of(instance.service) > node.description.capacity.memory_bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::service::ContainerSpec;
+
+    use super::*;
+    use crate::{SimSettings, cluster::user::UserCommand};
+
+    #[test]
+    fn an_instance_without_room_excuses_neither_another_pending_one_nor_its_preemption() {
+        let mut cluster = SimCluster::new(1, SimSettings::of_story(1));
+        cluster.wait(10_000);
+        cluster.create_server("small", "plain:1", false);
+        let mut large = ServiceSpec::new("large", ContainerSpec::new("plain:1"));
+        (large.resources.reservation.memory_bytes, large.placement.priority) = (9 << 30, 90);
+        cluster.ask(UserCommand::Create(Arc::new(large)));
+        cluster.wait(30_000);
+        let state = &cluster.raft.state;
+        let [small, large] = ["small", "large"]
+            .map(|name| state.instances_of(state.service_by_name(name).unwrap().id).next().unwrap());
+        assert!(cluster.lacks_room(large));
+        assert!(!cluster.lacks_room(&Instance { node: None, ..Instance::clone(small) }));
+        assert!(!is_preempted(state, &Plan::default(), small));
+    }
+}
