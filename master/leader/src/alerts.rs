@@ -44,6 +44,8 @@ struct Alerts {
     /// The compiled rules, with the configuration revision that they were compiled from.
     rules: Option<(Revision, RuleSet)>,
     evaluated_at: Option<Timestamp>,
+    /// The previous pass has evaluated the rules. Notifications come next, even if there is a new recording.
+    has_evaluated: bool,
     look_at: Duration,
     /// Groups whose notification is in flight, or whose result is not in the log yet.
     in_flight: BTreeSet<GroupKey>,
@@ -81,7 +83,9 @@ impl Controller for Alerts {
             let Event::Notified(notice, result) = event else { continue };
             self.record_result(&notice, result, elapsed);
         }
-        if let Some(steps) = self.evaluate_rules(alerts, inputs) {
+        let steps = if self.has_evaluated { None } else { self.evaluate_rules(alerts, inputs) };
+        self.has_evaluated = steps.is_some();
+        if let Some(steps) = steps {
             // Annotations may be long, and a large outage fires thousands of alerts together.
             let batches = by_size(steps, BATCH_BYTES, weight).into_iter();
             output.commands.extend(

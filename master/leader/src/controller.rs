@@ -51,6 +51,10 @@ pub struct Policy {
     pub is_slow: fn(&ClusterState) -> bool,
     /// Whether the commands of one pass may be proposed concurrently.
     pub is_concurrent: bool,
+    /// After a failure, which can take many seconds, the other commands of the pass are outdated and are dropped.
+    pub stops_at_failure: bool,
+    /// The time until the next pass counts from the end of the commits, so a stall does not shorten it.
+    pub sleeps_after_commit: bool,
     /// The controller rests this many times as long as a pass has computed.
     pub rest_factor: u32,
     /// The delay of the pass that follows a failed command. `None` = that is the next regular one.
@@ -65,6 +69,8 @@ impl Policy {
             signal: None,
             is_slow: |_| true,
             is_concurrent: false,
+            stops_at_failure: false,
+            sleeps_after_commit: false,
             rest_factor: 0,
             retry_after: None,
         }
@@ -122,6 +128,8 @@ pub struct Runner {
     has_failed: bool,
     wake_at: Option<Duration>,
     not_before: Duration,
+    /// See [`Policy::sleeps_after_commit`].
+    sleep: Duration,
 }
 
 impl Runner {
@@ -134,6 +142,7 @@ impl Runner {
             has_failed: false,
             wake_at,
             not_before: Duration::ZERO,
+            sleep: Duration::ZERO,
         }
     }
 
@@ -173,13 +182,14 @@ impl Runner {
         let (events, has_failed) = (mem::take(&mut self.events), self.has_failed);
         let output = self.controller.pass(Pass { state, now, elapsed, inputs, events, has_failed });
         (self.wake_at, self.not_before) = (output.wake_in.map(|wait| elapsed + wait), elapsed + output.pause);
+        self.sleep = output.wake_in.filter(|_| self.policy.sleeps_after_commit).unwrap_or_default();
         output
     }
 
     /// `busy`: how long the pass has computed.
     pub fn finish(&mut self, is_committed: bool, busy: Duration, elapsed: Duration) {
         self.has_failed = !is_committed;
-        self.not_before = self.not_before.max(elapsed + busy * self.policy.rest_factor);
+        self.not_before = self.not_before.max(elapsed + self.sleep.max(busy * self.policy.rest_factor));
         if let Some(delay) = self.policy.retry_after.filter(|_| !is_committed) {
             self.not_before = self.not_before.max(elapsed + delay);
             self.wake();

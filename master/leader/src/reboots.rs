@@ -19,7 +19,13 @@ struct Reboots;
 
 pub fn runner() -> Runner {
     // In a large cluster, the trial drains of a blocked node must not occupy a core.
-    Runner::new(Policy { is_slow: has_reboots, rest_factor: 4, ..Policy::named("reboots") }, Reboots)
+    let policy = Policy {
+        is_slow: has_reboots,
+        rest_factor: 4,
+        sleeps_after_commit: true,
+        ..Policy::named("reboots")
+    };
+    Runner::new(policy, Reboots)
 }
 
 fn has_reboots(state: &ClusterState) -> bool {

@@ -14,7 +14,8 @@ struct Sizing(SizeLearner, ScanInterval);
 
 #[must_use]
 pub fn runner(scan_interval: ScanInterval) -> Runner {
-    Runner::new(Policy::named("sizing"), Sizing(SizeLearner::default(), scan_interval))
+    let policy = Policy { stops_at_failure: true, sleeps_after_commit: true, ..Policy::named("sizing") };
+    Runner::new(policy, Sizing(SizeLearner::default(), scan_interval))
 }
 
 impl Controller for Sizing {

@@ -6,7 +6,12 @@ use skein_master_state::command::required_level;
 use crate::controller::{Controller, LeaderTime, Output, Pass, Policy, Runner};
 
 fn policy() -> Policy {
-    Policy { is_slow: |_| false, ..Policy::named("withdrawal") }
+    Policy {
+        is_slow: |_| false,
+        stops_at_failure: true,
+        sleeps_after_commit: true,
+        ..Policy::named("withdrawal")
+    }
 }
 
 pub fn runner(time: LeaderTime) -> Runner {

@@ -28,12 +28,13 @@ impl LeaderAlerts {
         for (rule, problem) in facts.problems.iter().filter(|(rule, _)| !known.problems.contains_key(*rule)) {
             tracing::warn!(rule, problem, "failed to evaluate an alert rule; its alerts keep their state");
         }
-        for (receiver, tally) in &facts.receivers {
-            let is_new = known.receivers.get(receiver).is_none_or(|before| before.problem.is_none());
-            if let Some(problem) = tally.problem.as_ref().filter(|_| is_new) {
-                tracing::info!(receiver, problem, "notification failed; retrying");
-            }
-        }
         *known = facts;
+    }
+
+    /// Logs the failure unless the receiver is already known to fail.
+    pub(crate) fn log_failure(&self, receiver: &str, problem: &str) {
+        if self.facts.lock().receivers.get(receiver).is_none_or(|tally| tally.problem.is_none()) {
+            tracing::info!(receiver, problem, "notification failed; retrying");
+        }
     }
 }

@@ -107,6 +107,9 @@ impl NodeContacts {
 
     pub(crate) fn hold(&self, nodes: &[NodeId]) {
         *self.held.lock() = nodes.iter().copied().collect();
+        if nodes.is_empty() {
+            return;
+        }
         tracing::warn!(
             nodes = nodes.len(),
             "too many nodes are unresponsive at the same time; their instances will not be replaced"

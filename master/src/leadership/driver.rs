@@ -6,7 +6,7 @@
 
 use std::{error::Error, future::pending, sync::Arc};
 
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{FutureExt as _, future::join_all};
 use skein_common::{Revision, Timestamp};
 use skein_master_consensus::{
     shared::ErasedArc,
@@ -75,11 +75,8 @@ impl Driver {
                 self.leader.measurements.history.planner.record(busy);
             }
             output.effects.into_iter().for_each(|effect| self.effects.start(effect));
-            let width = if policy.is_concurrent { output.commands.len().max(1) } else { 1 };
-            let commits: Vec<_> =
-                output.commands.into_iter().map(|kind| commit(&store, policy, kind)).collect();
-            let results: Vec<bool> = stream::iter(commits).buffer_unordered(width).collect().await;
-            runner.finish(!results.contains(&false), busy, self.leader.sessions.receivers.heard.now());
+            let is_committed = commit_all(&store, policy, output.commands).await;
+            runner.finish(is_committed, busy, self.leader.sessions.receivers.heard.now());
         }
     }
 
@@ -127,6 +124,21 @@ async fn follow(feed: &mut Option<ChangeFeed>, store: &Store, runner: &mut Runne
         Err(FeedEnd::Lagged { .. } | FeedEnd::Replaced) => *feed = None,
         Err(FeedEnd::Closed) => pending().await,
     }
+}
+
+async fn commit_all(store: &Store, policy: Policy, commands: Vec<CommandKind>) -> bool {
+    if policy.is_concurrent {
+        let commits: Vec<_> = commands.into_iter().map(|kind| commit(store, policy, kind)).collect();
+        return !join_all(commits).await.contains(&false);
+    }
+    let mut is_committed = true;
+    for kind in commands {
+        is_committed &= commit(store, policy, kind).await;
+        if !is_committed && policy.stops_at_failure {
+            break;
+        }
+    }
+    is_committed
 }
 
 /// Returns whether the command was committed, once this master has applied it.

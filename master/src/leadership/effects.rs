@@ -78,6 +78,9 @@ impl Effects {
                     message: notify::chain(&error),
                     may_have_been_delivered: error.may_have_been_delivered(),
                 });
+                if let Err(failure) = &result {
+                    leader.alerts.log_failure(&notice.receiver.name, &failure.message);
+                }
                 Event::Notified(notice, result)
             }),
             Effect::PublishHeldNodes(nodes) => leader.sessions.receivers.heard.hold(&nodes),
