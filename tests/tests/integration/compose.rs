@@ -178,6 +178,19 @@ async fn restart_skips_services_that_are_not_deployed() -> Result<()> {
     shop.cluster.stop().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_recreate_scales_a_stopped_service_first_and_lets_it_exit() -> Result<()> {
+    let shop = Shop::up("tests: { image: 'a:1', scale: 3 }").await?;
+    shop.succeeds("compose stop").await?;
+    shop.write("tests: { image: 'a:1' }")?;
+    let engine = shop.cluster.engine("n1")?;
+    let before = engine.calls().start;
+    engine.set_faults(|faults| faults.exit_after = Some((Duration::from_secs(1), 7)));
+    shop.fails("compose up --no-recreate --exit-code-from tests", "exited with code 7").await?;
+    assert_eq!(engine.calls().start, before + 1);
+    shop.cluster.stop().await
+}
+
 async fn wait_for_health(shop: &Shop, health: &str) -> Result<()> {
     wait::until("ps shows the health", Duration::from_secs(30), async || {
         let shown =

@@ -11,7 +11,7 @@ use skein_common::service::{
 };
 use skein_compose::{STACK_LABEL, Stack, StackService};
 use skein_output::service::{name, state};
-use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service};
+use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service, StopStackRequest};
 
 use self::overrides::ServiceOverrides;
 use super::{
@@ -219,7 +219,9 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
             make_idle(&mut own.spec, args.overrides.publishes());
             // The steps would run even without replicas. Without the steps, the next deployment could fall back to
             // this version before they have run.
-            options.stopped.extend((!own.spec.pre_start.is_empty()).then(|| own.spec.name.clone()));
+            if !own.spec.pre_start.is_empty() && can_defer_steps(app, &own.spec).await? {
+                options.stopped.push(own.spec.name.clone());
+            }
         }
         match Box::pin(deploy::submit(app, &mut part, known, &settings, &options, true)).await {
             Err(Failure::Refused(why)) if why.reason == STALE_PLAN && attempts < MAX_ATTEMPTS => {
@@ -232,6 +234,20 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         apply::wait(app, &part, &started, &options).await?;
     }
     Ok(PreparedRun { spec, external_volumes: part.external_volumes, has_new_secrets })
+}
+
+/// Masters of version 0.4 cannot deploy a stopped service.
+async fn can_defer_steps(app: &App, spec: &ServiceSpec) -> Result<bool, Failure> {
+    let probe =
+        StopStackRequest { stack: spec.stack().to_owned(), validate_only: true, ..Default::default() };
+    let is_supported = app.api.stop_stack(probe).await?.is_some();
+    if !is_supported {
+        app.terminal.print_stderr(&format!(
+            "warning: until all masters run 0.5, this also runs the pre_start steps of {}",
+            spec.name
+        ));
+    }
+    Ok(is_supported)
 }
 
 /// Stores the configs and secrets that the deployment of `stack` does not, and takes from it the secrets that it would

@@ -180,11 +180,17 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     } else {
         KeptServices::default()
     };
+    // A restored state has the images and completions of its backup.
+    if kept.to_start.is_some() && app.api.status().await?.recovery_open {
+        return Err(Failure::Failed(
+            "during a recovery, --no-recreate would start the backup's versions again\nnext: omit --no-recreate".to_owned(),
+        ));
+    }
     args.deploy.check_scale(&stack, &deployed)?;
     let is_attached = !(args.detach || args.wait || args.no_start);
     let earlier = if is_attached { exited(app, &deployed).await? } else { Vec::new() };
     let started = Box::pin(start(app, &mut stack, &mut kept, args, dry_run)).await?;
-    let changed = Box::pin(kept.apply(app, project, dry_run)).await?;
+    let changed = Box::pin(kept.apply(app, project, args.attached.aborts(), dry_run)).await?;
     if dry_run {
         return Ok(());
     }
@@ -236,12 +242,15 @@ async fn start(
     if !args.deploy.remove_orphans {
         deploy::report_orphans(app, stack, &known);
     }
-    let starts = !args.no_start && kept.to_start.is_none();
+    let starts = !args.no_start;
     if args.attached.aborts() {
         kept.to_start.iter_mut().chain([&mut *stack]).for_each(|part| disable_restarts(part, &known));
     }
-    let stopped =
-        if starts { Vec::new() } else { Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await? };
+    let stopped = if starts {
+        kept.waiting.clone()
+    } else {
+        Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?
+    };
     let options = DeploymentOptions { dry_run, stopped, ..args.options() };
     Box::pin(deploy::submit(app, stack, known, &args.deploy, &options, starts)).await
 }

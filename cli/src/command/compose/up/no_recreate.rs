@@ -1,9 +1,9 @@
 //! `--no-recreate`: the services that exist keep their settings, and are started instead of deployed.
 //!
-//! Invariant: if one of them must start, the new services are deployed as stopped. One request then starts both kinds,
+//! Invariant: a new service that depends on an idle one is deployed as stopped. One request then starts both kinds,
 //! because either may depend on the other.
 
-use skein_common::service::ServiceSpec;
+use skein_common::service::{RestartCondition, ServiceMode, ServiceSpec};
 use skein_compose::Stack;
 use skein_output::service::name;
 use skein_proto::v1::Service;
@@ -17,6 +17,7 @@ use crate::{
     },
     failure::Failure,
     images::spec_of,
+    stop_timeout::StopTimeout,
     transfer,
 };
 
@@ -25,8 +26,10 @@ use crate::{
 pub struct KeptServices {
     /// The services that are running, or trying to.
     pub active: Vec<Service>,
-    /// The new and the idle services; `None` = none is idle.
+    /// The idle services and those in `waiting`; `None` = none is idle.
     pub to_start: Option<Stack>,
+    /// The names of the new services that depend on an idle one.
+    pub waiting: Vec<String>,
     /// The names of the services that are scaled in place, and their numbers of replicas.
     counts: Vec<(String, u32)>,
 }
@@ -47,6 +50,37 @@ fn is_resized(written: &ServiceSpec, deployed: &Service) -> bool {
     counts.is_some_and(|(written, deployed)| written != deployed)
 }
 
+/// Gives an idle service its number of replicas before it starts. With `aborts`, its containers may exit permanently.
+async fn adjust(
+    app: &App,
+    project: &Project,
+    service: &Service,
+    counts: &[(String, u32)],
+    aborts: bool,
+) -> Result<(), Failure> {
+    let Some(stored) = spec_of(service) else { return Ok(()) };
+    let mut spec = stored.clone();
+    if let Some((_, replicas)) =
+        counts.iter().find(|(scaled, _)| *scaled == stored.name && stored.replicas().is_some())
+    {
+        spec.mode = ServiceMode::Replicated { replicas: *replicas };
+    }
+    if aborts && !spec.mode.is_job() && spec.restart.condition == RestartCondition::OnFailure {
+        spec.restart.condition = RestartCondition::None;
+    }
+    if spec == stored {
+        return Ok(());
+    }
+    let mut etag = service.etag.clone();
+    // The update would otherwise start it before its dependencies.
+    if !service.stopped {
+        let key = [project.key(&stored.name).to_owned()];
+        Box::pin(lifecycle::stop(app, project, &key, StopTimeout::default())).await?;
+        etag = app.api.service(&service.id).await?.etag;
+    }
+    Box::pin(app.api.update(&service.id, (&spec).into(), &etag)).await.map(drop)
+}
+
 impl KeptServices {
     /// Removes the services that exist from `stack`.
     pub fn take(
@@ -55,10 +89,15 @@ impl KeptServices {
         args: &DeployArgs,
         starts: bool,
     ) -> Result<Self, Failure> {
-        let (mut kept, mut new, mut idle) = (Self::default(), Vec::new(), Vec::new());
+        let (mut kept, mut new, mut idle) = (Self::default(), Vec::new(), Vec::<String>::new());
         for service in &stack.services {
             let key = service.key.clone();
             let Some(known) = find(deployed, &service.spec.name).filter(|one| is_kept(one)) else {
+                // A service comes after its dependencies.
+                if service.depends_on.iter().any(|one| idle.contains(&one.service)) {
+                    kept.waiting.push(service.spec.name.clone());
+                    idle.push(key.clone());
+                }
                 new.push(key);
                 continue;
             };
@@ -76,7 +115,7 @@ impl KeptServices {
             }
         }
         if !idle.is_empty() {
-            kept.to_start.insert(stack.clone()).select(&[idle, new.clone()].concat(), false);
+            kept.to_start.insert(stack.clone()).select(&idle, false);
         }
         stack.select(&new, false);
         // A new version of a secret would replace the containers that use it.
@@ -90,6 +129,7 @@ impl KeptServices {
         &mut self,
         app: &App,
         project: &Project,
+        aborts: bool,
         dry_run: bool,
     ) -> Result<Vec<Service>, Failure> {
         let mut changed = Vec::new();
@@ -102,6 +142,9 @@ impl KeptServices {
                     .try_for_each(|one| app.report(&format!("{} would be started\n", name(one))))?;
             } else if !services.is_empty() {
                 Box::pin(transfer::files(app, stack)).await?;
+                for service in &services {
+                    Box::pin(adjust(app, project, service, &self.counts, aborts)).await?;
+                }
                 changed = Box::pin(lifecycle::request_start(app, stack, &services)).await?;
                 changed.iter().try_for_each(|one| app.print_done(one, &format!("{} starting", name(one))))?;
             }
