@@ -1,7 +1,7 @@
 //! Collects what sessions learn about the nodes' liveness, for the failure detector.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     mem,
     net::IpAddr,
     time::{Duration, Instant},
@@ -17,6 +17,8 @@ use skein_proto::v1;
 /// The port that witnesses probe. It is above Linux's ephemeral ports and the balancer's spare ports, so it is
 /// normally closed, and within the range that firewalls must allow for host ports.
 const CLOSED_PORT: u32 = 65_500;
+/// A rejected agent tries each master in turn, with a backoff of up to 5 seconds.
+const RETRIES_WITHIN: Duration = Duration::from_mins(1);
 
 /// The time of each node's last message, collected until the next check. There is one entry per node.
 #[derive(Debug)]
@@ -26,6 +28,8 @@ pub struct NodeContacts {
     /// Unresponsive nodes whose instances are not replaced because too many nodes failed together, as of the last
     /// check.
     held: Mutex<BTreeSet<NodeId>>,
+    /// When each [`AgentRejection::RenewedKey`] was last confirmed.
+    renewed_keys: Mutex<BTreeMap<NodeId, Duration>>,
 }
 
 impl NodeContacts {
@@ -35,7 +39,7 @@ impl NodeContacts {
         let ahead = state.settings().nodes_ahead.iter().filter(|(node, _)| state.node(**node).is_some());
         let rejections = ahead.map(|(node, &common)| (*node, AgentRejection::OutdatedMasters { common }));
         let contacts = Mutex::new(Contacts { rejections: rejections.collect(), ..Contacts::default() });
-        Self { started: Instant::now(), contacts, held: Mutex::default() }
+        Self { started: Instant::now(), contacts, held: Mutex::default(), renewed_keys: Mutex::default() }
     }
 
     /// The monotonic time of this term.
@@ -53,6 +57,9 @@ impl NodeContacts {
 
     /// Records why the node's agent has no session, until its next message. An unauthenticated hint replaces nothing.
     pub fn reject(&self, node: NodeId, rejection: AgentRejection) {
+        if rejection == AgentRejection::RenewedKey {
+            self.renewed_keys.lock().insert(node, self.now());
+        }
         let rejections = &mut self.contacts.lock().rejections;
         match (rejections.get(&node), rejection) {
             (Some(AgentRejection::OutdatedMasters { .. }), _)
@@ -116,9 +123,32 @@ impl NodeContacts {
         );
     }
 
+    /// A node that is held for its key must fail over once its machine is gone.
+    fn expire_renewed_keys(&self, now: Duration) {
+        let mut confirmed = self.renewed_keys.lock();
+        confirmed.retain(|_, at| now < *at + RETRIES_WITHIN);
+        let rejections = &mut self.contacts.lock().rejections;
+        rejections.retain(|node, one| *one != AgentRejection::RenewedKey || confirmed.contains_key(node));
+    }
+
     pub(crate) fn take(&self) -> Contacts {
+        self.expire_renewed_keys(self.now());
         let mut contacts = self.contacts.lock();
         let (silent_engines, rejections) = (contacts.silent_engines.clone(), contacts.rejections.clone());
         mem::replace(&mut *contacts, Contacts { silent_engines, rejections, ..Contacts::default() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_held_for_its_key_only_while_its_agent_retries() {
+        let (contacts, node) = (NodeContacts::new(&ClusterState::default()), NodeId::from_random(1));
+        contacts.reject(node, AgentRejection::RenewedKey);
+        assert!(contacts.take().rejections.contains_key(&node));
+        contacts.expire_renewed_keys(contacts.now() + RETRIES_WITHIN);
+        assert_eq!(contacts.rejection(node), None);
     }
 }
