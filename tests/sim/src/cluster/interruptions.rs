@@ -35,6 +35,8 @@ pub struct InterruptionLedger {
     started_commands: BTreeSet<ServiceId>,
     /// Instances that were created while their service could run as several containers.
     replicated: BTreeSet<InstanceId>,
+    /// Instances that existed at such a time. After a scale-down, they may take a while to stop.
+    coexisting: BTreeSet<InstanceId>,
 }
 
 pub(super) fn is_singleton(spec: &ServiceSpec) -> bool {
@@ -76,6 +78,8 @@ pub(super) fn escapes_kill(state: &ClusterState, spec: &ServiceSpec, instance: &
 impl SimCluster {
     pub(super) fn record_interruptions(&mut self, before: &ClusterState, applied: &AppliedCommand) {
         let (mut ledger, after) = (std::mem::take(&mut self.interruptions), &self.raft.state);
+        let several = after.services().filter(|one| !is_singleton(&one.spec));
+        ledger.coexisting.extend(several.flat_map(|one| after.instances_of(one.id)).map(|one| one.id));
         for change in &applied.changes {
             let StateChange::Instance { instance, .. } = change else { continue };
             if instance.lost || instance.node.is_some_and(|node| after.node(node).is_none()) {
@@ -176,7 +180,9 @@ impl SimCluster {
             let mut twins =
                 others.filter(|other| other.service == process.service && other.instance != process.instance);
             twins.any(|twin| {
-                let is_surplus = twin.slot != process.slot && replicated.contains(&twin.instance);
+                let is_surplus = twin.slot != process.slot
+                    && (replicated.contains(&twin.instance)
+                        || self.interruptions.coexisting.contains(&twin.instance));
                 let outage = (is_lost(host, twin) || is_lost(node, process)).then_some(Excuse::NodeOutage);
                 !self.coverage.excuses(promise, outage.or(is_surplus.then_some(Excuse::Replicated)))
             })
