@@ -4,6 +4,7 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use skein_proto::v1::{AutoscaleDecision, AutoscaleStatusRequest, autoscale_service_client::AutoscaleServiceClient};
 use skein_tests::{
     deployment::{
         Deployment, DeploymentSetup,
@@ -101,6 +102,7 @@ async fn grow_and_shrink(
     let addresses = cluster.published(8080).await?;
     let traffic = Traffic::start(&addresses, TrafficShape { kept: 2, per_second: 10, fresh_per_second: 2 });
     let (node, address) = (cluster.node("n1")?, addresses.first().context("an address")?);
+    wait_for_end_of_startup(cluster).await?;
     // The port is balanced by connection, so a single one would load only one replica.
     // Any two replicas must exceed a node, even if their shares are uneven.
     let client = "curl -s --rate 9/s -H 'Connection: close'";
@@ -126,4 +128,20 @@ async fn grow_and_shrink(
     ensure!(counts.failed == 0 && counts.answered > 0, "{counts:#?}");
     ensure!(cloud.machines().len() == 2, "{}", cluster.skein(&["pool", "history", cloud::POOL]).await?);
     Ok(())
+}
+
+/// Load that begins together with a service looks like the cost of its startup, for which the autoscaler adds nothing.
+async fn wait_for_end_of_startup(cluster: &Deployment) -> Result<()> {
+    wait::until("the autoscaler counts the CPU usage", LIMIT, async || {
+        let status = cluster.client.call(|channel| async move {
+            AutoscaleServiceClient::new(channel).status(AutoscaleStatusRequest::default()).await
+        });
+        let services = status.await.map_err(|error| error.to_string())?.services;
+        let counts = |decision: &AutoscaleDecision| {
+            decision.proposals.iter().any(|one| one.replicas.is_some() && one.unready == 0)
+        };
+        let all_count = services.iter().all(|service| service.decision.as_ref().is_some_and(counts));
+        wait::expect(all_count, || format!("{services:?}"))
+    })
+    .await
 }

@@ -1,5 +1,7 @@
 """Each POST places an order, which a Celery task ships. Both add a row to the table `runs`."""
 
+import contextlib
+import queue
 import time
 import uuid
 
@@ -9,7 +11,20 @@ from django.core.wsgi import get_wsgi_application
 from django.db import connection
 from django.http import HttpResponse
 from django.urls import path
+from kombu.transport import redis
 
+
+class DrainingChannel(redis.Channel):
+    """Debian's kombu 5.2 loses a task that Redis hands to a worker while it stops (celery/kombu#1733)."""
+
+    def close(self):
+        with contextlib.suppress(queue.Empty):
+            if self._in_poll:
+                self._brpop_read()
+        super().close()
+
+
+redis.Transport.Channel = DrainingChannel
 application = get_wsgi_application()
 celery = Celery(broker="redis://redis")
 
