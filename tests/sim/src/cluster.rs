@@ -18,6 +18,7 @@ mod event;
 mod failures;
 mod interruptions;
 mod jobs;
+mod leader;
 mod lifecycle;
 mod masters;
 mod network;
@@ -58,7 +59,7 @@ use self::{
     failures::FailedVersions,
     interruptions::InterruptionLedger,
     jobs::JobLedger,
-    masters::SimLeader,
+    leader::SimLeader,
     network::{Direction, SimMessage, SimNetwork, StreamId},
     node::SimNode,
     outages::OutageLedger,

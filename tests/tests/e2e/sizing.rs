@@ -4,7 +4,9 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use skein_proto::v1::{AutoscaleDecision, AutoscaleStatusRequest, autoscale_service_client::AutoscaleServiceClient};
+use skein_proto::v1::{
+    AutoscaleDecision, AutoscaleStatusRequest, autoscale_service_client::AutoscaleServiceClient,
+};
 use skein_tests::{
     deployment::{
         Deployment, DeploymentSetup,

@@ -225,7 +225,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         }
         match Box::pin(deploy::submit(app, &mut part, known, &settings, &options, true)).await {
             Err(Failure::Refused(why)) if why.reason == STALE_PLAN && attempts < MAX_ATTEMPTS => {
-                attempts += 1
+                attempts += 1;
             }
             result => break (part, options, result?),
         }

@@ -50,7 +50,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
         }
         RecoveryCommand::MarkSaved { node, .. } if step.state.node(*node).is_none() => {}
         RecoveryCommand::MarkSaved { node, revision } => {
-            _ = step.state.saved_revisions.insert(*node, *revision)
+            _ = step.state.saved_revisions.insert(*node, *revision);
         }
         RecoveryCommand::ResetIncarnation { node, drawn_from } => reset_incarnation(step, *node, *drawn_from),
         RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}

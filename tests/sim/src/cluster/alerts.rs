@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use skein_common::{
-    ServiceId, Timestamp,
+    ServiceId,
     alert::{Alert, NO_SEVERITY, SEVERITY},
     service::ServiceMode,
 };
@@ -13,8 +13,7 @@ use skein_master_leader::controller::Signal;
 use skein_master_metrics::{
     alerting::RecordingSince,
     catalogue::{self, ClusterFacts},
-    instance_counters::InstanceCounters,
-    series::{RECORD_EVERY, SeriesStore},
+    series::RECORD_EVERY,
 };
 use skein_master_planner::disruption::relief_blockers;
 use skein_master_state::state::Service;
@@ -32,14 +31,6 @@ const HOUR: u64 = 60 * 60_000;
 #[derive(Debug, Default)]
 pub struct AlertModel {
     unavailable_since: BTreeMap<ServiceId, u64>,
-}
-
-/// What a leader loses with its term.
-#[derive(Debug, Default)]
-pub struct LeaderMetrics {
-    pub recording: Option<(Timestamp, RecordingSince)>,
-    pub store: SeriesStore,
-    counters: InstanceCounters,
 }
 
 impl SimCluster {

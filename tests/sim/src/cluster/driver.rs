@@ -24,20 +24,11 @@ use skein_master_planner::{
 };
 use skein_master_state::{CommandKind, StateChange};
 
-use super::{ProposalOrigin, SimCluster, SimEvent, SimLeader, check, rules};
+use super::{ProposalOrigin, SimCluster, SimEvent, SimLeader, check, leader::SimController, rules};
 use crate::rng::SimRng;
 
-#[derive(Debug)]
-pub struct SimController {
-    runner: RefCell<Runner>,
-    /// Its commands that are not committed yet.
-    in_flight: usize,
-    /// When its next pass is scheduled.
-    due_at: Option<u64>,
-}
-
 /// Timers fire late, as on a busy master, because frequent idle passes would slow every run.
-fn shortest_sleep(controller: &str) -> u64 {
+fn shortest_pause(controller: &str) -> u64 {
     if controller == pools::NAME { 2_000 } else { 500 }
 }
 
@@ -88,7 +79,7 @@ impl SimCluster {
         let Some(next) = runner.next_pass().filter(|_| controller.in_flight == 0) else { return };
         let at = u64::try_from(next.as_millis()).unwrap_or(u64::MAX).max(now);
         let is_timer = at > now && next > runner.not_before();
-        let at = if is_timer { at.max(now + shortest_sleep(runner.policy.name)) } else { at };
+        let at = if is_timer { at.max(now + shortest_pause(runner.policy.name)) } else { at };
         if controller.due_at.is_none_or(|known| at < known) {
             controller.due_at = Some(at);
             self.at(at, SimEvent::RunController { master, term, index });

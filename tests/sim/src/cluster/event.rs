@@ -112,7 +112,7 @@ impl SimCluster {
             SimEvent::Tick { master, term } => self.tick(master, term),
             SimEvent::RunController { master, term, index } => self.run_controller(master, term, index),
             SimEvent::LeaderEffect { master, term, index, effect } => {
-                self.finish_effect(master, term, index, *effect)
+                self.finish_effect(master, term, index, *effect);
             }
             SimEvent::Inbox { master, term, node, instance } => self.inbox(master, term, node, instance),
             SimEvent::Tell { master, term, node } => self.send_session_updates(master, term, node),

@@ -1,10 +1,8 @@
 //! Simulates a leader's term and its sessions with agents.
 //!
-//! Invariant: all of the leader's memory is discarded with the term.
-//! See `driver` for its controllers and `raft` for the log.
+//! See `leader` for its memory, `driver` for its controllers and `raft` for the log.
 
 use std::{
-    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -15,25 +13,21 @@ use skein_common::{
     instance::{InstanceReport, assignment::AssignmentUpdate},
     node::Liveness,
 };
-use skein_master_autoscaler::Autoscaler;
-use skein_master_leader::{LeaderSettings, controller::Signal, inputs::Contacts, report_queue::ReportQueue};
+use skein_master_leader::{LeaderSettings, controller::Signal};
 use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{
-    AppliedCommand, ClusterState, Command, CommandKind, FeatureLevel,
+    AppliedCommand, Command, CommandKind, FeatureLevel,
     access::AccessCommand,
     assignment_sync::{SentAssignments, affected_instances},
     command::{Actor, AgentInstanceReport},
-    drain::ConnectionDrains,
-    endpoints::{EndpointBook, SentEndpoints},
+    endpoints::SentEndpoints,
     state::StateChange,
 };
 
 use super::{
     ProposalOrigin, SimCluster, SimEvent,
     admission::is_admitted,
-    alerts::LeaderMetrics,
-    backups::VolumeDriver,
-    driver::SimController,
+    leader::{SimLeader, SimSession},
     network::{Direction, SimMessage, StreamId},
     sizing::has_moves,
 };
@@ -43,55 +37,6 @@ const SILENCE: u64 = 6_000;
 const REPORTED_SILENCE: std::ops::Range<u64> = 2_500..10_000;
 const TICK: u64 = 500;
 const MOVES_EVERY: u64 = 10_000;
-
-#[derive(Debug, Default)]
-pub struct SimLeader {
-    pub term: u64,
-    /// Start of the term, used to check its verdicts on nodes.
-    pub since: u64,
-    /// The last state that it applied. It no longer changes once the master is cut off.
-    pub(super) state: ClusterState,
-    pub(super) sessions: BTreeMap<usize, SimSession>,
-    pub(super) book: EndpointBook,
-    pub(super) drains: ConnectionDrains,
-    /// Instances that balancers no longer use, so that they may be stopped.
-    pub(super) released: BTreeSet<InstanceId>,
-    /// Latest entry of the endpoint book that sessions were notified of.
-    pub(super) number: u64,
-    /// Changes that the dispatcher has not processed yet.
-    feed: Vec<StateChange>,
-    hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
-    pub(super) controllers: Vec<SimController>,
-    pub(super) contacts: RefCell<Contacts>,
-    pub(super) reports: RefCell<ReportQueue>,
-    pub(super) autoscaler: RefCell<Autoscaler>,
-    pub(super) metrics: LeaderMetrics,
-    pub(super) held: BTreeSet<NodeId>,
-    pub(super) volumes: VolumeDriver,
-    /// When each node last sent a message. Kept separately from `contacts`, to check it.
-    pub heard: BTreeMap<NodeId, u64>,
-    /// Nodes that were late when the term began.
-    pub late: BTreeSet<NodeId>,
-    /// Half of all leaders run no periodic pass, because that would hide a missing wake-up of the planner.
-    lacks_periodic_pass: bool,
-}
-
-#[derive(Debug)]
-pub struct SimSession {
-    pub(super) stream: StreamId,
-    pub(super) balances: bool,
-    pub(super) told_endpoints: SentEndpoints,
-    pub(super) heard_number: u64,
-    /// Instances for which its balancer last reported requests in flight.
-    pub(super) busy: BTreeSet<InstanceId>,
-    /// Whether the endpoint book has changes for this session.
-    pub(super) endpoints: bool,
-    heard: u64,
-    /// The real code, because the messages to agents are not simulated.
-    told: SentAssignments,
-    /// Instances whose changes the session has not processed yet.
-    inbox: BTreeSet<InstanceId>,
-}
 
 impl SimCluster {
     pub(super) fn master_time(&self, master: usize) -> Timestamp {

@@ -11,7 +11,7 @@ use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, command::DesiredChange, state::StateChange,
 };
 
-use super::{ProposalOrigin, SimCluster, SimEvent, check, masters::SimLeader, reload};
+use super::{ProposalOrigin, SimCluster, SimEvent, check, leader::SimLeader, reload};
 
 #[derive(Debug)]
 pub struct Proposal {

@@ -1,0 +1,90 @@
+//! What a simulated leader keeps in memory.
+//!
+//! Invariant: all of it is discarded with the term.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use skein_common::{InstanceId, NodeId, Timestamp, instance::InstanceReport};
+use skein_master_autoscaler::Autoscaler;
+use skein_master_leader::{controller::Runner, inputs::Contacts, report_queue::ReportQueue};
+use skein_master_metrics::{
+    alerting::RecordingSince, instance_counters::InstanceCounters, series::SeriesStore,
+};
+use skein_master_state::{
+    ClusterState,
+    assignment_sync::SentAssignments,
+    drain::ConnectionDrains,
+    endpoints::{EndpointBook, SentEndpoints},
+    state::StateChange,
+};
+
+use super::{backups::VolumeDriver, network::StreamId};
+
+#[derive(Debug, Default)]
+pub struct SimLeader {
+    pub term: u64,
+    /// Start of the term, used to check its verdicts on nodes.
+    pub since: u64,
+    /// The last state that it applied. It no longer changes once the master is cut off.
+    pub(super) state: ClusterState,
+    pub(super) sessions: BTreeMap<usize, SimSession>,
+    pub(super) book: EndpointBook,
+    pub(super) drains: ConnectionDrains,
+    /// Instances that balancers no longer use, so that they may be stopped.
+    pub(super) released: BTreeSet<InstanceId>,
+    /// Latest entry of the endpoint book that sessions were notified of.
+    pub(super) number: u64,
+    /// Changes that the dispatcher has not processed yet.
+    pub(super) feed: Vec<StateChange>,
+    pub(super) hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
+    pub(super) controllers: Vec<SimController>,
+    pub(super) contacts: RefCell<Contacts>,
+    pub(super) reports: RefCell<ReportQueue>,
+    pub(super) autoscaler: RefCell<Autoscaler>,
+    pub(super) metrics: LeaderMetrics,
+    pub(super) held: BTreeSet<NodeId>,
+    pub(super) volumes: VolumeDriver,
+    /// When each node last sent a message. Kept separately from `contacts`, to check it.
+    pub heard: BTreeMap<NodeId, u64>,
+    /// Nodes that were late when the term began.
+    pub late: BTreeSet<NodeId>,
+    /// Half of all leaders run no periodic pass, because that would hide a missing wake-up of the planner.
+    pub(super) lacks_periodic_pass: bool,
+}
+
+#[derive(Debug)]
+pub struct SimSession {
+    pub(super) stream: StreamId,
+    pub(super) balances: bool,
+    pub(super) told_endpoints: SentEndpoints,
+    pub(super) heard_number: u64,
+    /// Instances for which its balancer last reported requests in flight.
+    pub(super) busy: BTreeSet<InstanceId>,
+    /// Whether the endpoint book has changes for this session.
+    pub(super) endpoints: bool,
+    pub(super) heard: u64,
+    /// The real code, because the messages to agents are not simulated.
+    pub(super) told: SentAssignments,
+    /// Instances whose changes the session has not processed yet.
+    pub(super) inbox: BTreeSet<InstanceId>,
+}
+
+#[derive(Debug)]
+pub struct SimController {
+    pub(super) runner: RefCell<Runner>,
+    /// Its commands that are not committed yet.
+    pub(super) in_flight: usize,
+    /// When its next pass is scheduled.
+    pub(super) due_at: Option<u64>,
+}
+
+/// The series that the alert rules read.
+#[derive(Debug, Default)]
+pub struct LeaderMetrics {
+    pub recording: Option<(Timestamp, RecordingSince)>,
+    pub store: SeriesStore,
+    pub(super) counters: InstanceCounters,
+}
