@@ -2,11 +2,7 @@
 
 mod reboot;
 
-use std::{
-    collections::HashMap,
-    io::{self, IsTerminal as _},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use clap_complete::ArgValueCompleter;
 use skein_output::node::{describe_data, name, needed_data};
@@ -155,7 +151,7 @@ pub struct RmArgs {
     #[command(flatten)]
     pub nodes: NodesArgs,
     /// Remove nodes even if they are up, have instances, or hold the only copy of data. Instances are replaced without
-    /// that data, unless they wait for a restore. On a terminal, you must confirm the loss
+    /// that data, unless they wait for a restore
     #[arg(long)]
     pub force: bool,
 }
@@ -237,7 +233,7 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
                 // Read before the removal, because the record of the node lists its volumes.
                 let known = if args.force { app.api.node(&node).await.ok() } else { None };
                 if let Some(known) = &known {
-                    confirm_loss(app, known).await?;
+                    warn_of_loss(app, known);
                 }
                 remove(app, &node, args.force).await?;
                 let lost = known.map(|node| lost_volumes(&node)).unwrap_or_default();
@@ -249,24 +245,17 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
     }
 }
 
-/// `--force` is also needed for other reasons, so a user may not know of the data. For a script, it is the confirmation.
-async fn confirm_loss(app: &App, node: &Node) -> Result<(), Failure> {
+/// `--force` is the confirmation, because the refusal without it names the data before any other obstacle.
+fn warn_of_loss(app: &App, node: &Node) {
     let (data, name) = (needed_data(node), name(node));
     if data.is_empty() {
-        return Ok(());
+        return;
     }
     app.terminal.print_stderr(&format!(
         "warning: {name} has the only copy of {}\nIts replicas start with empty volumes, unless skein service ps shows that they \
          wait for skein volume restore.",
         data.join(", ")
     ));
-    let is_interactive = io::stdin().is_terminal() && app.terminal.err_is_terminal;
-    if is_interactive && !app.terminal.confirm(&format!("Remove {name} and abandon this data?")).await {
-        return Err(Failure::Failed(format!(
-            "the removal of {name} was not confirmed\nnext: if there are backups, run skein volume restore --node {name}"
-        )));
-    }
-    Ok(())
 }
 
 async fn remove(app: &App, node: &str, force: bool) -> Result<(), Failure> {
