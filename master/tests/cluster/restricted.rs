@@ -52,7 +52,9 @@ fn request(state: &ClusterState, method: &MethodDescriptor, tenant: Tenant) -> V
     let replay = json!({ "after_revision": 1 });
     let value = |field: &str| {
         Some(match (rpc, field) {
-            ("StreamLogs", "instance" | "service") | ("RunOneOff", "service" | "name") => return None,
+            ("StreamLogs", "instance" | "service" | "services") | ("RunOneOff", "service" | "name") => {
+                return None;
+            }
             ("StopStack" | "StartStack" | "RestartStack" | "RemoveStack", "services") => json!([]),
             ("RunJob" | "ControlSchedule", "service") => json!(format!("{name}-job")),
             ("Status" | "Explain" | "ListDecisions", "service") => json!(format!("{name}-scaled")),

@@ -382,9 +382,10 @@ impl StoreInner {
             let _turn = self.membership.lock().await;
             loop {
                 match self.raft.change_membership(change.clone(), retain).await {
-                    // Another change is in progress, started by an earlier leader or by a call that timed out.
+                    // Another change is in progress, started by an earlier leader or by a call that timed out, or
+                    // this leader has not committed the first entry of its term yet.
                     Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                        ChangeMembershipError::InProgress(_),
+                        ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
                     ))) => tokio::time::sleep(TRY_AGAIN).await,
                     changed => return changed,
                 }

@@ -48,7 +48,9 @@ impl Services {
         match self {
             Self::One(id) => state.service(*id).is_none(),
             Self::Stack(_) => false,
-            Self::Named(_, names) => names.iter().all(|name| state.service_by_name(name).is_none()),
+            Self::Named(stack, names) => {
+                !state.services_of_stack(stack).any(|one| names.contains(&one.spec.name))
+            }
         }
     }
 }
