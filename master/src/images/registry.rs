@@ -93,7 +93,7 @@ impl LeaderImages {
         response
     }
 
-    /// Runs a pull that the planner waits for. `None` = the node is unreachable, which says nothing about the image.
+    /// Runs a pull that the planner requests. `None` = the node is unreachable, which says nothing about the image.
     pub async fn pull(&self, key: PullKey) -> Option<Result<(), String>> {
         let PullKey { service, generation, node, .. } = key;
         let spec = self.store.snapshot().spec(service, generation)?.clone();
@@ -102,14 +102,20 @@ impl LeaderImages {
             |message, failed| self.record(ImageCommand::ReportPull { service, generation, message, failed });
         let entry = (node, image.clone());
         self.pulling.lock().push(entry.clone());
-        let mut pull = pin!(self.pull_with_retries(node, &spec.container));
-        let result = match timeout(REPORT_AFTER, &mut pull).await {
-            Ok(result) => result,
-            Err(_) => tokio::join!(pull, report(format!("node {name} is pulling the image"), false)).0,
+        let result = if key.is_prefetch {
+            self.pull_once(node, &spec.container).await
+        } else {
+            let mut pull = pin!(self.pull_with_retries(node, &spec.container));
+            match timeout(REPORT_AFTER, &mut pull).await {
+                Ok(result) => result,
+                Err(_) => tokio::join!(pull, report(format!("node {name} is pulling the image"), false)).0,
+            }
         };
         // Another service may be pulling the same image, so only one entry is removed.
         self.pulling.lock().extract_if(.., |other| *other == entry).next();
         match result {
+            // The replacement's own pull reports any problem.
+            _ if key.is_prefetch => None,
             // An older agent pulls only once it has the instance.
             Ok(()) | Err(ImageError::OldAgent { .. }) => {
                 let rollout = self.store.snapshot().service(service)?.rollout.clone();

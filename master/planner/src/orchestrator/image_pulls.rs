@@ -22,12 +22,14 @@ pub struct PullKey {
     /// Changes when a user resumes the rollout, so that failed pulls are retried.
     since: Revision,
     pub node: NodeId,
+    /// Nothing waits for this pull, and its result decides nothing.
+    pub is_prefetch: bool,
 }
 
 impl PullKey {
     pub(super) fn new(service: &Service, generation: Generation, node: NodeId) -> Self {
         let since = service.rollout.as_ref().map(|rollout| rollout.since).unwrap_or_default();
-        Self { service: service.id, generation, since, node }
+        Self { service: service.id, generation, since, node, is_prefetch: false }
     }
 }
 
@@ -50,6 +52,8 @@ impl ImagePulls {
     /// `None` = the node was unreachable. The next pass requests the pull again if it is still needed.
     pub fn finish(&mut self, key: PullKey, result: Option<Result<(), String>>, now: Timestamp) {
         self.running.remove(&key);
+        // A prefetch is not retried.
+        let result = if key.is_prefetch { Some(Ok(())) } else { result };
         self.results.extend(result.map(|result| (key, result)));
         self.last_result.insert(key.service, now);
     }

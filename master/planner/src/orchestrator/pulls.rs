@@ -3,6 +3,8 @@
 //! A successor is placed only after its predecessor has stopped, so the scheduler predicts its node on a copy of the
 //! state. Once that node has the image, the predecessor stops, and the successor goes there if it still fits.
 //!
+//! The nodes of later batches get the image in advance. Their replacements still confirm that it is there.
+//!
 //! Invariant: a pull that fails or hangs leaves the predecessor running.
 
 use std::collections::BTreeMap;
@@ -10,13 +12,44 @@ use std::collections::BTreeMap;
 use skein_common::{
     NodeId,
     instance::{Instance, Slot},
-    service::{Generation, Mount},
+    service::{Generation, ServiceSpec, UpdatePolicy, rollout::RolloutPhase},
 };
 
 use super::{
-    draft::PlanDraft, image_pulls::PullKey, rollout_survey::ReplacementCandidate, slots::ServiceSlots,
+    draft::PlanDraft,
+    image_pulls::PullKey,
+    rollout_survey::{ReplacementCandidate, RolloutSurvey},
+    slots::{ServiceSlots, misplaced},
 };
 use crate::scheduler::{MoveTarget, PlacementDecision, PlacementGroup, Scheduler};
+
+/// The nodes of at least this many outdated instances prefetch. All at once would slow down the current batch's pulls.
+const MIN_PREFETCHED: usize = 8;
+
+/// Requests the image on the nodes of the next outdated instances, where their successors usually run. This starts once
+/// an instance has the new generation, so that a mistyped tag is not pulled everywhere.
+pub(super) fn prefetch(
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    policy: &UpdatePolicy,
+    survey: &RolloutSurvey,
+) {
+    let (state, service) = (draft.state, slots.service);
+    let rollout = service.rollout.as_ref().filter(|rollout| rollout.phase == RolloutPhase::Running);
+    let continues = survey.updated > 0 && rollout.is_some_and(|rollout| !rollout.has_canaries(policy));
+    let Some(pulls) = draft.pulls.as_mut().filter(|_| continues) else { return };
+    let count = usize::try_from(policy.parallelism).unwrap_or(usize::MAX).max(MIN_PREFETCHED);
+    for old in survey.candidates.iter().take(count).filter_map(|one| slots.hold(one.slot).instance()) {
+        if let Some(node) = old.node.filter(|node| misplaced(node, &service.spec).is_none())
+            && state.spec(service.id, old.generation).map(|spec| content(spec))
+                != Some(content(&service.spec))
+        {
+            let mut key = PullKey::new(service, service.generation, node.id);
+            key.is_prefetch = true;
+            pulls.require(key);
+        }
+    }
+}
 
 /// Replaces the candidates whose successors can start without a pull. Returns why an update cannot continue, if no
 /// suitable node can pull the image.
@@ -51,9 +84,7 @@ fn may_stop(
     // A successor that has to preempt has no predicted node. Any node can show that the image exists.
     let Some(node) = predicted.or(old_node) else { return Ok(true) };
     let key = PullKey::new(service, slots.generation(slot), node);
-    let image = |generation| {
-        state.spec(service.id, generation).map(|spec| (&spec.container.image, files(&spec.container.mounts)))
-    };
+    let image = |generation| state.spec(service.id, generation).map(|spec| content(spec));
     let is_running_there = old_node == Some(node) && image(old.generation) == image(key.generation);
     if is_running_there || pulls.require(key) {
         pulls.targets.extend(predicted.map(|node| ((service.id, slot), node)));
@@ -62,8 +93,10 @@ fn may_stop(
     pulls.failure(key).cloned().map_or(Ok(false), Err)
 }
 
-fn files(mounts: &[Mount]) -> Vec<&String> {
-    mounts.iter().filter_map(|mount| mount.options.files.as_ref()).collect()
+/// The image and the project files.
+fn content(spec: &ServiceSpec) -> (&String, Vec<&String>) {
+    let files = spec.container.mounts.iter().filter_map(|mount| mount.options.files.as_ref());
+    (&spec.container.image, files.collect())
 }
 
 /// Where the successors would run if the candidates, and the instances that are already stopping, were gone.

@@ -7,7 +7,7 @@ use skein_common::{
     image::{BlobDigest, FILES_PLATFORM, ImageBlob, ImageManifest},
     node::Availability,
     service::{
-        FailureAction, MountKind, MountOptions, ServiceSpec, UpdateOrder,
+        FailureAction, Mount, MountKind, MountOptions, ServiceSpec, UpdateOrder,
         rollout::{Rollout, RolloutControl, RolloutPhase},
     },
 };
@@ -39,7 +39,7 @@ impl Leader {
     }
 
     fn updating(nodes: usize, mut spec: ServiceSpec) -> Self {
-        spec.update.monitor = Duration::ZERO;
+        spec.update.set_monitor(Duration::ZERO);
         let mut leader = Self::running(nodes, spec.clone());
         leader.cluster.update(leader.service, with_image(spec, "web:2"));
         leader
@@ -60,7 +60,7 @@ impl Leader {
         self.cluster.accept(CommandKind::Image(ImageCommand::Register { spec: image.into(), holders }));
         spec.container.mounts =
             vec![Mount { kind, source: "site".into(), target: "/site".into(), read_only: true, options }];
-        spec.update.monitor = Duration::ZERO;
+        spec.update.set_monitor(Duration::ZERO);
         self.cluster.update(self.service, spec);
     }
 
@@ -116,6 +116,22 @@ fn successors_run_on_nodes_that_have_pulled() {
             let nodes: BTreeSet<_> = live.iter().map(|instance| instance.node).collect();
             assert_eq!(nodes.len(), live.len().min(4), "still spread");
         }
+    }
+}
+
+#[test]
+fn later_batches_are_prefetched_and_do_not_depend_on_the_result() {
+    for result in [Some(Ok(())), Some(Err("timeout".to_owned())), None] {
+        let mut leader = Leader::updating(12, global("web"));
+        let first = leader.settle();
+        assert!(matches!(first[..], [PullKey { is_prefetch: false, .. }]), "{first:?}");
+        leader.pulls.finish(first[0], Some(Ok(())), leader.cluster.now);
+        let (ahead, required): (Vec<_>, Vec<_>) =
+            leader.settle().into_iter().partition(|key| key.is_prefetch);
+        assert_eq!((ahead.len(), required.len()), (MIN_PREFETCHED, 1));
+        ahead.into_iter().for_each(|key| leader.pulls.finish(key, result.clone(), leader.cluster.now));
+        assert_eq!((leader.settle(), leader.untouched()), (Vec::new(), 11));
+        assert_eq!(leader.rollout().phase, RolloutPhase::Running);
     }
 }
 
