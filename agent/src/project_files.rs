@@ -24,7 +24,11 @@ use skein_images::{
     ProjectCopy, SINGLE_FILE, UnpackedVersion, VOLUME_RECORD, expire_removed_files, has_written_files,
 };
 use skein_os::clock::now;
-use tokio::{sync::Mutex, task, time::sleep};
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    task,
+    time::sleep,
+};
 
 use crate::{
     host::selinux,
@@ -38,6 +42,7 @@ use crate::{
 const DIRECTORY: &str = "project-files";
 /// The start of the name of a directory that holds one version, and no data.
 const VERSION: &str = "version-";
+const VOLUME: &str = "volume-";
 const EXPIRE_EVERY: Duration = Duration::from_hours(1);
 
 /// Cheap to clone.
@@ -46,8 +51,16 @@ pub(crate) struct ProjectFiles {
     runtime: Arc<dyn ContainerRuntime>,
     owner: Owner,
     puller: ImagePuller,
-    /// Locked during any change. Holds the version that each copy was last brought to.
-    versions: Arc<Mutex<BTreeMap<String, (ProjectCopy, String)>>>,
+    /// By [`lock_name`]. Each is locked while its copy changes.
+    copies: Arc<parking_lot::Mutex<BTreeMap<String, Arc<Mutex<LastVersion>>>>>,
+}
+
+/// A copy, and the version that it was last brought to.
+type LastVersion = Option<(ProjectCopy, String)>;
+
+/// All mounts of a volume share one lock. The lock of a read-only copy has the name of its directory.
+fn lock_name(mount: &Mount, directory: &str) -> String {
+    if mount.is_node_local() { format!("{VOLUME}{}", mount.source) } else { directory.to_owned() }
 }
 
 /// The mounts of project files, each with the name of its directory and its version.
@@ -66,7 +79,7 @@ fn mounts(assignment: &Assignment) -> impl Iterator<Item = (&Mount, String, &Str
 impl ProjectFiles {
     pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>, owner: Owner, puller: ImagePuller) -> Self {
         tokio::spawn(expire(Arc::downgrade(&runtime), owner));
-        let files = Self { runtime, owner, puller, versions: Arc::default() };
+        let files = Self { runtime, owner, puller, copies: Arc::default() };
         tokio::spawn(files.clone().migrate_records());
         files
     }
@@ -74,19 +87,24 @@ impl ProjectFiles {
     /// Puts the records of version 0.4 next to their volumes, where backups and copies find them. If this fails, the
     /// next container of each volume does it.
     async fn migrate_records(self) -> Option<()> {
-        let (_versions, mut entries) =
-            (self.versions.lock().await, tokio::fs::read_dir(self.directory().ok()?).await.ok()?);
+        let mut entries = tokio::fs::read_dir(self.directory().ok()?).await.ok()?;
         let volumes = self.runtime.volumes(self.owner).await.ok()?;
         while let Some(entry) = entries.next_entry().await.ok()? {
             let name = entry.file_name().to_string_lossy().into_owned();
             let volume =
                 volumes.iter().find(|one| name.split_once('-').is_some_and(|(_, source)| source == one.name));
             if let Some(volume) = volume.filter(|one| !one.folder.with_file_name(VOLUME_RECORD).exists()) {
+                let _lock = self.lock(format!("{VOLUME}{}", volume.name)).await;
                 let copy = ProjectCopy { directory: entry.path(), volume: Some(volume.folder.clone()) };
                 drop(task::spawn_blocking(move || copy.version()).await);
             }
         }
         Some(())
+    }
+
+    async fn lock(&self, name: String) -> OwnedMutexGuard<LastVersion> {
+        let lock = Arc::clone(self.copies.lock().entry(name).or_default());
+        lock.lock_owned().await
     }
 
     fn directory(&self) -> io::Result<PathBuf> {
@@ -103,7 +121,7 @@ impl ProjectFiles {
     ) -> Result<(), RuntimeError> {
         let mut conflicts = BTreeMap::new();
         for (mount, name, reference) in mounts(assignment) {
-            let mut versions = self.versions.lock().await;
+            let mut last = self.lock(lock_name(mount, &name)).await;
             let unpacked = async {
                 let copy = self.locate(mount, &name, identity).await?;
                 self.move_into_volume(&copy, &name, others).await?;
@@ -117,7 +135,7 @@ impl ProjectFiles {
             if let Some(source) = source {
                 bind(&mut container.mounts, mount, &source, copy.volume.is_some());
             }
-            versions.insert(name, (copy, version.reference));
+            *last = Some((copy, version.reference));
         }
         if !conflicts.is_empty() {
             container.labels.insert(PROJECT_FILES_LABEL.to_owned(), serde_json::json!(conflicts).to_string());
@@ -199,21 +217,28 @@ impl ProjectFiles {
 
     /// Deletes the versions that no instance has, and restores the files of instances that a rollback has kept.
     pub(crate) async fn follow(&self, assignments: impl Fn() -> Vec<Arc<Assignment>>) {
-        let mut versions = self.versions.lock().await;
-        let assignments = assignments();
-        let mut wanted = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for assignment in &assignments {
-            for (mount, name, reference) in mounts(assignment) {
-                let is_wanted = assignment.desired == DesiredState::Run;
-                wanted.entry(name).or_default().extend(is_wanted.then_some((reference, mount)));
+        let Ok(directory) = self.directory() else { return };
+        let listed = directory.clone();
+        let on_disk = task::spawn_blocking(move || list_versions(&listed)).await.unwrap_or_default();
+        let names: BTreeSet<_> = self.copies.lock().keys().cloned().chain(on_disk).collect();
+        for name in names {
+            let mut last = self.lock(name.clone()).await;
+            // Read with the lock, because a newer instance may have received its files in the meantime.
+            let assignments = assignments();
+            let users = assignments.iter().flat_map(|one| mounts(one).map(move |mount| (one.desired, mount)));
+            let users: Vec<_> = users.filter(|(_, (mount, own, _))| lock_name(mount, own) == name).collect();
+            if users.is_empty() {
+                *last = None;
+                if name.starts_with(VERSION) {
+                    let version = directory.join(&name);
+                    drop(task::spawn_blocking(move || ProjectCopy::remove(&version)).await);
+                }
             }
-        }
-        let (directory, used): (_, BTreeSet<_>) = (self.directory(), wanted.keys().cloned().collect());
-        versions.retain(|name, _| used.contains(name));
-        drop(task::spawn_blocking(move || remove_versions(&directory?, &used)).await);
-        for (name, mut references) in wanted.into_iter().filter(|(_, references)| references.len() == 1) {
-            let Some((reference, mount)) = references.pop_first() else { continue };
-            if let Some((copy, current)) = versions.get_mut(&name).filter(|(_, current)| current != reference)
+            let running = users.into_iter().filter(|(desired, _)| *desired == DesiredState::Run);
+            let mut references: BTreeMap<_, _> =
+                running.map(|(_, (mount, _, reference))| (reference, mount)).collect();
+            if let Some((reference, mount)) = references.pop_first().filter(|_| references.is_empty())
+                && let Some((copy, current)) = last.as_mut().filter(|(_, current)| current != reference)
             {
                 match self.unpack(copy.clone(), reference, false).await {
                     Ok(version) => *current = version.reference,
@@ -223,6 +248,8 @@ impl ProjectFiles {
                 }
             }
         }
+        let is_empty = |lock: &Mutex<LastVersion>| lock.try_lock().is_ok_and(|last| last.is_none());
+        self.copies.lock().retain(|_, lock| Arc::strong_count(lock) > 1 || !is_empty(lock));
     }
 }
 
@@ -255,12 +282,35 @@ async fn expire(runtime: Weak<dyn ContainerRuntime>, owner: Owner) -> Option<()>
     }
 }
 
-fn remove_versions(directory: &Path, used: &BTreeSet<String>) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.starts_with(VERSION) && !used.contains(&name) {
-            ProjectCopy::remove(&directory.join(name))?;
-        }
+fn list_versions(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    names.filter(|name| name.starts_with(VERSION)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::{ClusterId, NodeId};
+    use tokio::{sync::watch, time::timeout};
+
+    use super::*;
+    use crate::{connection::LeaderSessionStatus, images::PulledImageTracker, runtime::fake::FakeRuntime};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_copy_is_not_removed_and_delays_no_other() {
+        let (data, leader) = (tempfile::tempdir().unwrap(), watch::channel(LeaderSessionStatus::default()).1);
+        let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(1) };
+        let puller = ImagePuller::new(PulledImageTracker::default(), Some(data.path()), owner.node, leader);
+        let files = ProjectFiles::new(Arc::new(FakeRuntime::new()), owner, puller);
+        let [version, written] =
+            ["version-a", "0-version-a"].map(|name| data.path().join(DIRECTORY).join(name));
+        let busy = files.lock("version-a".to_owned()).await;
+        [&version, &written].into_iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
+        let mut follow = std::pin::pin!(files.follow(Vec::new));
+        assert!(timeout(Duration::from_secs(1), &mut follow).await.is_err() && version.exists());
+        assert!(timeout(Duration::from_secs(1), files.lock("version-b".to_owned())).await.is_ok());
+        drop(busy);
+        follow.await;
+        assert!(!version.exists() && written.exists() && files.copies.lock().is_empty());
     }
-    Ok(())
 }

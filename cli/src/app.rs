@@ -25,6 +25,8 @@ pub struct App {
     pub folder: PathBuf,
     /// The context specified on the command line.
     pub context: Option<String>,
+    /// The value of `skein compose --parallel`.
+    pub parallel_builds: Cell<Option<i32>>,
     interrupt_note: RefCell<String>,
     reports_to_stderr: Cell<bool>,
 }
@@ -45,6 +47,7 @@ impl App {
             environment,
             folder,
             context,
+            parallel_builds: Cell::default(),
             interrupt_note: RefCell::default(),
             reports_to_stderr: Cell::new(false),
         }

@@ -2,20 +2,20 @@
 //!
 //! See `image_pins` in `skein-compose` for which names are resolved.
 
+mod build_order;
+mod builds;
 pub mod docker;
 pub mod local;
 mod platform;
 pub mod push;
+mod upload_pace;
 
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skein_common::{
-    image::{is_pushed, with_tag},
-    service::ServiceSpec,
-};
+use skein_common::{image::is_pushed, service::ServiceSpec};
 use skein_compose::{
-    Stack, StackService,
+    Stack,
     stack::image_pins::{
         self, CONCURRENT_QUERIES, DeployedSpecs, IMAGE_LABEL, ImageQuery, PinNotice, ResolveWhen,
         ResolvedImage,
@@ -24,6 +24,7 @@ use skein_compose::{
 use skein_output::text::printable;
 use skein_proto::v1;
 
+pub use self::builds::build;
 use crate::{app::App, failure::Failure};
 
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
@@ -51,46 +52,6 @@ impl ResolveArgs {
             (ResolveArg::Always, false) => ResolveWhen::Always,
         }
     }
-}
-
-/// Builds and pushes the images of the services that have `build` and are due.
-///
-/// # Errors
-/// When a build or a push fails.
-pub async fn build(
-    app: &App,
-    stack: &mut Stack,
-    is_due: impl Fn(&StackService) -> bool,
-    dry_run: bool,
-) -> Result<(), Failure> {
-    let mut built = BTreeMap::new();
-    for StackService { build, spec, .. } in stack.services.iter_mut().filter(|service| is_due(service)) {
-        let Some(build) = build.as_ref() else { continue };
-        if !build.errors.is_empty() {
-            return Err(Failure::Usage(format!("cannot build {}: {}", spec.name, build.errors.join("; "))));
-        }
-        let image = spec.container.image.clone();
-        if dry_run {
-            app.terminal.print_line(&format!("{image} would be built, which may update {}", spec.name))?;
-            continue;
-        }
-        // Services may build one name in different ways. Each then runs its own result.
-        let same = built.get(&with_tag(&image)).filter(|(earlier, _)| earlier == build);
-        let reference = if let Some((_, reference)) = same {
-            String::clone(reference)
-        } else {
-            let platform = platform::choose(&platform::of_nodes(app).await?, &build.platforms)
-                .map_err(|reason| Failure::Failed(format!("cannot build {}: {reason}", spec.name)))?;
-            app.terminal.note(&format!("building {image} for {platform}"));
-            docker::build(app, &image, build, &platform, &stack.secrets).await?;
-            let id = docker::inspect(&image).await.and_then(|found| found.id).unwrap_or_default();
-            Box::pin(push::push_if_changed(app, &stack.name, &image, &id)).await?
-        };
-        image_pins::pin(spec, &reference);
-        built.insert(with_tag(&image), (build.clone(), reference));
-    }
-    stack.pin_built(&built.into_iter().map(|(name, (_, reference))| (name, reference)).collect());
-    Ok(())
 }
 
 /// Pins the images that were not just built. `known` are the stack's deployed services.

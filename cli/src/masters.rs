@@ -19,7 +19,7 @@ use tonic::{Code, Response, Status, transport::Endpoint};
 use tonic_types::StatusExt as _;
 
 use crate::{
-    connection::{ClientCredentials, Connection, expects_encryption, is_socket, last_source},
+    connection::{ClientCredentials, Connection, MasterProblem, expects_encryption, is_socket, last_source},
     failure::{ApiRejection, FailedMasterAttempt, Failure},
 };
 
@@ -165,7 +165,7 @@ impl FailoverClient {
         let Some(address) = self.addresses.get(index) else {
             return Err(FailedMasterAttempt {
                 address: "no address".to_owned(),
-                reason: "no master is configured".to_owned(),
+                reason: "no master is configured".to_owned().into(),
             });
         };
         if let Some(channel) = self.channels.borrow().get(&index) {
@@ -271,8 +271,8 @@ impl FailoverClient {
                                 self.reached.set(true);
                             }
                             search.outcome_unknown |= outcome_unknown && repeat != RetrySafety::Read;
-                            self.fail_over();
-                            (FailedMasterAttempt { address, reason }, pause)
+                            self.fail_over_from(&address);
+                            (FailedMasterAttempt { address, reason: reason.into() }, pause)
                         }
                     }
                 }
@@ -287,7 +287,7 @@ pub struct RequestRetry<'a> {
     masters: &'a FailoverClient,
     repeat: RetrySafety,
     began: Instant,
-    tried: BTreeMap<String, String>,
+    tried: BTreeMap<String, MasterProblem>,
     failures: usize,
     pause: Duration,
     noticed: BTreeSet<String>,

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    path::PathBuf,
 };
 
 use skein_common::{
@@ -13,7 +14,7 @@ use skein_compose::{
     ProjectPath, STACK_LABEL, Stack, StackService,
     stack::image_pins::{ResolveWhen, pinned_name},
 };
-use skein_images::{PackedFiles, WritableMount, pack_files};
+use skein_images::{PackCache, PackedFiles, WritableMount, pack_files};
 use skein_output::text::{bytes, printable};
 use skein_proto::v1::Service;
 use tokio::task;
@@ -30,6 +31,9 @@ use crate::{
 
 /// Docker Desktop lets every user of a container write to a mounted path, whoever owns it.
 const HIDES_OWNERS: bool = cfg!(target_os = "macos");
+/// Below both limits, packing takes no longer than saving a cache.
+const CACHED_FROM_FILES: usize = 100;
+const CACHED_FROM_BYTES: u64 = 1 << 20;
 
 /// Which images are built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,12 +146,36 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
             stack.set_files(&path.name, "");
             continue;
         }
-        let packed = pack(app, stack, &path, deployed.contains(&path.name)).await?;
+        let reference =
+            Box::pin(settle_path(app, stack, &path, deployed.contains(&path.name), sends)).await?;
+        stack.set_files(&path.name, &reference);
+    }
+    Ok(())
+}
+
+/// Returns the reference of the path's content.
+async fn settle_path(
+    app: &App,
+    stack: &Stack,
+    path: &ProjectPath,
+    is_deployed: bool,
+    sends: bool,
+) -> Result<String, Failure> {
+    let (writable, mut reads_all) = (writable(app, stack, path, is_deployed), false);
+    loop {
+        let packed = pack(app, path, writable.clone(), reads_all).await.map_err(|error| {
+            let next = next_step(&error, path, writer(stack, path), is_deployed);
+            Failure::Failed(format!("cannot send {}: {error}\nnext: {next}", path.key))
+        })?;
         let plural = if packed.files == 1 { "" } else { "s" };
         let content = format!("{}: {} file{plural}, {}", path.key, packed.files, bytes(packed.bytes));
         let (reference, result) = if sends {
-            let (image, sent) =
+            let pushed =
                 Box::pin(push::send(app, &stack.name, &path.image_name(), &path.key, packed.image)).await?;
+            let Some((image, sent)) = pushed else {
+                reads_all = true;
+                continue;
+            };
             (image.reference, (sent > 0).then(|| format!("sent {}", bytes(sent))))
         } else {
             let (name, id) = (with_tag(&path.image_name()), packed.image.manifest.config.digest.to_string());
@@ -158,18 +186,40 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
             }
         };
         app.terminal.note(&printable(&format!("{content}; {}", result.as_deref().unwrap_or("unchanged"))));
-        stack.set_files(&path.name, &reference);
+        return Ok(reference);
     }
-    Ok(())
+}
+
+fn cache_directory(app: &App) -> Option<PathBuf> {
+    let variable =
+        |name: &str| app.environment.get(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let base = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")))?;
+    Some(base.join("skein/files"))
 }
 
 async fn pack(
     app: &App,
-    stack: &Stack,
     path: &ProjectPath,
-    is_deployed: bool,
-) -> Result<PackedFiles, Failure> {
-    let (local, mount_points, out) = (path.local.clone(), path.mount_points.clone(), docker::large_file(app));
+    writable: Option<WritableMount>,
+    reads_all: bool,
+) -> io::Result<PackedFiles> {
+    let (local, mount_points) = (path.local.clone(), path.mount_points.clone());
+    let (out, directory) = (docker::large_file(app)?, cache_directory(app));
+    let pack = move || {
+        let mut cache = directory.map(|one| PackCache::open(&one, &local, &mount_points)).unwrap_or_default();
+        if reads_all {
+            cache.clear();
+        }
+        let packed = pack_files(&local, &mount_points, writable.as_ref(), &mut cache, out)?;
+        if packed.files >= CACHED_FROM_FILES || packed.bytes >= CACHED_FROM_BYTES {
+            cache.save();
+        }
+        Ok(packed)
+    };
+    task::spawn_blocking(pack).await?
+}
+
+fn writable(app: &App, stack: &Stack, path: &ProjectPath, is_deployed: bool) -> Option<WritableMount> {
     let writer = writer(stack, path);
     let mut writable = path.holds_data.then(|| WritableMount { project: path.project.clone(), owner: None });
     if let Some((mount, (service, own))) = writable.as_mut().zip(writer).filter(|_| HIDES_OWNERS) {
@@ -182,11 +232,7 @@ async fn pack(
                 )));
         }
     }
-    let pack = move || pack_files(&local, &mount_points, writable.as_ref(), out?);
-    async { task::spawn_blocking(pack).await? }.await.map_err(|error| {
-        let next = next_step(&error, path, writer, is_deployed);
-        Failure::Failed(format!("cannot send {}: {error}\nnext: {next}", path.key))
-    })
+    writable
 }
 
 /// A read-only directory gets its mount points from this checkout, and a file cannot be mounted on a directory.

@@ -13,7 +13,7 @@ use skein_common::{
     NodeId,
     image::{ImageManifest, is_pushed},
 };
-use skein_images::{BlobStore, write_load_archive, write_tag_archive};
+use skein_images::{BlobStore, loaded_layers, write_load_archive};
 use skein_proto::v1::{self, agent_service_client::AgentServiceClient};
 use tokio::{
     sync::{Mutex, mpsc, watch},
@@ -92,13 +92,29 @@ impl ImagePuller {
         }
         let failed = |reason| RuntimeError::Image { image: image.to_owned(), reason };
         let manifest = self.fetch(image).await.map_err(failed)?;
-        // The image may have been built here. Only the classic image store uses this digest as the ID.
-        let id = manifest.config.digest.to_string();
-        let write =
-            if runtime.image_id(&id).await? == Some(id) { write_tag_archive } else { write_load_archive };
+        let images = runtime.images().await.into_iter().flat_map(|store| store.images);
+        let (ids, own) = (images.filter_map(|one| one.id.parse().ok()).collect(), manifest.clone());
+        let loaded =
+            self.with_store(move |store| Ok(loaded_layers(store, &own, &ids))).await.unwrap_or_default();
+        // The engine may lose the omitted layers in the meantime.
+        if loaded > 0 && self.load(runtime, image, manifest.clone(), loaded).await.is_ok() {
+            return Ok(());
+        }
+        self.load(runtime, image, manifest, 0).await
+    }
+
+    async fn load(
+        &self,
+        runtime: &dyn ContainerRuntime,
+        image: &str,
+        manifest: ImageManifest,
+        omitted: usize,
+    ) -> Result<(), RuntimeError> {
+        let failed = |reason| RuntimeError::Image { image: image.to_owned(), reason };
         let ((sender, chunks), reference) = (mpsc::channel(2), image.to_owned());
         let out = BufWriter::with_capacity(BUFFER_BYTES, ChannelWriter(sender));
-        let write = self.with_store(move |store| write(store, &manifest, &reference, out));
+        let write =
+            self.with_store(move |store| write_load_archive(store, &manifest, &reference, omitted, out));
         let load = runtime.load_image(image, ReceiverStream::new(chunks).boxed());
         match timeout(LOAD_LIMIT, async { tokio::join!(write, load) }).await {
             Ok((Err(error), _)) if error.kind() != io::ErrorKind::BrokenPipe => {

@@ -2,15 +2,19 @@
 //!
 //! Invariant: a stream runs one task at a time, and the task is canceled when the leader closes the stream.
 
-use std::{error::Error, sync::Arc};
+use std::{error::Error, io, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use skein_common::image::{ImageBlob, ImageManifest};
 use skein_images::{BlobStatus, BlobStore};
 use skein_proto::v1::{
     self, ServeImageTasksRequest as TaskResult, agent_service_client::AgentServiceClient,
     serve_image_tasks_response::Task,
 };
-use tokio::sync::mpsc;
+use tokio::{
+    sync::{Notify, mpsc},
+    time::{Instant, timeout_at},
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Channel;
@@ -25,6 +29,8 @@ use crate::{
 };
 
 const MAX_STREAMS: usize = 128;
+/// How long a chunk waits for the chunks before it, which a client sends concurrently.
+const REORDER_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) struct ImageTaskServer {
     streams: LeaderStreams,
@@ -35,6 +41,7 @@ pub(crate) struct ImageTaskServer {
 struct TaskRunner {
     runtime: Arc<dyn ContainerRuntime>,
     puller: ImagePuller,
+    written: Arc<Notify>,
 }
 
 impl ImageTaskServer {
@@ -45,7 +52,7 @@ impl ImageTaskServer {
         stop: &CancellationToken,
     ) -> Self {
         let streams = LeaderStreams::new(MAX_STREAMS, tracker.clone(), stop.clone());
-        Self { streams, runner: TaskRunner { runtime: Arc::clone(runtime), puller } }
+        Self { streams, runner: TaskRunner { runtime: Arc::clone(runtime), puller, written: Arc::default() } }
     }
 
     pub(crate) fn start(&self, master: &MasterTarget, start: v1::StartImageTasks) {
@@ -78,7 +85,7 @@ impl TaskRunner {
     }
 
     async fn run(&self, task: Option<Task>) -> Result<TaskResult, Box<dyn Error + Send + Sync>> {
-        let (Self { runtime, puller }, mut result) = (self, TaskResult::default());
+        let (Self { runtime, puller, .. }, mut result) = (self, TaskResult::default());
         match task.ok_or("the agent does not support this task: upgrade it")? {
             Task::Inspect(image) => result.set_origin(match runtime.image_origin(&image).await? {
                 None => v1::ImageOrigin::Unspecified,
@@ -108,7 +115,7 @@ impl TaskRunner {
             }
             Task::WriteBlob(v1::BlobChunk { start, data }) => {
                 let (blob, offset) = start.unwrap_or_default().into_parts()?;
-                result.offset = puller.with_store(move |store| store.write(&blob, offset, &data)).await?;
+                result.offset = self.write(&blob, offset, &data).await?;
             }
             Task::DeleteBlob(blob) => {
                 let blob = ImageBlob::try_from(blob)?;
@@ -120,6 +127,21 @@ impl TaskRunner {
             }
         }
         Ok(result)
+    }
+
+    async fn write(&self, blob: &ImageBlob, offset: u64, data: &Bytes) -> io::Result<u64> {
+        let deadline = Instant::now() + REORDER_WITHIN;
+        loop {
+            let (written, blob, data) = (self.written.notified(), blob.clone(), data.clone());
+            let length = self.puller.with_store(move |store| store.write(&blob, offset, &data)).await?;
+            if length >= offset {
+                self.written.notify_waiters();
+                return Ok(length);
+            }
+            if timeout_at(deadline, written).await.is_err() {
+                return Ok(length);
+            }
+        }
     }
 }
 
@@ -133,4 +155,31 @@ fn to_wire(blobs: &[BlobStatus]) -> Vec<v1::StoredBlob> {
         idle_seconds: one.idle.as_secs(),
     };
     blobs.iter().map(stored).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::NodeId;
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::{connection::LeaderSessionStatus, images::PulledImageTracker, runtime::fake::FakeRuntime};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_chunk_waits_briefly_for_its_predecessor() {
+        let (directory, leader) =
+            (tempfile::tempdir().unwrap(), watch::channel(LeaderSessionStatus::default()).1);
+        let node = NodeId::from_random(1);
+        let puller = ImagePuller::new(PulledImageTracker::default(), Some(directory.path()), node, leader);
+        let runner = TaskRunner { runtime: Arc::new(FakeRuntime::new()), puller, written: Arc::default() };
+        let digest =
+            "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad".parse().unwrap();
+        let blob = ImageBlob { digest, size: 3 };
+        let write = async |millis, offset, data: &'static str| {
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            runner.write(&blob, offset, &data.into()).await.unwrap()
+        };
+        assert_eq!(write(0, 1, "b").await, 0);
+        assert_eq!(tokio::join!(write(0, 2, "c"), write(100, 1, "b"), write(200, 0, "a")), (3, 2, 1));
+    }
 }

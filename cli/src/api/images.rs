@@ -1,13 +1,18 @@
 //! API calls for images.
 
 use skein_proto::v1::{self, image_service_client::ImageServiceClient};
-use tonic::Code;
+use tonic::{Code, codec::CompressionEncoding};
 
 use super::{ApiClient, PAGE, request_id};
 use crate::{connection::Connection, failure::Failure, masters::RetrySafety};
 
 fn images(channel: Connection) -> ImageServiceClient<Connection> {
     ImageServiceClient::new(channel)
+}
+
+/// Every master that stores images accepts compressed requests.
+fn compressing(channel: Connection) -> ImageServiceClient<Connection> {
+    images(channel).send_compressed(CompressionEncoding::Gzip)
 }
 
 impl ApiClient {
@@ -32,8 +37,13 @@ impl ApiClient {
     }
 
     /// Returns the offset of the next chunk.
-    pub async fn write_image_blob(&self, request: v1::WriteImageBlobRequest) -> Result<u64, Failure> {
-        Ok(call!(self, RetrySafety::Resumable, images.write_image_blob(request))?.offset)
+    pub async fn write_image_blob(
+        &self,
+        request: v1::WriteImageBlobRequest,
+        compress: bool,
+    ) -> Result<u64, Failure> {
+        let client = if compress { compressing } else { images };
+        Ok(call!(self, RetrySafety::Resumable, client.write_image_blob(request))?.offset)
     }
 
     pub async fn images(&self, stack: Option<&str>) -> Result<Vec<v1::Image>, Failure> {

@@ -54,6 +54,9 @@ pub struct ComposeArgs {
     dry_run: bool,
     #[arg(long, short, hide = true)]
     version: bool,
+    /// Build at most this many images concurrently [default: 4]
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    parallel: Option<i32>,
     #[command(flatten)]
     _cosmetic: CosmeticArgs,
     #[command(subcommand)]
@@ -67,8 +70,6 @@ struct CosmeticArgs {
     ansi: Option<String>,
     #[arg(long, hide = true, value_parser = ["auto", "tty", "plain", "quiet"])]
     progress: Option<String>,
-    #[arg(long, hide = true, allow_negative_numbers = true)]
-    parallel: Option<i32>,
     #[arg(long, hide = true, aliases = ["all-resources", "no-ansi"])]
     compatibility: bool,
 }
@@ -156,7 +157,8 @@ impl ComposeCommand {
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
-    let ComposeArgs { project: selection, command, dry_run, version, .. } = args;
+    let ComposeArgs { project: selection, command, dry_run, version, parallel, .. } = args;
+    app.parallel_builds.set(parallel);
     let command = match command {
         None if version => ComposeCommand::Version(version::InterfaceVersionArgs::default()),
         None => {

@@ -12,20 +12,39 @@ use std::{
 use skein_common::image::with_tag;
 use skein_compose::{ImageBuild, StackFile};
 use skein_images::{ImageProvenance, SavedImage};
-use tokio::{process::Command, task};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, BufReader},
+    process::Command,
+    task,
+};
 
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Failure, terminal::Terminal};
 
 /// `/tmp` is often in memory, and an image can be larger than that.
 const LARGE_FILES: &str = "/var/tmp";
 
-/// Docker prints its own errors.
-async fn run(command: &mut Command) -> io::Result<()> {
-    let status = command.kill_on_drop(true).status().await.map_err(|error| match error.kind() {
+/// Docker prints its own errors. Lines of piped output start with the label.
+async fn run(command: &mut Command, terminal: &Terminal, label: &str) -> io::Result<()> {
+    let mut child = command.kill_on_drop(true).spawn().map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => io::Error::other("the docker command is not installed on this computer"),
         _ => error,
     })?;
+    tokio::join!(relay(child.stdout.take(), terminal, label), relay(child.stderr.take(), terminal, label));
+    let status = child.wait().await?;
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("docker failed ({status})"))) }
+}
+
+async fn relay(output: Option<impl AsyncRead + Unpin>, terminal: &Terminal, label: &str) -> Option<()> {
+    let mut lines = BufReader::new(output?).split(b'\n');
+    // The line may have the progress bar of a push.
+    let clear = if terminal.err_is_terminal { "\r\x1b[K" } else { "" };
+    loop {
+        let line = lines.next_segment().await.ok()??;
+        let line = String::from_utf8_lossy(&line);
+        // A progress display redraws its line.
+        let last = line.trim_end().rsplit('\r').next().unwrap_or_default();
+        terminal.print_stderr(&format!("{clear}{label} | {last}"));
+    }
 }
 
 /// Flags depend on the versions of the client and the daemon, on plugins and on the environment.
@@ -34,12 +53,14 @@ async fn supports(subcommand: &str, flag: &str) -> bool {
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).split_whitespace().any(|word| word == flag))
 }
 
+/// With a label, the output is shown line by line, so that it can be mixed with that of other builds.
 pub(super) async fn build(
     app: &App,
     image: &str,
     build: &ImageBuild,
     platform: &str,
     secrets: &[StackFile],
+    label: Option<&str>,
 ) -> Result<(), Failure> {
     let built = async {
         let mut command = Command::new("docker");
@@ -51,6 +72,9 @@ pub(super) async fn build(
             command.arg("--load");
         }
         command.stdin(Stdio::null()).stdout(io::stderr());
+        if label.is_some() {
+            command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        }
         if app.terminal.quiet {
             command.arg("--quiet").stdout(Stdio::null());
         }
@@ -67,7 +91,7 @@ pub(super) async fn build(
             command.arg(format!("--secret=id={id},env={variable}"));
             command.env(variable, OsStr::from_bytes(&secret.ok_or_else(undefined)?.spec.content));
         }
-        run(command.args(["--", &build.context])).await
+        run(command.args(["--", &build.context]), &app.terminal, label.unwrap_or_default()).await
     };
     built.await.map_err(|error| Failure::Failed(format!("cannot build {image}: {error}")))
 }
@@ -95,7 +119,7 @@ async fn export(app: &App, image: &str, platforms: &BTreeSet<String>) -> io::Res
         let (file, mut command) = (large_file(app)?, Command::new("docker"));
         // Without a tag, Docker would export all tags.
         command.arg("save").args(flag).args(["--", &with_tag(image)]);
-        run(command.stdout(file.try_clone()?).stderr(errors)).await.map(|()| file)
+        run(command.stdout(file.try_clone()?).stderr(errors), &app.terminal, "").await.map(|()| file)
     };
     for platform in platforms {
         // Fails immediately if the image has no such variant, or Docker is older than version 28.
@@ -104,6 +128,21 @@ async fn export(app: &App, image: &str, platforms: &BTreeSet<String>) -> io::Res
         }
     }
     attempt(None, Stdio::inherit()).await
+}
+
+/// Exports the image, unless its layers can be read individually from Docker's directory.
+pub(super) async fn open(
+    app: &App,
+    image: &str,
+    local: Option<ImageProvenance>,
+    platforms: &BTreeSet<String>,
+) -> Result<SavedImage, Failure> {
+    if let Some((local, file)) = local.zip(large_file(app).ok())
+        && let Ok(Ok(found)) = task::spawn_blocking(move || SavedImage::in_engine(&local, file)).await
+    {
+        return Ok(found);
+    }
+    save(app, image, platforms).await
 }
 
 pub(super) async fn save(

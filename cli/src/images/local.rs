@@ -148,7 +148,8 @@ pub async fn offer(
         decline("it might replace the registry's image");
         return Ok(None);
     }
-    if let Some(reference) = push::unchanged(app, stack, name, &local.id.unwrap_or_default()).await {
+    if let Some(reference) = push::unchanged(app, stack, name, local.id.as_deref().unwrap_or_default()).await
+    {
         return Ok(Some(reference));
     }
     let mut platforms = platform::of_eligible(&app.api.nodes().await?, &service.placement.constraints);
@@ -159,7 +160,7 @@ pub async fn offer(
         platforms = [current.platform].into();
     }
     // Only the export shows which variants the containerd image store has.
-    let saved = docker::save(app, name, &platforms).await?;
+    let saved = docker::open(app, name, Some(local), &platforms).await?;
     if !platforms.contains(&saved.manifest.platform) {
         decline(&format!("the nodes of {} do not run {}", service.name, saved.manifest.platform));
         return Ok(None);

@@ -2,14 +2,19 @@
 //!
 //! Invariant: the cluster reports what is missing, so a retry and a second run resume in the same way.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use skein_images::SavedImage;
+use futures_util::{StreamExt as _, stream::FuturesOrdered};
+use skein_common::image::{CHUNK_BYTES, ImageBlob, with_tag};
+use skein_images::{ImageProvenance, SavedImage};
 use skein_output::text::bytes;
 use skein_proto::v1;
-use tokio::time::sleep;
+use tokio::{task, time::sleep};
 
-use super::{docker, platform};
+use super::{docker, platform, upload_pace::UploadPace};
 use crate::{app::App, failure::Failure, meter::ProgressMeter};
 
 /// After a node has failed, the cluster chooses another one.
@@ -19,21 +24,24 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 struct ImagePush<'a> {
     app: &'a App,
     label: &'a str,
-    saved: SavedImage,
+    saved: Arc<SavedImage>,
     request: v1::PushImageRequest,
     meter: ProgressMeter<'a>,
+    pace: UploadPace,
     sent: u64,
 }
 
-/// Returns the reference of the local image with this `id`. Exporting an image takes seconds, so that is skipped if the
+/// Returns the reference of the local image. Exporting an image takes seconds, so that is skipped if the
 /// stack already runs it. The IDs of the containerd image store never match.
 ///
 /// # Errors
 /// As [`push`].
-pub async fn push_if_changed(app: &App, stack: &str, name: &str, id: &str) -> Result<String, Failure> {
-    match unchanged(app, stack, name, id).await {
+pub async fn push_if_changed(app: &App, stack: &str, name: &str) -> Result<String, Failure> {
+    let local = docker::inspect(&with_tag(name)).await;
+    let id = local.as_ref().and_then(|local| local.id.clone()).unwrap_or_default();
+    match unchanged(app, stack, name, &id).await {
         Some(reference) => Ok(reference),
-        None => Ok(push(app, stack, name).await?.reference),
+        None => Ok(push_local(app, stack, name, local).await?.reference),
     }
 }
 
@@ -62,8 +70,17 @@ pub(super) async fn unchanged(app: &App, stack: &str, name: &str, id: &str) -> O
 /// # Errors
 /// When Docker does not have the image, or the cluster cannot store it.
 pub async fn push(app: &App, stack: &str, name: &str) -> Result<v1::Image, Failure> {
+    push_local(app, stack, name, docker::inspect(&with_tag(name)).await).await
+}
+
+async fn push_local(
+    app: &App,
+    stack: &str,
+    name: &str,
+    local: Option<ImageProvenance>,
+) -> Result<v1::Image, Failure> {
     let platforms = platform::of_nodes(app).await?;
-    let saved = docker::save(app, name, &platforms).await?;
+    let saved = Box::pin(docker::open(app, name, local, &platforms)).await?;
     let built_for = &saved.manifest.platform;
     if let Some(other) = platforms.first().filter(|_| !platforms.contains(built_for)) {
         app.terminal.print_stderr(&format!(
@@ -77,16 +94,23 @@ pub(super) async fn push_saved(
     app: &App,
     stack: &str,
     name: &str,
-    saved: SavedImage,
+    mut saved: SavedImage,
 ) -> Result<v1::Image, Failure> {
-    let (image, sent) = send(app, stack, name, name, saved).await?;
+    let platforms = [saved.manifest.platform.clone()].into();
+    let (image, sent) = loop {
+        match Box::pin(send(app, stack, name, name, saved)).await? {
+            Some(result) => break result,
+            None => saved = Box::pin(docker::save(app, name, &platforms)).await?,
+        }
+    };
     let (sent, size) = (bytes(sent), bytes(image.size_bytes));
     let only = if image.nodes.len() == 1 { "only " } else { "" };
     app.terminal.note(&format!("{name}: sent {sent} of {size}; stored {only}on {}", image.nodes.join(", ")));
     Ok(image)
 }
 
-/// Also returns the number of bytes that were sent. `label` is the name in messages.
+/// Also returns the number of bytes that were sent. `label` is the name in messages. `None` = the cluster lacks a
+/// layer that `saved` has skipped.
 ///
 /// # Errors
 /// When the cluster cannot store it.
@@ -96,11 +120,11 @@ pub async fn send(
     name: &str,
     label: &str,
     saved: SavedImage,
-) -> Result<(v1::Image, u64), Failure> {
+) -> Result<Option<(v1::Image, u64)>, Failure> {
     let manifest = Some((&saved.manifest).into());
     let request = v1::PushImageRequest { stack: stack.to_owned(), name: name.to_owned(), manifest };
-    let mut push =
-        ImagePush { app, label, saved, request, meter: ProgressMeter::new(&app.terminal), sent: 0 };
+    let (meter, pace) = (ProgressMeter::new(&app.terminal), UploadPace::new());
+    let mut push = ImagePush { app, label, saved: Arc::new(saved), request, meter, pace, sent: 0 };
     app.on_interrupt(format!("run the command again to resume the push of {label}"));
     let mut retries = 0;
     let image = loop {
@@ -117,49 +141,82 @@ pub async fn send(
         }
     };
     app.on_interrupt(String::new());
-    Ok((image, push.sent))
+    Ok(image.map(|image| (image, push.sent)))
 }
 
 impl ImagePush<'_> {
-    async fn attempt(&mut self) -> Result<v1::Image, Failure> {
+    async fn attempt(&mut self) -> Result<Option<v1::Image>, Failure> {
         let mut copy = None;
         loop {
             let step = self.app.api.push_image(&self.request).await?;
-            if let Some(image) = step.image {
-                return Ok(image);
+            if step.image.is_some() {
+                return Ok(step.image);
             }
             if step.missing.is_empty() {
                 let (total, began) = *copy.get_or_insert_with(|| (step.uncopied_bytes, Instant::now()));
                 let done = total.saturating_sub(step.uncopied_bytes);
                 self.meter.show_bar("copying to a second node", done, total, began.elapsed());
             } else {
-                self.upload(step).await?;
+                let missing: Result<Vec<_>, _> =
+                    step.missing.into_iter().map(v1::BlobOffset::into_parts).collect();
+                let missing = missing.map_err(|error| self.failed(&error))?;
+                let own = self.saved.manifest.blobs();
+                if let Some((blob, _)) = missing.iter().find(|(blob, _)| !own.contains(blob)) {
+                    return Err(
+                        self.failed(&format!("the cluster asks for the unknown blob {}", blob.digest))
+                    );
+                }
+                let (saved, blobs) = (Arc::clone(&self.saved), missing.clone());
+                let provided =
+                    task::spawn_blocking(move || blobs.iter().all(|(blob, _)| saved.provide(blob)));
+                if !provided.await.map_err(|error| self.failed(&error))? {
+                    return Ok(None);
+                }
+                self.upload(&step.node_id, &missing).await?;
                 self.meter.clear();
             }
         }
     }
 
-    async fn upload(&mut self, step: v1::PushImageResponse) -> Result<(), Failure> {
-        let (stack, name) = (&self.request.stack, self.label);
-        let failed = |error: &dyn std::error::Error| Failure::Failed(format!("cannot push {name}: {error}"));
-        let missing: Result<Vec<_>, _> = step.missing.into_iter().map(v1::BlobOffset::into_parts).collect();
-        let missing = missing.map_err(|error| failed(&error))?;
+    fn failed(&self, error: &dyn std::fmt::Display) -> Failure {
+        Failure::Failed(format!("cannot push {}: {error}", self.label))
+    }
+
+    /// Returns early if the node is at another position than expected, so that the caller asks what is missing.
+    async fn upload(&mut self, node: &str, missing: &[(ImageBlob, u64)]) -> Result<(), Failure> {
         let total = missing.iter().map(|(blob, offset)| blob.size - offset).sum();
-        let (label, began, before) = (format!("sending {name}"), Instant::now(), self.sent);
-        for (blob, mut offset) in missing {
-            while offset < blob.size {
-                let data = self.saved.read(&blob, offset).map_err(|error| failed(&error))?;
-                self.sent += data.len() as u64;
-                let chunk = Some(v1::BlobChunk {
-                    start: Some(v1::BlobOffset::new(&blob, offset)),
-                    data: data.into(),
+        let (label, began, before) = (format!("sending {}", self.label), Instant::now(), self.sent);
+        let mut chunks = missing.iter().flat_map(|(blob, start)| {
+            (*start..blob.size).step_by(CHUNK_BYTES).map(move |offset| (blob, offset))
+        });
+        let (api, mut in_flight) = (&self.app.api, FuturesOrdered::new());
+        loop {
+            for (blob, offset) in chunks.by_ref().take(self.pace.in_flight().saturating_sub(in_flight.len()))
+            {
+                let data = self.saved.read(blob, offset).map_err(|error| self.failed(&error))?;
+                let (sent, range) = (self.pace.start(&data), offset..offset + data.len() as u64);
+                let chunk =
+                    v1::BlobChunk { start: Some(v1::BlobOffset::new(blob, offset)), data: data.into() };
+                let (stack, node_id) = (self.request.stack.clone(), node.to_owned());
+                let request = v1::WriteImageBlobRequest { stack, node_id, chunk: Some(chunk) };
+                in_flight.push_back(async move {
+                    let began = Instant::now();
+                    let stored = api.write_image_blob(request, sent.is_compressed).await;
+                    (stored, range, sent, began.elapsed())
                 });
-                let request =
-                    v1::WriteImageBlobRequest { stack: stack.clone(), node_id: step.node_id.clone(), chunk };
-                offset = self.app.api.write_image_blob(request).await?;
-                self.meter.show_bar(&label, self.sent - before, total, began.elapsed());
+            }
+            let Some((stored, range, sent, elapsed)) = in_flight.next().await else { return Ok(()) };
+            let stored = stored?;
+            if stored < range.end {
+                self.pace.chunk_was_ignored();
+                return Ok(());
+            }
+            self.pace.finish(sent, elapsed);
+            self.sent += range.end - range.start;
+            self.meter.show_bar(&label, self.sent - before, total, began.elapsed());
+            if stored > range.end {
+                return Ok(());
             }
         }
-        Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fs::File, io, ops::Range, os::unix::fs::FileExt as _};
 
-use ring::digest::{Context, SHA256};
+use ring::digest::{Context, SHA256, digest};
 use skein_common::image::{BlobDigest, CHUNK_BYTES};
 
 /// Reads the first chunk of the range.
@@ -11,6 +11,10 @@ pub(crate) fn read_chunk(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> 
     let mut chunk = vec![0; left.min(CHUNK_BYTES)];
     file.read_exact_at(&mut chunk, range.start)?;
     Ok(chunk)
+}
+
+pub(crate) fn digest_of_bytes(bytes: &[u8]) -> io::Result<BlobDigest> {
+    digest(&SHA256, bytes).as_ref().try_into().map(BlobDigest::from_hash).map_err(io::Error::other)
 }
 
 pub(crate) fn digest_of(file: &File, range: Range<u64>) -> io::Result<BlobDigest> {

@@ -6,8 +6,11 @@
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only nodes unpack files"))]
 
 mod digest;
+mod engine_store;
 mod ignore_rules;
+mod image_config;
 mod load_archive;
+mod pack_cache;
 mod packed_files;
 mod provenance;
 mod saved_image;
@@ -18,7 +21,8 @@ mod tests;
 #[cfg(target_os = "linux")]
 mod unpacked_files;
 
-pub use load_archive::{write_load_archive, write_tag_archive};
+pub use load_archive::{loaded_layers, write_load_archive};
+pub use pack_cache::PackCache;
 pub use packed_files::{MAX_PROJECT_BYTES, PackedFiles, VOLUME_RECORD, WritableMount, pack_files};
 pub use provenance::ImageProvenance;
 pub use saved_image::SavedImage;

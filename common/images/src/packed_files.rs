@@ -19,6 +19,7 @@ use tar::{EntryType, Header};
 use crate::{
     digest::{digest_of, read_chunk},
     ignore_rules::IgnoreRules,
+    pack_cache::PackCache,
     saved_image::SavedImage,
 };
 
@@ -102,8 +103,8 @@ fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Writes the layers to `out`. The directories in `mount_points` are packed without their content. Sockets, pipes and
-/// devices are skipped.
+/// Writes the layers that are not in the cache to `out`. The directories in `mount_points` are packed without their
+/// content. Sockets, pipes and devices are skipped.
 ///
 /// # Errors
 /// When a file cannot be read, or a limit is exceeded.
@@ -111,6 +112,7 @@ pub fn pack_files(
     root: &Path,
     mount_points: &[PathBuf],
     writable: Option<&WritableMount>,
+    cache: &mut PackCache,
     mut out: File,
 ) -> io::Result<PackedFiles> {
     let entries = list(root, mount_points)?;
@@ -121,16 +123,17 @@ pub fn pack_files(
         starts.insert(blob.clone(), start);
         io::Result::Ok(blob)
     };
-    for paths in distribute(&entries) {
-        let start = out.stream_position()?;
-        let mut archive = tar::Builder::new(BufWriter::new(&out));
-        for path in paths {
-            let source = join(root, path);
-            append(&mut archive, &source, &join(ROOT.as_ref(), path), entries[path].as_ref())
-                .map_err(at(&source))?;
-        }
-        archive.into_inner()?.flush()?;
-        layers.push(finish(&out, start)?);
+    for layer in distribute(&entries) {
+        layers.push(cache.layer(&layer, || {
+            let start = (&out).stream_position()?;
+            let mut archive = tar::Builder::new(BufWriter::new(&out));
+            for (path, metadata) in &layer {
+                let source = join(root, path);
+                append(&mut archive, &source, &join(ROOT.as_ref(), path), *metadata).map_err(at(&source))?;
+            }
+            archive.into_inner()?.flush()?;
+            finish(&out, start)
+        })?);
     }
     // Viewers see the digest of the configuration, so it must not lead to the layers.
     let start = out.stream_position()?;
@@ -145,7 +148,7 @@ pub fn pack_files(
     }
     let manifest = ImageManifest { config, layers, platform: FILES_PLATFORM.to_owned() };
     Ok(PackedFiles {
-        image: SavedImage { manifest, file: out, starts },
+        image: SavedImage::new(manifest, out, starts),
         files: entries.values().flatten().filter(|one| one.is_file()).count(),
         bytes: entries.values().map(|one| size(one.as_ref())).sum(),
     })
@@ -190,19 +193,21 @@ fn list(root: &Path, mount_points: &[PathBuf]) -> io::Result<Entries> {
 }
 
 /// A small file's layer follows from its name, so it does not depend on the other files until their size doubles.
-fn distribute(entries: &Entries) -> Vec<Vec<&PathBuf>> {
-    let size = |path: &PathBuf| size(entries[path].as_ref());
-    let mut large: Vec<_> = entries.keys().filter(|path| size(path) > LAYER_BYTES).collect();
-    large.sort_by_key(|path| std::cmp::Reverse(size(path)));
+fn distribute(entries: &Entries) -> Vec<Vec<(&Path, Option<&Metadata>)>> {
+    let all = || entries.iter().map(|(path, found)| (path.as_path(), found.as_ref()));
+    let mut large: Vec<_> = all().filter(|(_, found)| size(*found) > LAYER_BYTES).collect();
+    large.sort_by_key(|(_, found)| std::cmp::Reverse(size(*found)));
     large.truncate(MAX_LAYERS - 1);
-    let small = || entries.keys().filter(|path| !large.contains(path));
-    let wanted = small().map(|path| size(path) + 512).sum::<u64>() / LAYER_BYTES;
+    let small = || {
+        all().filter(|(path, found)| size(*found) <= LAYER_BYTES || large.iter().all(|one| one.0 != *path))
+    };
+    let wanted = small().map(|(_, found)| size(found) + 512).sum::<u64>() / LAYER_BYTES;
     let count = usize::try_from(wanted).unwrap_or(MAX_LAYERS).next_power_of_two().min(MAX_LAYERS);
     let mut layers = vec![Vec::new(); count];
-    for path in small() {
-        layers[usize::from(digest(&SHA256, path.as_os_str().as_bytes()).as_ref()[0]) % count].push(path);
+    for entry @ (path, _) in small() {
+        layers[usize::from(digest(&SHA256, path.as_os_str().as_bytes()).as_ref()[0]) % count].push(entry);
     }
-    layers.extend(large.iter().map(|path| vec![*path]));
+    layers.extend(large.iter().map(|entry| vec![*entry]));
     layers
 }
 

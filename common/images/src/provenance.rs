@@ -1,5 +1,7 @@
 //! Determines from Docker's description of an image whether it came from a registry.
 
+use std::path::Path;
+
 use serde::{Deserialize, de::IgnoredAny};
 
 /// The fields of `docker image inspect` that identify an image and its source.
@@ -10,6 +12,7 @@ pub struct ImageProvenance {
     repo_digests: Option<Vec<String>>,
     /// Reported by the containerd image store since API 1.53.
     identity: Option<Identity>,
+    graph_driver: Option<serde_json::Value>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -26,6 +29,11 @@ struct PullIdentity {
 }
 
 impl ImageProvenance {
+    /// Docker's data directory, if it uses the classic image store. An image's files are in `overlay2/ID/diff`.
+    pub(crate) fn engine_directory(&self) -> Option<&Path> {
+        Path::new(self.graph_driver.as_ref()?.pointer("/Data/UpperDir")?.as_str()?).ancestors().nth(3)
+    }
+
     /// Whether the image was pulled from or pushed to the repository of this `NAME:TAG`; `None` = unknown.
     ///
     /// The classic store records a digest only after a pull or a push. The containerd store reports the ID as the digest

@@ -1,24 +1,33 @@
-//! Reads an archive of `docker save` in place. Every version of Docker writes `manifest.json`, also in an OCI layout.
+//! An image that is ready to be sent. An archive of `docker save` is read in place; every version of Docker writes
+//! `manifest.json`, also in an OCI layout.
 
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, Seek as _},
+    io::{self, BufWriter, Seek as _, SeekFrom},
     ops::Range,
     os::unix::fs::FileExt as _,
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
-use skein_common::image::{ImageBlob, ImageManifest, MAX_CONFIG_BYTES};
+use skein_common::image::{BlobDigest, ImageBlob, ImageManifest, MAX_CONFIG_BYTES};
 
-use crate::digest::{digest_of, read_chunk};
+use crate::{
+    digest::{digest_of, read_chunk},
+    engine_store::{EngineImage, EngineLayer},
+    image_config::ImageConfig,
+    provenance::ImageProvenance,
+};
 
 #[derive(Debug)]
 pub struct SavedImage {
     pub manifest: ImageManifest,
-    pub(crate) file: File,
-    /// Where each blob starts in the file.
-    pub(crate) starts: BTreeMap<ImageBlob, u64>,
+    file: File,
+    /// Where each blob starts in the file. Layers that the cluster probably has can be absent.
+    starts: Mutex<BTreeMap<ImageBlob, u64>>,
+    /// The layers that are added to the file on demand.
+    in_engine: BTreeMap<ImageBlob, EngineLayer>,
 }
 
 #[derive(Deserialize)]
@@ -28,43 +37,81 @@ struct ManifestEntry {
     layers: Option<Vec<String>>,
 }
 
-#[derive(Deserialize)]
-struct ImageConfig {
-    os: String,
-    architecture: String,
-}
-
 impl SavedImage {
+    pub(crate) fn new(manifest: ImageManifest, file: File, starts: BTreeMap<ImageBlob, u64>) -> Self {
+        Self { manifest, file, starts: Mutex::new(starts), in_engine: BTreeMap::new() }
+    }
+
+    /// Describes an image without exporting it. `file` is empty, and receives the blobs.
+    ///
+    /// # Errors
+    /// When Docker does not use the classic image store, or this user cannot read its files.
+    pub fn in_engine(local: &ImageProvenance, file: File) -> io::Result<Self> {
+        let digest = local.id.as_ref().and_then(|id| id.parse::<BlobDigest>().ok());
+        let (root, digest) = local.engine_directory().zip(digest).ok_or(io::ErrorKind::Unsupported)?;
+        let EngineImage { config, platform, layers } = EngineImage::read(root, &digest)?;
+        file.write_all_at(&config, 0)?;
+        let config = ImageBlob { digest, size: config.len() as u64 };
+        let starts = Mutex::new([(config.clone(), 0)].into());
+        let blobs = layers.iter().map(|(blob, _)| blob.clone()).collect();
+        let manifest = ImageManifest { config, layers: blobs, platform };
+        Ok(Self { manifest, file, starts, in_engine: layers.into_iter().collect() })
+    }
+
     /// # Errors
     /// When the archive does not contain exactly one complete image.
     pub fn open(file: File) -> io::Result<Self> {
         let entries = entries(&file)?;
+        let length = file.metadata()?.len();
         let find = |path: &str| {
-            entries.get(path).cloned().ok_or_else(|| io::Error::other(format!("the archive lacks {path:?}")))
+            let complete = entries.get(path).filter(|range| range.end <= length);
+            complete.cloned().ok_or_else(|| io::Error::other(format!("the archive lacks {path:?}")))
         };
         let [entry]: [ManifestEntry; 1] = read_json(&file, find("manifest.json")?)?;
-        let ImageConfig { os, architecture } = read_json(&file, find(&entry.config)?)?;
-        let mut starts = BTreeMap::new();
-        let mut blob = |path: &String| {
+        let config: ImageConfig = read_json(&file, find(&entry.config)?)?;
+        let (mut starts, uncompressed) = (BTreeMap::new(), config.layers().unwrap_or_default());
+        // A node verifies what it receives, so the digests that Docker states need not be computed here.
+        let mut blob = |path: &str, uncompressed: Option<&BlobDigest>| {
             let range = find(path)?;
-            let blob = ImageBlob { digest: digest_of(&file, range.clone())?, size: range.end - range.start };
+            let stated = match path.strip_prefix("blobs/sha256/") {
+                Some(hex) => format!("sha256:{hex}").parse().ok(),
+                None => uncompressed.filter(|_| path.ends_with("/layer.tar")).cloned(),
+            };
+            let digest = stated.map_or_else(|| digest_of(&file, range.clone()), Ok)?;
+            let blob = ImageBlob { digest, size: range.end - range.start };
             starts.insert(blob.clone(), range.start);
             io::Result::Ok(blob)
         };
-        let manifest = ImageManifest {
-            config: blob(&entry.config)?,
-            layers: entry.layers.iter().flatten().map(blob).collect::<io::Result<_>>()?,
-            platform: format!("{os}/{architecture}"),
+        let layers = entry.layers.iter().flatten().enumerate();
+        let layers = layers.map(|(index, path)| blob(path, uncompressed.get(index)));
+        let layers = layers.collect::<io::Result<_>>()?;
+        let manifest =
+            ImageManifest { config: blob(&entry.config, None)?, layers, platform: config.platform() };
+        Ok(Self::new(manifest, file, starts))
+    }
+
+    /// Makes a blob readable. `false` = it was skipped, and the image must be exported or packed completely.
+    #[must_use]
+    pub fn provide(&self, blob: &ImageBlob) -> bool {
+        let mut starts = self.starts.lock();
+        let append = |layer: &EngineLayer| {
+            let mut file = &self.file;
+            let start = file.seek(SeekFrom::End(0)).ok()?;
+            layer.write(BufWriter::new(file)).ok()?;
+            let end = file.stream_position().ok()?;
+            (end - start == blob.size && digest_of(file, start..end).ok()? == blob.digest).then_some(start)
         };
-        Ok(Self { manifest, file, starts })
+        let start = starts.get(blob).copied().or_else(|| self.in_engine.get(blob).and_then(append));
+        starts.extend(start.map(|start| (blob.clone(), start)));
+        start.is_some()
     }
 
     /// Reads one chunk.
     ///
     /// # Errors
-    /// When the blob is not part of the image.
+    /// When the blob has not been provided.
     pub fn read(&self, blob: &ImageBlob, offset: u64) -> io::Result<Vec<u8>> {
-        let start = self.starts.get(blob).ok_or(io::ErrorKind::NotFound)?;
+        let start = *self.starts.lock().get(blob).ok_or(io::ErrorKind::NotFound)?;
         read_chunk(&self.file, start.saturating_add(offset)..start + blob.size)
     }
 }

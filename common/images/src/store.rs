@@ -17,6 +17,8 @@ use skein_common::image::ImageBlob;
 use crate::digest::{digest_of, read_chunk};
 
 const PARTIAL: &str = ".partial";
+/// A file with what has been derived from a blob's content.
+const INDEX: &str = ".index";
 /// Blobs leave a tenth of the file system free, or this much on a large one.
 const MAX_RESERVE_BYTES: u64 = 5 << 30;
 
@@ -136,6 +138,19 @@ impl BlobStore {
             .ok_or_else(|| io::Error::other(format!("blob {} is missing", blob.digest)))
     }
 
+    /// An index is not synced, so its reader must detect corruption.
+    pub(crate) fn read_index(&self, blob: &ImageBlob) -> Option<Vec<u8>> {
+        fs::read(self.path(blob, INDEX)).ok()
+    }
+
+    /// A failure is ignored, because the index can be derived again.
+    pub(crate) fn write_index(&self, blob: &ImageBlob, index: &[u8]) {
+        let _lock = self.lock(blob);
+        if self.path(blob, "").exists() {
+            let _ = fs::write(self.path(blob, INDEX), index);
+        }
+    }
+
     /// # Errors
     /// When the blob is not complete.
     pub fn read(&self, blob: &ImageBlob, offset: u64) -> io::Result<Vec<u8>> {
@@ -155,6 +170,7 @@ impl BlobStore {
         if digest_of(&file, 0..file.metadata()?.len())? == blob.digest {
             return Ok(());
         }
+        if_exists(fs::remove_file(self.path(blob, INDEX)))?;
         fs::remove_file(path)?;
         Err(io::Error::other(format!("blob {} does not match its digest and was discarded", blob.digest)))
     }
@@ -163,7 +179,7 @@ impl BlobStore {
     /// When a file exists and cannot be removed.
     pub fn delete(&self, blob: &ImageBlob) -> io::Result<()> {
         let _lock = self.lock(blob);
-        ["", PARTIAL]
+        [INDEX, "", PARTIAL]
             .iter()
             .try_for_each(|suffix| if_exists(fs::remove_file(self.path(blob, suffix))).map(drop))
     }

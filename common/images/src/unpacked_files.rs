@@ -168,11 +168,15 @@ impl ProjectCopy {
             }
             _ => content.clone(),
         };
+        let has_unsynced_files =
+            record.reference.is_none() && root.exists() && (is_file(&root) || !is_empty(&root)?);
         if manifest.is_none() && !root.exists() {
             fs::create_dir(&root)?;
         }
-        let update = Update { store, version, root, removed: removed_files::new_directory(&content, now()) };
+        let removed = removed_files::new_directory(&content, now());
+        let update = Update { store, version, root, removed, has_unsynced_files };
         let mut plan = update.plan(record)?;
+        update.version.verify(store, plan.record.pending.iter().map(|(path, _)| path))?;
         if plan.holds_data {
             File::create(content.with_file_name(HOLDS_DATA))?;
         }

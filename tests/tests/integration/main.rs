@@ -21,3 +21,4 @@ mod reflection;
 mod rollouts;
 mod service;
 mod tidy;
+mod transfers;

@@ -161,6 +161,16 @@ impl<'a> Place<'a> {
         Ok(at::renameat(directory, partial, directory, self.name)?)
     }
 
+    /// Makes the file or directory and its name durable, or the absence of that name. `false` = it cannot be opened.
+    pub fn sync(&self) -> io::Result<bool> {
+        if matches!(self.kind(), Some(EntryKind::File | EntryKind::Directory)) {
+            let Ok(file) = open_in(&self.directory, self.name, OFlags::RDONLY) else { return Ok(false) };
+            at::fsync(file)?;
+        }
+        at::fsync(&self.directory)?;
+        Ok(true)
+    }
+
     pub fn set_time(&self, seconds: Option<i64>) -> io::Result<()> {
         set_time(&self.directory, self.name, seconds, 0)
     }

@@ -14,7 +14,7 @@ use super::{
     removed_files::{KEPT_FOR, MAX_REMOVED_BYTES},
     *,
 };
-use crate::{MAX_PROJECT_BYTES, WritableMount, pack_files};
+use crate::{MAX_PROJECT_BYTES, PackCache, WritableMount, pack_files};
 
 /// The checkout's directory `project` is mounted, and `node` is the content of its volume.
 struct Test {
@@ -27,7 +27,7 @@ struct Test {
 
 impl Test {
     fn new() -> Self {
-        // Every update syncs the file system.
+        // An update can sync the file system.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let path = |name| folder.path().join(name);
         ["project", "node", "agent"].into_iter().for_each(|name| fs::create_dir(path(name)).unwrap());
@@ -113,7 +113,10 @@ impl Test {
     fn push(&mut self, checkout: &str) -> Option<ImageManifest> {
         let mount = WritableMount { project: self.folder.path().to_owned(), owner: self.owner };
         let root = Some(self.path(checkout)).filter(|root| root.exists())?;
-        let image = pack_files(&root, &[], Some(&mount), tempfile::tempfile().unwrap()).unwrap().image;
+        let image =
+            pack_files(&root, &[], Some(&mount), &mut PackCache::default(), tempfile::tempfile().unwrap())
+                .unwrap()
+                .image;
         self.sent = 0;
         for mut status in self.store.find(image.manifest.blobs()).unwrap() {
             self.sent += status.blob.size - status.length;
@@ -386,10 +389,70 @@ fn an_edit_sends_a_small_part_and_a_touch_changes_nothing() {
 }
 
 #[test]
+fn a_known_layer_is_read_only_for_its_changed_files_and_never_unverified() {
+    let mut test = Test::new();
+    test.write("project/large", vec![b'a'; 1 << 20]);
+    test.write("project/small", "1");
+    test.deploy();
+    test.write("project/small", "2");
+    let manifest = test.push("project").unwrap();
+    let large = &manifest.layers[1];
+    let blob = format!("blobs/{}-{}", large.digest.hex(), large.size);
+    test.write(&blob, vec![0; usize::try_from(large.size).unwrap()]);
+    test.apply(Some(&manifest));
+    assert_eq!(test.tree("node"), test.tree("project"));
+
+    let copy = ProjectCopy { directory: test.path("agent"), volume: None };
+    let error = copy.update(&test.store, "reference", Some(&manifest)).unwrap_err();
+    assert!(error.to_string().contains("does not match its digest"), "{error}");
+    assert!(!test.path("agent/content").exists() && !test.path(&format!("{blob}.index")).exists());
+}
+
+#[test]
+fn a_corrupt_index_is_replaced() {
+    let mut test = Test::new();
+    test.fill("project", "a=1");
+    let manifest = test.push("project").unwrap();
+    for index in [&b""[..], b"SKEINIDX and other bytes"] {
+        test.store.write_index(&manifest.layers[0], index);
+        test.apply(Some(&manifest));
+        assert_eq!(test.on_node(), "a=1");
+        assert_ne!(test.store.read_index(&manifest.layers[0]).unwrap(), index);
+    }
+    manifest.blobs().into_iter().for_each(|blob| test.store.delete(blob).unwrap());
+    assert_eq!(fs::read_dir(test.path("blobs")).unwrap().count(), 0);
+}
+
+#[test]
+fn the_file_system_is_synced_only_after_many_changes_or_an_interruption() {
+    let mut test = Test::new();
+    let many: String = (0..200).map(|number| format!("{number}=1 ")).collect();
+    for (files, is_individual) in [("a=1 b/c=1 d=1", true), ("a=2 b/c=1", true), (many.as_str(), false)] {
+        test.remove("project");
+        test.fill("project", files);
+        let manifest = test.push("project");
+        for expected in [is_individual, false] {
+            let (update, mut record) = test.copy.begin(&test.store, manifest.as_ref()).unwrap();
+            let changes = record.pending.clone();
+            update.run(&mut record).unwrap();
+            assert_eq!(update.sync_individually(&changes).unwrap(), expected, "{files}");
+        }
+        test.apply(manifest.as_ref());
+    }
+}
+
+#[test]
 fn a_directory_above_the_limit_is_rejected_before_it_is_read() {
     let test = Test::new();
     File::create(test.path("project/sparse")).unwrap().set_len(MAX_PROJECT_BYTES + 1).unwrap();
-    let error = pack_files(&test.path("project"), &[], None, tempfile::tempfile().unwrap()).unwrap_err();
+    let error = pack_files(
+        &test.path("project"),
+        &[],
+        None,
+        &mut PackCache::default(),
+        tempfile::tempfile().unwrap(),
+    )
+    .unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
 }
 

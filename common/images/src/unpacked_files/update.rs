@@ -1,10 +1,11 @@
 //! Carries out the changes of a plan.
 //!
 //! Invariant: the record lists the changes before the first is made, so that after a crash none of them is taken for a
-//! container's.
+//! container's. It records them as done only when they are durable.
 
 use std::{
-    ffi::OsStr,
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
     fs::{self, File},
     io,
     os::unix::fs::MetadataExt as _,
@@ -20,12 +21,17 @@ use super::{
 };
 use crate::{packed_files::ROOT, store::BlobStore};
 
+/// More files are synced together with their file system, which is faster unless other programs write much.
+const MAX_SYNCED_FILES: usize = 128;
+
 pub(super) struct Update<'a> {
     pub store: &'a BlobStore,
     pub version: Version<'a>,
     pub root: PathBuf,
     /// Where removed files go.
     pub removed: PathBuf,
+    /// Whether the copy has files from an interrupted update or a restore, which may not be durable yet.
+    pub has_unsynced_files: bool,
 }
 
 impl Update<'_> {
@@ -150,6 +156,37 @@ impl Update<'_> {
         let is_settled =
             |path: &_| self.version.entries.contains_key(path) && !record.disputed.contains_key(path);
         record.mixed.retain(|path| record.files.contains_key(path) && !is_settled(path));
-        Ok(rustix::fs::syncfs(File::open(self.root.parent().unwrap_or(&self.root))?)?)
+        if !self.sync_individually(&pending)? {
+            rustix::fs::syncfs(File::open(self.root.parent().unwrap_or(&self.root))?)?;
+        }
+        Ok(())
+    }
+
+    /// `false` = the whole file system must be synced.
+    pub fn sync_individually(&self, changes: &[(OsString, Option<Entry>)]) -> io::Result<bool> {
+        if self.has_unsynced_files || changes.len() > MAX_SYNCED_FILES {
+            return Ok(false);
+        }
+        // A new copy also has a new directory around it.
+        let mut directories: BTreeSet<_> =
+            self.root.ancestors().skip(1).take(2).map(Path::to_owned).collect();
+        let all_removed = self.removed.parent().unwrap_or(&self.removed);
+        for (path, _) in changes {
+            if let Some(place) = Place::find(&self.root, path)?
+                && !place.sync()?
+            {
+                return Ok(false);
+            }
+            let kept = self.removed.join(path);
+            if kept.symlink_metadata().is_ok() {
+                let around = kept.ancestors().skip(1).take_while(|one| one.starts_with(all_removed));
+                directories.extend(around.map(Path::to_owned));
+            }
+        }
+        for directory in directories {
+            let Ok(directory) = File::open(directory) else { return Ok(false) };
+            directory.sync_all()?;
+        }
+        Ok(true)
     }
 }

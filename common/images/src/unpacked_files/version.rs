@@ -1,7 +1,10 @@
 //! Reads one version of a project's files from its layers.
+//!
+//! Invariant: a layer's index is derived from verified content. A layer with an index is verified again only if an
+//! update takes files from it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
     io,
     path::{Component, Path, PathBuf},
@@ -9,12 +12,18 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use skein_common::image::{BlobDigest, ImageBlob, ImageManifest};
+use skein_os::durable_file::FileFormat;
 
 use crate::{
     digest::digest_of,
     packed_files::{CheckoutDetails, MAX_PROJECT_FILES, ROOT},
     store::BlobStore,
 };
+
+const INDEX_FORMAT: FileFormat = FileFormat { mark: *b"SKEINIDX", version: 1 };
+
+/// The path, entry, start and size of each file in a layer.
+type LayerIndex = Vec<(OsString, Entry, u64, u64)>;
 
 /// By the path in the archives. A directory comes before its content.
 pub(super) type Entries = BTreeMap<OsString, Entry>;
@@ -49,6 +58,8 @@ pub(super) struct Version<'a> {
     pub entries: Entries,
     pub contents: BTreeMap<OsString, Content<'a>>,
     pub checkout: CheckoutDetails,
+    /// The layers of which only the index has been read.
+    unverified: BTreeSet<&'a ImageBlob>,
 }
 
 /// The directories around a path, innermost first.
@@ -75,10 +86,15 @@ impl<'a> Version<'a> {
     pub fn read(store: &BlobStore, manifest: Option<&'a ImageManifest>) -> io::Result<Self> {
         let mut version = Self::default();
         for layer in manifest.into_iter().flat_map(|manifest| &manifest.layers) {
+            if let Some(index) = stored_index(store, layer) {
+                version.unverified.insert(layer);
+                version.add(layer, index)?;
+                continue;
+            }
             store.verify(layer)?;
             match CheckoutDetails::read(&store.open(layer)?)? {
                 Some(checkout) => version.checkout = checkout,
-                None => version.add(store, layer)?,
+                None => version.add(layer, create_index(store, layer)?)?,
             }
         }
         for (content, time) in version.contents.values_mut().zip(&version.checkout.times) {
@@ -90,34 +106,58 @@ impl<'a> Version<'a> {
         Ok(version)
     }
 
-    fn add(&mut self, store: &BlobStore, layer: &'a ImageBlob) -> io::Result<()> {
-        let file = store.open(layer)?;
-        for entry in tar::Archive::new(&file).entries_with_seek()? {
-            let entry = entry?;
-            let (path, header): (PathBuf, _) = (entry.path()?.components().collect(), entry.header());
-            let kind = match header.entry_type() {
-                tar::EntryType::Directory => EntryKind::Directory,
-                tar::EntryType::Symlink => EntryKind::Link,
-                _ => EntryKind::File,
-            };
-            // The engine would follow a link that is mounted itself.
-            if !is_inside(&path)
-                || (kind == EntryKind::Link && path == Path::new(ROOT))
-                || self.entries.len() > MAX_PROJECT_FILES
-            {
-                return Err(io::Error::other(format!(
-                    "the archive has the invalid entry {}",
-                    path.display()
-                )));
+    /// Verifies the layers that have the content of these paths.
+    pub fn verify<'p>(&self, store: &BlobStore, paths: impl Iterator<Item = &'p OsString>) -> io::Result<()> {
+        let layers: BTreeSet<_> = paths.filter_map(|path| Some(self.contents.get(path)?.layer)).collect();
+        layers.intersection(&self.unverified).try_for_each(|layer| store.verify(layer))
+    }
+
+    fn add(&mut self, layer: &'a ImageBlob, index: LayerIndex) -> io::Result<()> {
+        for (path, entry, start, size) in index {
+            if self.entries.len() > MAX_PROJECT_FILES {
+                return Err(invalid_entry(path.as_ref()));
             }
-            let (start, size) = (entry.raw_file_position(), entry.size());
-            let id = |id: u64| u32::try_from(id).unwrap_or_default();
-            let owner = (id(header.uid()?), id(header.gid()?));
-            let digest = digest_of(&file, start..start.saturating_add(size))?;
-            self.entries
-                .insert(path.clone().into(), Entry { kind, mode: header.mode()? & 0o7777, owner, digest });
-            self.contents.insert(path.into(), Content { layer, start, size, modified: None });
+            self.entries.insert(path.clone(), entry);
+            self.contents.insert(path, Content { layer, start, size, modified: None });
         }
         Ok(())
     }
+}
+
+fn invalid_entry(path: &Path) -> io::Error {
+    io::Error::other(format!("the archive has the invalid entry {}", path.display()))
+}
+
+fn stored_index(store: &BlobStore, layer: &ImageBlob) -> Option<LayerIndex> {
+    let bytes = store.read_index(layer)?;
+    let (of, index): (ImageBlob, _) = rmp_serde::from_slice(INDEX_FORMAT.decode(&bytes).ok()?).ok()?;
+    (of == *layer).then_some(index)
+}
+
+fn create_index(store: &BlobStore, layer: &ImageBlob) -> io::Result<LayerIndex> {
+    let (file, mut index) = (store.open(layer)?, LayerIndex::new());
+    for entry in tar::Archive::new(&file).entries_with_seek()? {
+        let entry = entry?;
+        let (path, header): (PathBuf, _) = (entry.path()?.components().collect(), entry.header());
+        let kind = match header.entry_type() {
+            tar::EntryType::Directory => EntryKind::Directory,
+            tar::EntryType::Symlink => EntryKind::Link,
+            _ => EntryKind::File,
+        };
+        // The engine would follow a link that is mounted itself.
+        if !is_inside(&path)
+            || (kind == EntryKind::Link && path == Path::new(ROOT))
+            || index.len() > MAX_PROJECT_FILES
+        {
+            return Err(invalid_entry(&path));
+        }
+        let (start, size) = (entry.raw_file_position(), entry.size());
+        let id = |id: u64| u32::try_from(id).unwrap_or_default();
+        let owner = (id(header.uid()?), id(header.gid()?));
+        let digest = digest_of(&file, start..start.saturating_add(size))?;
+        index.push((path.into(), Entry { kind, mode: header.mode()? & 0o7777, owner, digest }, start, size));
+    }
+    let bytes = rmp_serde::to_vec(&(layer, &index)).map_err(io::Error::other)?;
+    store.write_index(layer, &INDEX_FORMAT.encode(&bytes));
+    Ok(index)
 }

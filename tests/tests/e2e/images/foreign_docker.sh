@@ -12,6 +12,8 @@ build*' --load '*)
     ;;
 build*) echo 'WARNING: Build result will only remain in the build cache.' >&2 ;;
 "save --platform=linux/$(dpkg --print-architecture) "*) docker save "${@:3}" ;;
+# Its daemon runs in a virtual machine, whose files skein cannot read.
+'image inspect'*) docker "$@" | sed 's,"UpperDir": "/,&vm/,' ;;
 save*) echo 'unable to create manifests file' >&2 && exit 1 ;;
 *) docker "$@" ;;
 esac

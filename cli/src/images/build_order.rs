@@ -1,0 +1,127 @@
+//! Decides which images can be built concurrently.
+//!
+//! Invariant: two builds keep their order unless their Dockerfiles and options show that neither needs the other.
+
+use std::fs;
+
+use skein_common::image::with_tag;
+use skein_compose::ImageBuild;
+
+/// The repositories that a build writes and reads.
+#[derive(Debug)]
+pub(super) struct BuildFootprint {
+    /// Also the cache that it exports.
+    writes: Vec<String>,
+    /// The same with tags. Builds of different tags do not overwrite each other.
+    names: Vec<String>,
+    /// `$` starts an unknown remainder.
+    reads: Vec<String>,
+}
+
+fn values<'a>(build: &'a ImageBuild, option: &'a str) -> impl Iterator<Item = &'a str> {
+    build.options.iter().filter_map(move |argument| argument.strip_prefix(option))
+}
+
+fn short(image: &str) -> &str {
+    let image = image.trim_matches(['"', '\'', '\\']).trim_start_matches("docker-image://");
+    image.trim_start_matches("docker.io/").trim_start_matches("library/")
+}
+
+fn repository(image: &str) -> String {
+    let image = short(image);
+    // A variable can also complete a registry's port.
+    let last = image.split('$').next().unwrap_or(image).rfind('/').map_or(0, |slash| slash + 1);
+    match image[last..].find([':', '@', '$']).map(|end| image.split_at(last + end)) {
+        Some((start, rest)) if rest.starts_with('$') || rest.contains('/') => format!("{start}$"),
+        Some((name, _)) => name.to_owned(),
+        None => image.to_owned(),
+    }
+}
+
+/// The images after `FROM`, `--from=` and `from=`. Other words that look alike only cost concurrency.
+fn sources(dockerfile: &str) -> Vec<&str> {
+    let (mut found, mut follows_from) = (Vec::new(), false);
+    let lines = dockerfile.trim_start_matches('\u{feff}').lines();
+    for word in lines.filter(|line| !line.trim_start().starts_with('#')).flat_map(str::split_whitespace) {
+        found.extend(word.split("from=").skip(1).filter_map(|rest| rest.split(',').next()));
+        if !word.starts_with("--") && word != "\\" {
+            found.extend(follows_from.then_some(word));
+            follows_from = word.trim_end_matches('\\').eq_ignore_ascii_case("from");
+        }
+    }
+    found
+}
+
+impl BuildFootprint {
+    pub fn of(image: &str, build: &ImageBuild) -> Self {
+        let default = format!("{}/Dockerfile", build.context);
+        let path = values(build, "--file=").last().unwrap_or(&default);
+        // A remote Dockerfile can start from any image.
+        let local = || fs::read_to_string(path).ok().filter(|_| build.context.starts_with('/'));
+        let dockerfile =
+            build.dockerfile_inline.clone().or_else(local).unwrap_or_else(|| "FROM $".to_owned());
+        let contexts = values(build, "--build-context=").filter_map(|pair| Some(pair.split_once('=')?.1));
+        let caches = |option| values(build, option).flat_map(|cache| cache.split(','));
+        let locations = |option| {
+            let fields = caches(option).map(|field| field.split_once('=').unwrap_or(("ref", field)));
+            fields.filter(|(key, _)| matches!(*key, "ref" | "src" | "dest")).map(|(_, value)| value)
+        };
+        let reads = sources(&dockerfile).into_iter().chain(contexts).chain(locations("--cache-from="));
+        let writes = values(build, "--tag=").chain([image]).chain(locations("--cache-to="));
+        let names: Vec<_> = writes.map(|name| with_tag(short(name))).collect();
+        let writes = names.iter().map(|name| repository(name)).collect();
+        Self { writes, names, reads: reads.map(repository).collect() }
+    }
+
+    fn affects(&self, other: &Self) -> bool {
+        let is_written = |used: &String| match used.strip_suffix('$') {
+            Some(start) => self.writes.iter().any(|name| name.starts_with(start)),
+            None => self.writes.contains(used),
+        };
+        other.reads.iter().any(is_written) || other.names.iter().any(|name| self.names.contains(name))
+    }
+
+    pub fn is_independent_of(&self, other: &Self) -> bool {
+        !self.affects(other) && !other.affects(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn footprint(image: &str, dockerfile: Option<&str>, option: &str) -> BuildFootprint {
+        let build = ImageBuild {
+            context: "https://example.com/app.git".to_owned(),
+            dockerfile_inline: dockerfile.map(str::to_owned),
+            options: vec![option.to_owned()],
+            ..ImageBuild::default()
+        };
+        BuildFootprint::of(image, &build)
+    }
+
+    #[test]
+    fn builds_are_ordered_if_one_may_use_the_other() {
+        let base = footprint("base:1", Some("FROM node"), "--tag=host:5000/team/base");
+        for (dockerfile, option, is_independent) in [
+            ("FROM node:${VERSION} AS a\n# FROM base\nCOPY --from=a / /\nRUN echo $A base", "", true),
+            ("FROM database", "--cache-from=type=registry,ref=web", true),
+            ("FROM node", "--tag=base:2", true),
+            ("FROM base", "", false),
+            ("from --platform=$A \\\n  docker.io/library/base:1 AS a", "", false),
+            ("FROM ${IMAGE:-team/other}", "", false),
+            ("FROM host:5000/${TEAM}/base", "", false),
+            ("FROM host:${PORT}/team/base", "", false),
+            ("FROM node\nCOPY --from=host:5000/team/base:latest / /", "", false),
+            ("FROM node\nRUN --mount=from=base,target=/a true", "", false),
+            ("FROM other", "--build-context=other=docker-image://base:1", false),
+            ("FROM node", "--cache-from=base:1", false),
+            ("FROM node", "--tag=base:1", false),
+        ] {
+            let web = footprint("web", Some(dockerfile), option);
+            let found = [web.is_independent_of(&base), base.is_independent_of(&web)];
+            assert_eq!(found, [is_independent; 2], "{dockerfile} {option}");
+        }
+        assert!(!footprint("web", None, "--file=Cargo.toml").is_independent_of(&base));
+    }
+}

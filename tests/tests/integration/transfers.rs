@@ -1,0 +1,82 @@
+//! Tests how the real CLI builds images and sends files, with in-memory engines and a script in place of `docker`.
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Result, ensure};
+use skein_tests::{cluster::InProcessCluster, process, wait};
+
+/// The builds of `base` and `other` finish only if they run concurrently, and `web` needs the finished `base`.
+const DOCKER: &str = r#"#!/bin/sh
+case "$1 $2" in
+'build --tag='*)
+    name=${2#--tag=}
+    echo "step of $name" >&2
+    touch "$name.started"
+    [ "$name" != web ] || [ -e base.done ] || exit 1
+    timeout 10 sh -c 'until [ -e base.started -a -e other.started ]; do sleep 0.1; done' && touch "$name.done" ;;
+save*) tar -c manifest.json config layer ;;
+esac
+"#;
+
+/// Returns the standard error of a `skein compose` that succeeds.
+async fn compose(cluster: &InProcessCluster, directory: &Path, line: &str) -> Result<String> {
+    let (master, home) = (cluster.api_address(0), directory.to_string_lossy());
+    let path = format!("{home}:/usr/bin:/bin");
+    let environment = [("SKEIN_MASTERS", master.as_str()), ("PATH", &path), ("XDG_CACHE_HOME", &home)];
+    let words = Vec::from_iter(["compose", "-p", "shop"].into_iter().chain(line.split(' ')));
+    let output = process::run("skein", &words, &environment, directory).await?;
+    let errors = String::from_utf8(output.stderr)?;
+    ensure!(output.status.success(), "{line}: {errors}");
+    Ok(errors)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn independent_images_are_built_concurrently() -> Result<()> {
+    let (cluster, directory) = (InProcessCluster::start(1, 2).await?, tempfile::tempdir()?);
+    let services = [("base", "scratch"), ("other", "scratch"), ("web", "base")].map(|(name, from)| {
+        format!("{name}: {{ image: {name}, build: {{ dockerfile_inline: FROM {from} }} }}")
+    });
+    for (name, content) in [
+        ("compose.yaml", format!("services: {{ {} }}", services.join(", "))),
+        ("docker", DOCKER.to_owned()),
+        ("manifest.json", r#"[{"Config": "config", "Layers": ["layer"]}]"#.to_owned()),
+        ("config", r#"{"os": "linux", "architecture": "amd64"}"#.to_owned()),
+        ("layer", "layer".repeat(2 << 20)),
+    ] {
+        fs::write(directory.path().join(name), content)?;
+    }
+    fs::set_permissions(directory.path().join("docker"), fs::Permissions::from_mode(0o755))?;
+    let output = compose(&cluster, directory.path(), "build").await?;
+    ensure!(output.contains("\nother | step of other\n"), "{output}");
+    ensure!((output.matches("sent 10M").count(), output.matches("sent 0B").count()) == (1, 2), "{output}");
+    cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cached_files_are_sent_to_a_cluster_that_lacks_them() -> Result<()> {
+    let (directory, created) = (tempfile::tempdir()?, Instant::now());
+    let (directory, file) = (directory.path(), directory.path().join("large"));
+    fs::write(&file, vec![b'a'; 2 << 20])?;
+    fs::write(
+        directory.join("compose.yaml"),
+        "services: { web: { image: 'a:1', volumes: ['./large:/a:ro'] } }",
+    )?;
+    let cluster = InProcessCluster::start(1, 1).await?;
+    wait::until("the file is old enough to be cached", Duration::from_secs(10), async || {
+        wait::expect(created.elapsed() > Duration::from_secs(4), String::new)
+    })
+    .await?;
+    compose(&cluster, directory, "--dry-run create").await?;
+    ensure!(fs::read_dir(directory.join("skein/files"))?.count() == 1);
+    for (content, expected) in [(None, "2M; sent 2"), (None, "2M; unchanged"), (Some(b'b'), "2M; sent 2")] {
+        content.map_or(Ok(()), |byte| fs::write(&file, vec![byte; 2 << 20]))?;
+        let output = compose(&cluster, directory, "create").await?;
+        ensure!(output.contains(expected), "{output}");
+    }
+    cluster.stop().await
+}
