@@ -31,6 +31,7 @@ use skein_agent_network::NetworkHandle;
 use skein_common::{ClusterId, NodeId, node::NodeDescription};
 use skein_os::systemd;
 use skein_proto::{ProtocolRange, convert::Hello};
+use skein_security::HandshakeFault;
 use tokio::{sync::watch, time};
 use tokio_util::sync::CancellationToken;
 use tonic_types::StatusExt as _;
@@ -281,7 +282,9 @@ impl Session {
                 return;
             }
             // Retrying does not help, and the message changes with the time.
-            _ if format_error_chain(end).contains(skein_security::connect::CLOCK_SKEW) => "clock".to_owned(),
+            _ if matches!(HandshakeFault::of(end), Some(HandshakeFault::ClockSkew { .. })) => {
+                "clock".to_owned()
+            }
             DisconnectReason::Unreachable(_) | DisconnectReason::NoWelcome => "unreachable".to_owned(),
             DisconnectReason::Credentials(error) if error.is_temporary() => "unreachable".to_owned(),
             // Omit the address, because the agent tries each master in turn and all of them give the same reason.

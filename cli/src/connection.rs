@@ -3,11 +3,11 @@
 //! Invariant: a token is sent only over an encrypted connection to a master that has proved that it belongs to the
 //! cluster. See `target` for choosing the masters and credentials, and `masters` for failover.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use skein_common::access::Digest;
-use skein_security::{ConnectionTrust, TokenText};
+use skein_security::{ConnectionTrust, HandshakeFault, TokenText};
 use tokio::{net::lookup_host, time::timeout};
 use tonic::{
     Request, Status,
@@ -24,10 +24,35 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// The prefix of local socket addresses.
 const SOCKET: &str = "unix:/";
-/// The part of the TLS library's message that indicates that the certificate was signed by another cluster.
-const OTHER_CLUSTER: &str = "UnknownIssuer";
-pub const OTHER_CLUSTER_REASON: &str =
-    "this master belongs to a different cluster from the one you logged in to";
+
+/// Why a master cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MasterProblem {
+    Handshake(HandshakeFault),
+    /// Root can use only the local master's socket without logging in.
+    NeedsLogin,
+    Other(String),
+}
+
+impl From<String> for MasterProblem {
+    fn from(reason: String) -> Self {
+        Self::Other(reason)
+    }
+}
+
+impl fmt::Display for MasterProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Handshake(fault) => fault.fmt(f),
+            Self::NeedsLogin => f.write_str("authentication required: run skein login"),
+            Self::Other(reason) => f.write_str(reason),
+        }
+    }
+}
+
+impl MasterProblem {
+    pub const OTHER_CLUSTER: Self = Self::Handshake(HandshakeFault::OtherCluster);
+}
 
 /// A connection whose calls carry the user's token.
 pub type Connection = InterceptedService<Channel, BearerInterceptor>;
@@ -93,7 +118,7 @@ impl ClientCredentials {
     ///
     /// # Errors
     /// Why this master cannot be used.
-    pub async fn connect(&self, address: &str) -> Result<Connection, String> {
+    pub async fn connect(&self, address: &str) -> Result<Connection, MasterProblem> {
         // A master treats anyone who can open its socket as root.
         if is_socket(address) {
             let channel = open(&ConnectionTrust::Plain, address.to_owned(), None).await?;
@@ -114,23 +139,23 @@ async fn resolve(address: &str) -> Result<Vec<String>, String> {
 }
 
 /// Tries all IP addresses of a name concurrently, because some of them may silently drop packets.
-async fn open_first(trust: &ConnectionTrust, address: &str) -> Result<Channel, String> {
+async fn open_first(trust: &ConnectionTrust, address: &str) -> Result<Channel, MasterProblem> {
     // A proxy in front of the masters may route by the name.
     let origin = format!("http://{address}").parse::<Uri>().ok();
     let mut attempts: FuturesUnordered<_> =
         resolve(address).await?.into_iter().map(|uri| open(trust, uri, origin.clone())).collect();
-    let mut reason = "the name has no address".to_owned();
+    let mut reason = MasterProblem::Other("the name has no address".to_owned());
     while let Some(result) = attempts.next().await {
         match result {
             Ok(channel) => return Ok(channel),
-            Err(error) if reason != OTHER_CLUSTER_REASON => reason = error,
+            Err(error) if reason != MasterProblem::OTHER_CLUSTER => reason = error,
             Err(_) => {}
         }
     }
     Err(reason)
 }
 
-async fn open(trust: &ConnectionTrust, uri: String, origin: Option<Uri>) -> Result<Channel, String> {
+async fn open(trust: &ConnectionTrust, uri: String, origin: Option<Uri>) -> Result<Channel, MasterProblem> {
     let mut endpoint = Endpoint::from_shared(uri)
         .map_err(|error| last_source(&error))?
         .connect_timeout(CONNECT_TIMEOUT)
@@ -142,8 +167,10 @@ async fn open(trust: &ConnectionTrust, uri: String, origin: Option<Uri>) -> Resu
         endpoint = endpoint.origin(origin);
     }
     match timeout(CONNECT_TIMEOUT, trust.connect(&endpoint)).await {
-        Ok(result) => result.map_err(|error| explained(last_source(&error))),
-        Err(_) => Err(format!("no connection within {} s", CONNECT_TIMEOUT.as_secs())),
+        Ok(result) => result.map_err(|error| {
+            HandshakeFault::of(&error).map_or_else(|| last_source(&error).into(), MasterProblem::Handshake)
+        }),
+        Err(_) => Err(format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()).into()),
     }
 }
 
@@ -156,18 +183,7 @@ pub fn is_socket(address: &str) -> bool {
 pub async fn expects_encryption(address: &str) -> bool {
     // No cluster has this pin, so a TLS port presents a certificate that is then rejected.
     let Ok(trust) = ConnectionTrust::cluster(Digest([0; 32])) else { return false };
-    open_first(&trust, address).await.is_err_and(|reason| reason == OTHER_CLUSTER_REASON)
-}
-
-/// Translates a message from the TLS library into an explanation for the user.
-fn explained(reason: String) -> String {
-    if reason.contains(OTHER_CLUSTER) {
-        OTHER_CLUSTER_REASON.to_owned()
-    } else if reason.contains("corrupt message") {
-        "this master does not use TLS, but you logged in to a cluster that does".to_owned()
-    } else {
-        reason
-    }
+    open_first(&trust, address).await.is_err_and(|reason| reason == MasterProblem::OTHER_CLUSTER)
 }
 
 /// Returns the innermost cause: `Connection refused` instead of `transport error`.

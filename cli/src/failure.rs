@@ -11,6 +11,8 @@ use skein_output::text::exact_duration;
 use tonic::{Code, Status};
 use tonic_types::{ErrorInfo, StatusExt as _};
 
+use crate::connection::MasterProblem;
+
 pub const EXIT_FAILED: u8 = 1;
 pub const EXIT_NOT_CONVERGED: u8 = 2;
 /// Only `skein plan` uses this exit code.
@@ -55,7 +57,7 @@ pub enum Failure {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailedMasterAttempt {
     pub address: String,
-    pub reason: String,
+    pub reason: MasterProblem,
 }
 
 /// Why the cluster did not reach a state that it accepted.

@@ -153,7 +153,7 @@ impl<'a, S: WatchSubject> ResumableWatch<'a, S> {
                 self.masters.fail_over();
                 self.wait(FailedMasterAttempt {
                     address: self.address.clone(),
-                    reason: status.message().to_owned(),
+                    reason: status.message().to_owned().into(),
                 })
                 .await
             }

@@ -54,6 +54,8 @@ pub struct CallDetails {
     pub dry_run: bool,
     /// The call only prepares a change that gets its own line, so it is logged only if it fails.
     pub is_preparatory: bool,
+    /// The call changes a console session of its caller, which is all that a viewer can change.
+    pub changes_session: bool,
     /// The leader has handled the call and logged it.
     pub is_logged_by_leader: bool,
 }

@@ -9,7 +9,7 @@ pub mod leaderless;
 mod payload;
 mod program;
 
-use std::{error::Error, path::PathBuf};
+use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
 use skein_common::{
@@ -18,6 +18,7 @@ use skein_common::{
     alert::{AlertReceiverSpec, ReceiverKind},
 };
 use skein_master_metrics::alerting::DueNotification;
+use skein_os::settings::with_causes;
 use tokio::time::timeout;
 
 use crate::{
@@ -101,8 +102,8 @@ impl Notifier {
             let (kind, secrets) = self.credentials.resolve(&notice.receiver.kind)?;
             let told = self.dispatch(&kind, notice, now);
             timeout(within, told).await.unwrap_or(Err(NotifyError::Late { within })).map_err(|error| {
-                let message = secrets.scrub(&chain(&error));
-                if message == chain(&error) {
+                let message = secrets.scrub(&with_causes(&error));
+                if message == with_causes(&error) {
                     return error;
                 }
                 NotifyError::Scrubbed { message, may_have_been_delivered: error.may_have_been_delivered() }
@@ -159,19 +160,6 @@ fn any(told: Vec<Result<(), NotifyError>>) -> Result<(), NotifyError> {
         }
     }
     failed.map_or(Ok(()), Err)
-}
-
-/// Formats an error with its causes.
-#[must_use]
-pub fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        source = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -13,12 +13,16 @@ use skein_common::Timestamp;
 use skein_output::{Column, OutputFormat, TableRow, column, json, text, wide};
 use skein_proto::v1::{AddMasterRequest, GetStatusRequest, GetStatusResponse, Member, MemberRole};
 
-use crate::{api, app::App, completion, connection::expects_encryption, failure::Failure};
+use crate::{
+    api,
+    app::App,
+    completion,
+    connection::{MasterProblem, expects_encryption},
+    failure::Failure,
+};
 
 /// A member that takes longer to respond is shown as unreachable.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Explains why other masters reject root, who can use only the local master's socket without logging in.
-const NEEDS_LOGIN: &str = "authentication required: run skein login";
 
 /// Manage masters and cluster settings
 #[derive(Debug, clap::Subcommand)]
@@ -242,41 +246,41 @@ async fn query_member(app: &App, member: &Member, asked: &GetStatusResponse) -> 
     } else {
         match fetch_member_status(app, &member.api_address).await {
             // Root on a master has no token for the others.
-            Err(reason) if reason == NEEDS_LOGIN => {
+            Err(MasterProblem::NeedsLogin) => {
                 let relayed = app.api.member_status(&member.name).await;
-                relayed.map_or(Err(reason), |relayed| relayed.status.ok_or(relayed.problem))
+                relayed.map_or(Err(MasterProblem::NeedsLogin), |relayed| {
+                    Ok(relayed.status.ok_or(relayed.problem)?)
+                })
             }
             direct => direct,
         }
     };
-    let answer = answer.map_err(|reason| if asked.is_locked { maybe_locked(reason) } else { reason });
+    // A locked master is indistinguishable from one that is down.
+    let answer = answer.map_err(|reason| {
+        if asked.is_locked && reason != MasterProblem::NeedsLogin {
+            format!("{reason}; if the master has restarted, it is waiting for skein cluster unlock").into()
+        } else {
+            reason
+        }
+    });
     MemberView { member: member.clone(), answer }
 }
 
-/// A locked master is indistinguishable from one that is down.
-fn maybe_locked(reason: String) -> String {
-    if reason == NEEDS_LOGIN {
-        reason
-    } else {
-        format!("{reason}; if the master has restarted, it is waiting for skein cluster unlock")
-    }
-}
-
 /// Does not retry, because the command shows which masters are unreachable right now.
-async fn fetch_member_status(app: &App, address: &str) -> Result<GetStatusResponse, String> {
+async fn fetch_member_status(app: &App, address: &str) -> Result<GetStatusResponse, MasterProblem> {
     // Initial masters know only each other's cluster addresses until all of them have started.
     if address.is_empty() {
-        return Err("the master has not started yet: its API address is unknown".to_owned());
+        return Err("the master has not started yet: its API address is unknown".to_owned().into());
     }
     let access = app.api.masters.access();
     let channel = access.connect(address).await?;
     match tokio::time::timeout(MEMBER_TIMEOUT, api::cluster(channel).get_status(GetStatusRequest {})).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(_)) if access.is_plain(address) && expects_encryption(address).await => {
-            Err(NEEDS_LOGIN.to_owned())
+            Err(MasterProblem::NeedsLogin)
         }
-        Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("no response within {}", text::exact_duration(MEMBER_TIMEOUT))),
+        Ok(Err(status)) => Err(status.message().to_owned().into()),
+        Err(_) => Err(format!("no response within {}", text::exact_duration(MEMBER_TIMEOUT)).into()),
     }
 }
 
@@ -300,12 +304,12 @@ impl TableRow for ClusterStatusOutput {
 
 struct MemberView {
     member: Member,
-    answer: Result<GetStatusResponse, String>,
+    answer: Result<GetStatusResponse, MasterProblem>,
 }
 
 impl MemberView {
     fn needs_login(&self) -> bool {
-        self.answer.as_ref().is_err_and(|reason| reason == NEEDS_LOGIN)
+        matches!(self.answer, Err(MasterProblem::NeedsLogin))
     }
 
     /// Returns whether the master follows the leader and therefore counts towards the quorum. A process that responds
@@ -360,7 +364,7 @@ impl TableRow for MemberView {
             self.answer.as_ref().map(|status| status.version.clone()).unwrap_or_default(),
             // Version 0.1 does not report its level.
             number(|status| status.supported_level.max(1).into()),
-            self.answer.as_ref().err().cloned().unwrap_or_default(),
+            self.answer.as_ref().err().map(ToString::to_string).unwrap_or_default(),
         ]
     }
 
@@ -386,7 +390,7 @@ mod tests {
             ..Default::default()
         };
         let member = Member { name: name.to_owned(), role: MemberRole::Voter.into(), ..Default::default() };
-        MemberView { member, answer: leader.map(status).ok_or_else(|| "unreachable".to_owned()) }
+        MemberView { member, answer: leader.map(status).ok_or_else(|| "unreachable".to_owned().into()) }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tonic::Code;
 
 use crate::{
     api::ApiClient,
-    connection::{ClientCredentials, OTHER_CLUSTER_REASON},
+    connection::{ClientCredentials, MasterProblem},
     failure::Failure,
     host::{
         address,
@@ -167,7 +167,7 @@ fn explain(failure: Failure) -> Failure {
             rejection.message
         )),
         Failure::Unreachable(attempts)
-            if attempts.iter().any(|attempt| attempt.reason == OTHER_CLUSTER_REASON) =>
+            if attempts.iter().any(|attempt| attempt.reason == MasterProblem::OTHER_CLUSTER) =>
         {
             Failure::Failed(format!(
                 "the address after @ is not an API port of the token's cluster\n{NEW_TOKEN}"

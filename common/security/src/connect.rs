@@ -20,7 +20,7 @@ use std::{
 use arc_swap::ArcSwap;
 use hyper_util::rt::TokioIo;
 use rustls::CertificateError;
-use skein_common::access::Digest;
+use skein_common::{Timestamp, access::Digest};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -36,8 +36,37 @@ use crate::{
     tls::{self, SuccessorPin, TlsClient},
 };
 
-/// The start of the error for a certificate that is invalid only because the clocks differ.
-pub const CLOCK_SKEW: &str = "clock skew is too large";
+/// Why the TLS handshake with a master failed, if a user can act on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum HandshakeFault {
+    #[error(
+        "clock skew is too large: the local clock reads {here}, and the master's clock read {there} less than a day \
+         ago. Correct whichever clock is wrong"
+    )]
+    ClockSkew { here: Timestamp, there: Timestamp },
+    #[error("this master belongs to a different cluster from the one you logged in to")]
+    OtherCluster,
+    #[error("this master does not use TLS, but you logged in to a cluster that does")]
+    Plaintext,
+}
+
+impl HandshakeFault {
+    /// Searches an error and its causes.
+    #[must_use]
+    pub fn of(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
+        // The source of an I/O error skips the error that it wraps.
+        let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) else {
+            return Self::of(error.source()?);
+        };
+        match inner.downcast_ref::<rustls::Error>() {
+            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                Some(Self::OtherCluster)
+            }
+            Some(rustls::Error::InvalidMessage(_)) => Some(Self::Plaintext),
+            _ => inner.downcast_ref::<Self>().copied().or_else(|| Self::of(inner)),
+        }
+    }
+}
 
 /// How a client verifies the server and authenticates itself.
 #[derive(Clone, Default)]
@@ -220,10 +249,7 @@ fn explain_certificate_error(refused: io::Error) -> io::Error {
         );
     }
     match issue_certificates::differing_clocks(error) {
-        Some((here, there)) => io::Error::other(format!(
-            "{CLOCK_SKEW}: the local clock reads {here}, and the master's clock read \
-             {there} less than a day ago. Correct whichever clock is wrong"
-        )),
+        Some((here, there)) => io::Error::other(HandshakeFault::ClockSkew { here, there }),
         None => refused,
     }
 }
@@ -287,5 +313,23 @@ impl AsyncWrite for MasterStream {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::UnixTime;
+
+    use super::*;
+
+    #[test]
+    fn faults_are_recognized_by_type_and_not_by_wording() {
+        let fault = |error| HandshakeFault::of(&io::Error::other(explain_certificate_error(error)));
+        let tls = |error: CertificateError| fault(io::Error::other(rustls::Error::from(error)));
+        assert_eq!(tls(CertificateError::UnknownIssuer), Some(HandshakeFault::OtherCluster));
+        let (time, not_before) = (UnixTime::now(), UnixTime::now());
+        let early = tls(CertificateError::NotValidYetContext { time, not_before });
+        assert!(matches!(early, Some(HandshakeFault::ClockSkew { .. })), "{early:?}");
+        assert_eq!(fault(io::Error::other("UnknownIssuer: clock skew is too large")), None);
     }
 }

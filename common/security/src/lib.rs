@@ -22,5 +22,5 @@ pub mod token;
 pub mod unverified_tls;
 
 pub use cluster_key::ClusterKey;
-pub use connect::ConnectionTrust;
+pub use connect::{ConnectionTrust, HandshakeFault};
 pub use token::{TokenPurpose, TokenText};

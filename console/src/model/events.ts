@@ -22,6 +22,11 @@ const CHANGES: Record<string, Cause> = {
 };
 const FAILURES = ['InstanceRestarted', 'InstanceFailed', 'InstanceWarning', 'JobFailed'];
 const SCALING = ['ServiceScaled', 'PoolGrows', 'PoolShrinks'];
+/**
+ * Events have only text. These are the agents' fixed phrases in `common/src/cause/recorded.rs`; a shorter one would
+ * also match the output of a failed health check.
+ */
+const OOM_KILL = /out of memory \(exit code \d+\)|(process|node) ran out of memory/;
 
 /** Each group is listed separately, so that a crash loop cannot push its deployment off the page. */
 export const REASON_GROUPS = [Object.keys(CHANGES), SCALING, FAILURES];
@@ -30,7 +35,6 @@ export function causeOf({ reason, message, severity }: Event): Cause | undefined
   if (SCALING.includes(reason)) return 'Scaling';
   if (reason === 'AlertFiring' && severity !== Severity.WARNING) return undefined;
   if (!FAILURES.includes(reason)) return CHANGES[reason];
-  // The agents' OUT_OF_MEMORY, by which the masters also recognize these kills.
-  if (message.includes('out of memory')) return 'OOM kill';
+  if (OOM_KILL.test(message)) return 'OOM kill';
   return reason !== 'InstanceWarning' && severity === Severity.WARNING ? 'Failure' : undefined;
 }

@@ -7,7 +7,10 @@
 use std::{collections::VecDeque, time::Duration};
 
 use skein_common::{batches::by_size, instance::ReportedStatus};
-use skein_master_state::{CommandKind, command::AgentInstanceReport};
+use skein_master_state::{
+    CommandKind,
+    command::{Actor, AgentInstanceReport},
+};
 
 use crate::controller::{BATCH_BYTES, Controller, Output, Pass, Policy, Runner, Signal};
 
@@ -32,8 +35,7 @@ pub fn runner() -> Runner {
         signal: Some(Signal::Reports),
         is_slow: |_| false,
         retry_after: Some(Duration::from_millis(100)),
-        // The state attributes the changes of this actor to agents.
-        ..Policy::named("observer")
+        ..Policy::named(Actor::OBSERVER)
     };
     Runner::new(policy, Observer::default())
 }

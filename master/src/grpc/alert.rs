@@ -21,6 +21,7 @@ use skein_master_metrics::alerting::{
 use skein_master_state::{
     CommandKind, CommandOutcome, Rejection, alerts::AlertingState, command::ObjectKind,
 };
+use skein_os::settings::with_causes;
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire},
     v1::{self, alert_service_client::AlertServiceClient, alert_service_server::AlertService},
@@ -33,8 +34,8 @@ use super::{
     response::view,
 };
 use crate::{
-    controllers::alerts::LeaderAlerts, current_call, http_client, notify,
-    security::credentials::CredentialReader, status::CallError,
+    controllers::alerts::LeaderAlerts, current_call, http_client, security::credentials::CredentialReader,
+    status::CallError,
 };
 
 /// Maximum duration of a silence; every silence must expire.
@@ -160,7 +161,7 @@ impl AlertService for Api {
         let now = self.store.now();
         let notice = test_notice(&self.store.snapshot().alerts().clone(), &name, now)?;
         let told = leader.alerts.notifier.send_notification(&notice, now).await;
-        let problem = told.err().map(|error| notify::chain(&error)).unwrap_or_default();
+        let problem = told.err().map(|error| with_causes(&error)).unwrap_or_default();
         Ok(Response::new(v1::TestReceiverResponse { problem }))
     }
 }

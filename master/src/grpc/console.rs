@@ -43,7 +43,7 @@ impl ConsoleService for Api {
             session: Some(ConsoleSession { parent: Some(parent.digest) }),
             ..stored(&code, kind, "console link".to_owned(), self.store.now(), Some(CODE_LIFETIME))
         };
-        current_call::record_changed_object(|| format!("token {}", token.digest.short()));
+        record_session_change(&token);
         self.propose_for_machine(AccessCommand::CreateToken { token: Arc::new(token) }).await?;
         Ok(Response::new(v1::CreateLoginCodeResponse { code: code.to_string() }))
     }
@@ -62,7 +62,7 @@ impl ConsoleService for Api {
         _request: Request<v1::EndSessionRequest>,
     ) -> RpcResult<v1::EndSessionResponse> {
         if let Some(token) = self.calling_token().filter(|token| token.session.is_some()) {
-            current_call::record_changed_object(|| format!("token {}", token.digest.short()));
+            record_session_change(&token);
             self.propose_for_machine(AccessCommand::RevokeToken { digest: token.digest }).await?;
         }
         Ok(Response::new(v1::EndSessionResponse {}))
@@ -90,4 +90,9 @@ impl ConsoleService for Api {
             move || compose::prepare(&stack, &state).unwrap_or_else(|findings| compose::rejected(&findings));
         Ok(Response::new(blocking::run(prepare).await))
     }
+}
+
+fn record_session_change(token: &Token) {
+    current_call::record_changed_object(|| format!("token {}", token.digest.short()));
+    current_call::record(|details| details.changes_session = true);
 }

@@ -19,7 +19,6 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::{LeaderServices, failure_logs};
 use crate::{
     controllers::reboots::master_health,
-    notify,
     provider::{self, Provider, ProviderContext},
 };
 
@@ -75,7 +74,7 @@ impl Effects {
                 let result =
                     leader.alerts.notifier.send_notification(&notice, leader.sessions.store.now()).await;
                 let result = result.map_err(|error| DeliveryFailure {
-                    message: notify::chain(&error),
+                    message: with_causes(&error),
                     may_have_been_delivered: error.may_have_been_delivered(),
                 });
                 if let Err(failure) = &result {

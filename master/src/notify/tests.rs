@@ -106,7 +106,7 @@ async fn exec_receivers_get_the_payload_and_are_restricted() {
         Arc::make_mut(&mut notice.receiver).timeout = Some(timeout);
         let told = notifier.send_notification(&notice, NOW).await;
         told.map_err(|error| {
-            format!("{} (perhaps taken: {})", chain(&error), error.may_have_been_delivered())
+            format!("{} (perhaps taken: {})", with_causes(&error), error.may_have_been_delivered())
         })
     };
     let tell = async |command: Vec<String>| tell_within(Duration::from_secs(20), command).await;
@@ -259,7 +259,7 @@ async fn delivery_succeeds_if_any_alertmanager_accepts() {
     assert!(asked.contains("authorization: Bearer t\r\n"), "{asked}");
     let kind = ReceiverKind::Alertmanager { urls: urls[..1].to_vec(), headers: BTreeMap::new() };
     let error = Notifier::default().send_notification(&notice(kind), NOW).await.unwrap_err();
-    let refused = chain(&error);
+    let refused = with_causes(&error);
     assert!(refused.contains("cannot connect to") && !refused.contains("secret"), "{refused}");
     assert!(!error.may_have_been_delivered(), "{refused}");
 }

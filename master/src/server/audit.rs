@@ -140,8 +140,7 @@ impl Drop for PendingLine<'_> {
             }
             // Skip successful public reads: anyone can flood the log with them and displace other lines.
             Access::Public => code != Code::Ok || !details.object.is_empty(),
-            // A viewer changes only their own console sessions.
-            Access::Viewer => details.object.starts_with("token "),
+            Access::Viewer => details.changes_session,
             _ => false,
         };
         if is_change && !details.is_logged_by_leader {

@@ -263,8 +263,7 @@ impl ApplyContext<'_> {
         let author = match self.actor {
             Actor::User | Actor::Person(_) | Actor::Deployer { .. } => TransitionAuthor::User,
             Actor::Agent(_) => TransitionAuthor::Agent,
-            // The observer proposes the reports of agents.
-            Actor::Controller(name) if name == "observer" => TransitionAuthor::Agent,
+            Actor::Controller(name) if name == Actor::OBSERVER => TransitionAuthor::Agent,
             Actor::Controller(_) => TransitionAuthor::Masters,
         };
         instance.history = instance.history.with_transition(InstanceTransition {

@@ -338,6 +338,9 @@ pub enum CommandKind {
 }
 
 impl Actor {
+    /// The controller that proposes the reports of agents. Logs store this name, so it never changes.
+    pub const OBSERVER: &str = "observer";
+
     #[must_use]
     pub const fn is_user(&self) -> bool {
         matches!(self, Self::User | Self::Person(_) | Self::Deployer { .. })

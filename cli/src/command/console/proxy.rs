@@ -133,7 +133,7 @@ impl Proxy<'_> {
             }
         }
         let (address, mut connection) =
-            connected.map_err(|attempt| unreachable(attempt.address, attempt.reason))?;
+            connected.map_err(|attempt| unreachable(attempt.address, attempt.reason.to_string()))?;
         let result =
             match poll_fn(|context| Service::<Request<Body>>::poll_ready(&mut connection, context)).await {
                 Ok(()) => connection.call(request).await,

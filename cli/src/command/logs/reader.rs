@@ -103,7 +103,7 @@ impl<'a> LogStreamReader<'a> {
                         StreamEnd::Failed(status) => return Err(status.into()),
                     };
                     masters.fail_over();
-                    FailedMasterAttempt { address, reason: status.message().to_owned() }
+                    FailedMasterAttempt { address, reason: status.message().to_owned().into() }
                 }
             };
             let retry = self.retry.get_or_insert_with(|| RequestRetry::begin(masters, RetrySafety::Read));
