@@ -50,8 +50,6 @@ pub struct FakeClusterState {
     pub services: HashMap<String, v1::Service>,
     pub instances: Vec<v1::Instance>,
     pub nodes: Vec<v1::Node>,
-    /// Returned for any service.
-    pub generations: Vec<v1::ServiceGeneration>,
     pub events: Vec<v1::Event>,
     pub status: v1::GetStatusResponse,
     pub config: v1::GetClusterConfigResponse,
@@ -73,8 +71,6 @@ pub struct FakeClusterState {
     /// The instances as watches have last reported them, by ID.
     pub reported: BTreeMap<String, v1::Instance>,
     pub logs: VecDeque<Vec<Result<v1::StreamLogsResponse, Status>>>,
-    /// The generation in the response to a scale request, if it differs from the service's generation.
-    pub scaled_generation: Option<u64>,
     pub event_watches: VecDeque<Vec<Result<v1::WatchEventsResponse, Status>>>,
     pub users: Vec<v1::User>,
     /// Secrets by name, with their content.

@@ -134,7 +134,7 @@ fn line(instance: &str, seconds: i64, text: &str) -> Result<v1::StreamLogsRespon
 }
 
 #[tokio::test]
-async fn logs_resume_after_a_disconnect() {
+async fn logs_resume_by_time_for_a_master_of_0_4() {
     let world = world();
     add_service(&world, service("web", 2));
     let a = serve("a", &world).await;
@@ -184,24 +184,6 @@ async fn following_retries_unreachable_instances_for_a_master_of_0_4() {
     let ended = skein(&[&a], "logs -f web").await;
     assert_eq!(ended.out, "web-1 | one\nweb-2 | back again\n");
     assert_eq!(ended.err, "web-2: its node is away\nskein: enough\n");
-}
-
-#[tokio::test]
-async fn logs_of_one_instance_by_name() {
-    let world = world();
-    add_service(&world, service("web", 2));
-    let a = serve("a", &world).await;
-    world.lock().unwrap().instances =
-        vec![instance("web", 1, Phase::Ready), instance("web", 2, Phase::Ready)];
-    world.lock().unwrap().logs = VecDeque::from([vec![line("web.2", 10, "hello")]]);
-    let ended = skein(&[&a], "logs web.2 --no-prefix --timestamps").await;
-    assert_eq!((ended.code, ended.out.as_str()), (0, "1970-01-01T00:00:10.000Z hello\n"), "{}", ended.err);
-    assert_eq!(world.lock().unwrap().keys("stream_logs"), ["Some(Instance(\"web-2\")) tail None since None"]);
-    let ended = skein(&[&a], "logs web.9").await;
-    assert_eq!(
-        (ended.code, ended.err.lines().next()),
-        (1, Some("skein: there is no service web.9 (NOT_FOUND)"))
-    );
 }
 
 fn event(sequence: u64, message: &str) -> v1::Event {

@@ -1,4 +1,4 @@
-//! Tests the comparison, the output and the exit codes of `skein plan`.
+//! Tests `skein plan` against masters of version 0.3, which leave the comparison to the CLI.
 
 use skein_proto::v1;
 
@@ -49,26 +49,6 @@ async fn plan_lists_every_change() {
     let json: serde_json::Value = serde_json::from_str(&ended.out).unwrap();
     assert_eq!(json[1]["action"], "create");
     assert_eq!(json[0]["changes"][0]["field"], "container.image");
-}
-
-#[tokio::test]
-async fn plan_without_changes_exits_with_0() {
-    let world = world();
-    let a = serve("a", &world).await;
-    let folder = tempfile::tempdir().expect("a folder");
-    std::fs::write(folder.path().join("compose.yaml"), FILE).unwrap();
-    let run = async |line: &str| skein_in(folder.path(), &[&a], line, std::future::pending()).await;
-    assert_eq!(run("apply -f compose.yaml --name shop --detach").await.code, 0);
-    let ended = run("plan -f compose.yaml --name shop --all").await;
-    assert_eq!(
-        (ended.code, ended.out.as_str()),
-        (
-            0,
-            "= shop_web would be unchanged\n= shop_db would be unchanged\n0 to create, 0 to update, 0 to remove, 2 unchanged\n"
-        ),
-        "{}",
-        ended.err
-    );
 }
 
 #[tokio::test]

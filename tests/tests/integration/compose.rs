@@ -1,6 +1,9 @@
 //! Tests that the flags of `skein compose` have their effect, with the real CLI and in-memory engines.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
+mod deployments;
+mod readiness;
+
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Output, time::Duration};
 
 use anyhow::{Result, ensure};
 use skein_agent_core::container::ContainerHealth;
@@ -27,13 +30,17 @@ impl Shop {
         Ok(fs::write(self.directory.path().join("compose.yaml"), format!("services: {{ {services} }}"))?)
     }
 
-    /// Returns the output, or the errors if the command fails.
-    async fn run(&self, line: &str) -> Result<Result<String, String>> {
+    async fn output(&self, line: &str) -> Result<Output> {
         let (words, master) = (Vec::from_iter(line.split(' ')), self.cluster.api_address(0));
         // The only `docker` is the one that a test writes to the directory.
         let path = self.directory.path().to_string_lossy();
         let environment = [("SKEIN_MASTERS", master.as_str()), ("PATH", &*path)];
-        let output = process::run("skein", &words, &environment, self.directory.path()).await?;
+        process::run("skein", &words, &environment, self.directory.path()).await
+    }
+
+    /// Returns the output, or the errors if the command fails.
+    async fn run(&self, line: &str) -> Result<Result<String, String>> {
+        let output = self.output(line).await?;
         Ok(if output.status.success() {
             Ok(String::from_utf8(output.stdout)?)
         } else {

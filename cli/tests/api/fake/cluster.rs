@@ -61,17 +61,8 @@ impl NodeService for FakeMasterServer {
         Ok(Response::new(v1::CancelRebootsResponse { node_names: request.into_inner().nodes }))
     }
 
-    async fn update_node(
-        &self,
-        request: Request<v1::UpdateNodeRequest>,
-    ) -> FakeResult<v1::UpdateNodeResponse> {
-        let request = request.into_inner();
-        let mut labels: Vec<String> =
-            request.labels.unwrap_or_default().labels.into_iter().map(|(k, v)| format!("{k}={v}")).collect();
-        labels.sort();
-        let key = format!("{} {} {labels:?} etag {}", request.node, request.availability, request.etag);
-        let world = self.call("update_node", key)?;
-        Ok(Response::new(v1::UpdateNodeResponse { node: world.nodes.first().cloned() }))
+    async fn update_node(&self, _: Request<v1::UpdateNodeRequest>) -> FakeResult<v1::UpdateNodeResponse> {
+        Err(Status::unimplemented("update_node"))
     }
 
     async fn delete_node(

@@ -88,8 +88,7 @@ impl ServiceService for FakeMasterServer {
     ) -> FakeResult<v1::ScaleServiceResponse> {
         let request = request.into_inner();
         let world = self.call("scale_service", &request.request_id)?;
-        let mut service = world.service(&request.service)?;
-        service.generation = world.scaled_generation.unwrap_or(service.generation);
+        let service = world.service(&request.service)?;
         Ok(Response::new(v1::ScaleServiceResponse { service: Some(service) }))
     }
 
@@ -107,55 +106,38 @@ impl ServiceService for FakeMasterServer {
 
     async fn control_rollout(
         &self,
-        request: Request<v1::ControlRolloutRequest>,
+        _: Request<v1::ControlRolloutRequest>,
     ) -> FakeResult<v1::ControlRolloutResponse> {
-        let request = request.into_inner();
-        let key =
-            format!("{} {} {}", request.service, request.control().as_str_name(), request.to_generation);
-        let service = self.call("control_rollout", key)?.service(&request.service)?;
-        Ok(Response::new(v1::ControlRolloutResponse { service: Some(service) }))
+        Err(Status::unimplemented("control_rollout"))
     }
 
-    /// Returns the job itself as its run.
-    async fn run_job(&self, request: Request<v1::RunJobRequest>) -> FakeResult<v1::RunJobResponse> {
-        let name = request.into_inner().service;
-        let run = self.call("run_job", &name)?.service(&name)?;
-        Ok(Response::new(v1::RunJobResponse { run: Some(run) }))
+    async fn run_job(&self, _: Request<v1::RunJobRequest>) -> FakeResult<v1::RunJobResponse> {
+        Err(Status::unimplemented("run_job"))
     }
 
-    async fn run_one_off(&self, request: Request<v1::RunOneOffRequest>) -> FakeResult<v1::RunOneOffResponse> {
-        let name = request.into_inner().service;
-        let run = self.call("run_one_off", &name)?.service(&name)?;
-        Ok(Response::new(v1::RunOneOffResponse { run: Some(run), warnings: Vec::new() }))
+    async fn run_one_off(&self, _: Request<v1::RunOneOffRequest>) -> FakeResult<v1::RunOneOffResponse> {
+        Err(Status::unimplemented("run_one_off"))
     }
 
     async fn restart_instance(
         &self,
-        request: Request<v1::RestartInstanceRequest>,
+        _: Request<v1::RestartInstanceRequest>,
     ) -> FakeResult<v1::RestartInstanceResponse> {
-        let request = request.into_inner();
-        let service = self.call("restart_instance", request.instance)?.service(&request.service)?;
-        Ok(Response::new(v1::RestartInstanceResponse { service: Some(service) }))
+        Err(Status::unimplemented("restart_instance"))
     }
 
     async fn control_schedule(
         &self,
-        request: Request<v1::ControlScheduleRequest>,
+        _: Request<v1::ControlScheduleRequest>,
     ) -> FakeResult<v1::ControlScheduleResponse> {
-        let request = request.into_inner();
-        let key = format!("{} {}", request.service, request.control().as_str_name());
-        let service = self.call("control_schedule", key)?.service(&request.service)?;
-        Ok(Response::new(v1::ControlScheduleResponse { service: Some(service) }))
+        Err(Status::unimplemented("control_schedule"))
     }
 
     async fn list_service_generations(
         &self,
-        request: Request<v1::ListServiceGenerationsRequest>,
+        _: Request<v1::ListServiceGenerationsRequest>,
     ) -> FakeResult<v1::ListServiceGenerationsResponse> {
-        let name = request.into_inner().service;
-        let world = self.call("list_service_generations", &name)?;
-        world.service(&name)?;
-        Ok(Response::new(v1::ListServiceGenerationsResponse { generations: world.generations.clone() }))
+        Err(Status::unimplemented("list_service_generations"))
     }
 
     async fn create_service(
