@@ -175,7 +175,7 @@ mod tests {
     fn streams() -> Arc<AgentStreams<u32>> {
         let sessions = Arc::new(SessionRegistry::default());
         let (session, node) = (SessionId::from_random(1), NodeId::from_random(NODE));
-        sessions.enter(Arc::new(Mailbox::new(session, node, 1, false))).unwrap();
+        sessions.enter(Arc::new(Mailbox::new(session, node, 1))).unwrap();
         Arc::new(AgentStreams::new("numbers", sessions, TermTaskGroup::default()))
     }
 
@@ -229,7 +229,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_is_repeated_when_the_agent_reconnects() {
         let (streams, node) = (streams(), NodeId::from_random(NODE));
-        let next = Arc::new(Mailbox::new(SessionId::from_random(2), node, 1, false));
+        let next = Arc::new(Mailbox::new(SessionId::from_random(2), node, 1));
         // The first session closes without having sent the request.
         let ask = |session: &Mailbox, id: String| {
             if session.session == next.session {

@@ -50,7 +50,7 @@ use crate::{
     provider::ProviderContext,
     security::{Security, pool_join_tokens::PoolJoinTokens},
     sessions::{
-        DispatchState, ReportSinks, SessionContext, admission::SessionAdmission, dispatcher::Dispatcher,
+        DispatchState, ReportSinks, SessionContext, admission::SessionAdmission, dispatcher::DispatchDriver,
         registry::SessionRegistry,
     },
     term_task_group::TermTaskGroup,
@@ -114,23 +114,52 @@ impl LeaderHandle {
 
 /// The configuration and dependencies for starting a new leader's tasks.
 #[derive(Debug, Clone)]
-struct LeaderConfig {
-    store: Store,
-    liveness: LivenessConfig,
+pub struct LeaderConfig {
+    pub store: Store,
+    pub liveness: LivenessConfig,
     /// A cluster that this master forms uses routed networks.
-    forms_routed: bool,
+    pub forms_routed: bool,
     /// Interval between autoscaler passes.
-    autoscale_period: Duration,
-    provider_dir: Option<PathBuf>,
-    notifier: Notifier,
-    security: Security,
-    backups: BackupManager,
-    stored_metrics: Arc<StoredMetrics>,
+    pub autoscale_period: Duration,
+    /// The directory of executables that pools may run.
+    pub provider_dir: Option<PathBuf>,
+    pub notifier: Notifier,
+    pub security: Security,
+    pub backups: BackupManager,
+    pub stored_metrics: Arc<StoredMetrics>,
     /// Publishes the services to [`LeaderHandle`].
-    services: watch::Sender<Option<ErasedArc<LeaderServices>>>,
+    pub services: watch::Sender<Option<ErasedArc<LeaderServices>>>,
 }
 
 impl LeaderConfig {
+    #[must_use]
+    pub fn handle(&self) -> LeaderHandle {
+        LeaderHandle { store: self.store.clone(), services: self.services.subscribe() }
+    }
+
+    /// Starts and stops the leader's tasks when this master's role changes. Returns after `stop`, once they have finished.
+    pub async fn supervise(self, stop: CancellationToken) {
+        let mut leadership = self.store.leadership();
+        let mut role = LeadershipRole::Follower;
+        loop {
+            let (term, is_self) = {
+                let seen = leadership.borrow_and_update();
+                (seen.term, seen.is_self)
+            };
+            role = role.follow(&self, is_self.then_some(term)).await;
+            tokio::select! {
+                () = stop.cancelled() => break,
+                changed = leadership.changed() => if changed.is_err() { break },
+                () = time_reset::until_due(&self.store), if is_self => {
+                    // The leader's tasks hold times in memory, so they start over.
+                    role = role.follow(&self, None).await;
+                    stop.run_until_cancelled(time_reset::propose(&self.store)).await;
+                }
+            }
+        }
+        role.follow(&self, None).await;
+    }
+
     fn settings(&self) -> LeaderSettings {
         LeaderSettings {
             liveness: self.liveness.clone(),
@@ -163,104 +192,6 @@ struct LeaderTerm {
     term: u64,
     services: watch::Sender<Option<ErasedArc<LeaderServices>>>,
     tasks: TermTaskGroup,
-}
-
-/// Starts and stops the leader's tasks when this master's role changes.
-#[derive(Debug)]
-pub struct LeadershipSupervisor {
-    config: LeaderConfig,
-}
-
-impl LeadershipSupervisor {
-    /// Creates the keeper, and the [`LeaderHandle`] through which others reach the leader's services.
-    #[must_use]
-    pub fn new(
-        store: Store,
-        liveness: LivenessConfig,
-        stored_metrics: Arc<StoredMetrics>,
-    ) -> (Self, LeaderHandle) {
-        let (sender, receiver) = watch::channel(None);
-        let handle = LeaderHandle { store: store.clone(), services: receiver };
-        let backups = BackupManager::new(store.clone(), Security::default(), None);
-        let config = LeaderConfig {
-            store,
-            liveness,
-            forms_routed: false,
-            autoscale_period: LeaderSettings::AUTOSCALE_EVERY,
-            provider_dir: None,
-            notifier: Notifier::default(),
-            security: Security::default(),
-            backups,
-            stored_metrics,
-            services: sender,
-        };
-        (Self { config }, handle)
-    }
-
-    /// Sets whether a cluster that this master forms uses routed networks.
-    #[must_use]
-    pub const fn with_routed_networks(mut self, routed: bool) -> Self {
-        self.config.forms_routed = routed;
-        self
-    }
-
-    /// Sets the directory of executables that pools may run.
-    #[must_use]
-    pub fn with_provider_dir(mut self, folder: Option<PathBuf>) -> Self {
-        self.config.provider_dir = folder;
-        self
-    }
-
-    /// Sets how this master notifies receivers of alerts.
-    #[must_use]
-    pub fn with_notifier(mut self, notifier: Notifier) -> Self {
-        self.config.notifier = notifier;
-        self
-    }
-
-    /// Sets the keys of this master.
-    #[must_use]
-    pub fn with_security(mut self, security: Security) -> Self {
-        self.config.security = security;
-        self
-    }
-
-    /// Sets how this master takes scheduled backups.
-    #[must_use]
-    pub fn with_backups(mut self, backups: BackupManager) -> Self {
-        self.config.backups = backups;
-        self
-    }
-
-    /// Sets the interval between autoscaler passes.
-    #[must_use]
-    pub const fn with_autoscale_period(mut self, period: Duration) -> Self {
-        self.config.autoscale_period = period;
-        self
-    }
-
-    /// Runs until `stop`, and returns once the leader's tasks have finished.
-    pub async fn run(self, stop: CancellationToken) {
-        let mut leadership = self.config.store.leadership();
-        let mut role = LeadershipRole::Follower;
-        loop {
-            let (term, is_self) = {
-                let seen = leadership.borrow_and_update();
-                (seen.term, seen.is_self)
-            };
-            role = role.follow(&self.config, is_self.then_some(term)).await;
-            tokio::select! {
-                () = stop.cancelled() => break,
-                changed = leadership.changed() => if changed.is_err() { break },
-                () = time_reset::until_due(&self.config.store), if is_self => {
-                    // The leader's tasks hold times in memory, so they start over.
-                    role = role.follow(&self.config, None).await;
-                    stop.run_until_cancelled(time_reset::propose(&self.config.store)).await;
-                }
-            }
-        }
-        role.follow(&self.config, None).await;
-    }
 }
 
 impl LeadershipRole {
@@ -375,7 +306,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
 fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>) {
     let LeaderServices { sessions, measurements, metrics, .. } = &**services;
     let (store, tasks) = (&config.store, &sessions.tasks);
-    let dispatcher = Dispatcher::new(store.clone(), sessions.dispatch.clone());
+    let dispatcher = DispatchDriver::new(sessions.clone());
     tasks.spawn_vital("dispatcher", |stop| dispatcher.run(stop));
     let controllers = config.settings().observing_controllers(&store.snapshot(), driver::time(services));
     driver::start(controllers, services, &config.providers());

@@ -47,7 +47,7 @@ use crate::{
     backup::{BackupManager, BackupPlan},
     certificates::present_console_certificate,
     grpc::{Api, ApiParts, response::watch::WatchSpawner},
-    leadership::{self, LeaderHandle, LeadershipSupervisor},
+    leadership::{self, LeaderConfig, LeaderHandle},
     measurements::{
         cluster_metrics,
         stored::{StoredMetrics, replication},
@@ -312,9 +312,10 @@ impl BoundMaster {
             Notifier { programs: self.config.alert_programs.clone(), credentials: credentials.clone() };
         let backups = BackupManager::new(store.clone(), security.clone(), self.config.backup.clone());
         let metrics = self.stored_metrics(&store, &security, &tracker, &stop_servers);
-        let (keeper, leader) = self.role_keeper(&store, &notifier, &security, &backups, &metrics);
+        let config = self.leader_config(&store, &notifier, &security, &backups, &metrics);
+        let leader = config.handle();
         tracker.spawn(leaderless::run(store.clone(), notifier, stop_servers.clone()).boxed());
-        let roles = tokio::spawn(keeper.run(stop_roles.clone()).boxed());
+        let roles = tokio::spawn(config.supervise(stop_roles.clone()).boxed());
         let is_joining = !others.is_empty();
         self.spawn_membership(&store, &security, others, &tracker, &stop_servers);
         self.spawn_upkeep(&store, &security, &leader, &tracker, &stop_servers);
@@ -421,24 +422,26 @@ impl BoundMaster {
         WatchSpawner::new(store.clone(), limits.watches, limits.watch_patience, tracker.clone(), stop.clone())
     }
 
-    fn role_keeper(
+    fn leader_config(
         &self,
         store: &Store,
         notifier: &Notifier,
         security: &Security,
         backups: &BackupManager,
         metrics: &Arc<StoredMetrics>,
-    ) -> (LeadershipSupervisor, LeaderHandle) {
-        let (keeper, leader) =
-            LeadershipSupervisor::new(store.clone(), self.config.liveness.clone(), metrics.clone());
-        let keeper = keeper
-            .with_autoscale_period(self.config.autoscale_period)
-            .with_routed_networks(self.config.forms_routed)
-            .with_provider_dir(self.config.provider_dir.clone())
-            .with_notifier(notifier.clone())
-            .with_security(security.clone())
-            .with_backups(backups.clone());
-        (keeper, leader)
+    ) -> LeaderConfig {
+        LeaderConfig {
+            store: store.clone(),
+            liveness: self.config.liveness.clone(),
+            forms_routed: self.config.forms_routed,
+            autoscale_period: self.config.autoscale_period,
+            provider_dir: self.config.provider_dir.clone(),
+            notifier: notifier.clone(),
+            security: security.clone(),
+            backups: backups.clone(),
+            stored_metrics: metrics.clone(),
+            services: Default::default(),
+        }
     }
 
     /// Returns this master's keys, and the cluster addresses of the masters that it joins.

@@ -6,10 +6,7 @@
 //! See `agent` for how assignments are executed and `liveness` for failure detection.
 
 pub mod admission;
-mod change_queue;
 pub mod dispatcher;
-pub mod drains;
-pub mod endpoints;
 mod handshake;
 pub mod held_instances;
 mod machine;
@@ -18,7 +15,7 @@ mod outdated_masters;
 mod protocol;
 pub mod registry;
 mod routing;
-mod routing_log;
+mod routing_codec;
 pub mod saved_revision;
 mod session;
 mod succession;
@@ -26,13 +23,12 @@ mod transfer_turns;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use skein_common::{ClusterId, NodeId, Revision, monitoring::SamplingSettings};
 use skein_master_consensus::store::Store;
+use skein_master_leader::dispatch::DispatchBooks;
 use skein_master_planner::{liveness::LivenessConfig, monitored::MonitoredInstance};
-use skein_master_state::networks::NetworkBook;
 use skein_proto::v1::{self, session_response::Message};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tonic::Streaming;
 
 use crate::{
@@ -44,28 +40,26 @@ use crate::{
     term_task_group::TermTaskGroup,
 };
 use admission::SessionAdmission;
-use drains::DrainProgress;
-use endpoints::EndpointVersions;
 use held_instances::HeldInstances;
 use registry::SessionRegistry;
-use routing_log::RoutingLog;
+use routing_codec::WireRouting;
 
 /// Messages buffered for an agent. A full set of assignments is one message.
 pub const SESSION_QUEUE: usize = 16;
 
 /// What the dispatcher and the sessions share: which agents are connected, and what is sent to them.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub struct DispatchState {
     turns: transfer_turns::TransferTurns,
     pub registry: Arc<SessionRegistry>,
-    pub endpoints: Arc<EndpointVersions>,
-    pub network: Arc<Mutex<NetworkBook>>,
-    pub routing: Arc<RoutingLog>,
-    pub drains: Arc<DrainProgress>,
+    books: DispatchBooks<WireRouting>,
+    /// These wake the dispatcher.
+    balancer_reported: Notify,
+    source_changed: Notify,
     /// The agents' sampling intervals. Sessions forward changes to the agents.
-    pub monitoring: Arc<watch::Sender<Arc<SamplingSettings>>>,
+    monitoring: watch::Sender<Arc<SamplingSettings>>,
     /// The instances that agents have while a recovery is open.
-    pub holdings: Arc<HeldInstances>,
+    pub holdings: HeldInstances,
 }
 
 /// The destinations to which sessions forward agent reports.

@@ -1,4 +1,4 @@
-//! The leader's controllers: when each decision is made, from which inputs, and what follows from it.
+//! The leader's logic: when each decision is made, from which inputs, and what each agent is sent.
 //!
 //! Invariant: no clocks, randomness, unordered maps or I/O. The master and the simulators differ only in their drivers.
 //! Every controller is level-triggered, so the next pass makes up for a lost command.
@@ -7,6 +7,7 @@ mod alerts;
 mod autoscaler;
 pub mod controller;
 mod deployments;
+pub mod dispatch;
 pub mod effect;
 pub mod inputs;
 mod liveness;
@@ -14,10 +15,14 @@ mod observer;
 pub mod planner;
 pub mod pools;
 mod reboots;
+pub mod replay;
 pub mod report_queue;
-pub mod sizing;
+pub mod routing_log;
+pub mod session;
+mod sizing;
 #[cfg(test)]
 mod tests;
+pub mod volumes;
 mod withdrawal;
 
 use std::time::Duration;

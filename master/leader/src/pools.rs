@@ -55,8 +55,7 @@ struct Pools {
 }
 
 /// `grace`: how long agents have to find a new leader.
-#[must_use]
-pub fn runner(now: Timestamp, grace: Duration) -> Runner {
+pub(crate) fn runner(now: Timestamp, grace: Duration) -> Runner {
     let warning = Some("pool changes not committed; retrying");
     let pools = Pools {
         keeper: PoolController::new(now, grace),

@@ -12,7 +12,6 @@ const CHANGES: usize = 300;
 #[derive(Debug)]
 struct Sizing(SizeLearner, ScanInterval);
 
-#[must_use]
 pub fn runner(scan_interval: ScanInterval) -> Runner {
     let policy = Policy { stops_at_failure: true, sleeps_after_commit: true, ..Policy::named("sizing") };
     Runner::new(policy, Sizing(SizeLearner::default(), scan_interval))

@@ -10,8 +10,7 @@ use skein_proto::{ProtocolRange, convert::Hello, v1::session_request};
 use tokio::time::timeout;
 
 use super::{
-    SessionCloseReason, SessionContext, SessionRequestStream, outdated_masters, protocol,
-    routing::SessionRouting, succession,
+    SessionCloseReason, SessionContext, SessionRequestStream, outdated_masters, protocol, succession,
 };
 use crate::{
     measurements::node_conditions::AgentProcess,
@@ -21,14 +20,15 @@ use crate::{
 /// Timeout for the agent's Hello.
 const HELLO_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns the Hello once its node is registered. `node` is the node that the agent authenticated as.
+/// Returns the Hello and its routing digest once its node is registered. `node` is the node that the agent
+/// authenticated as.
 pub(super) async fn accept(
     context: &SessionContext,
     inbound: &mut SessionRequestStream,
     node: Option<NodeId>,
     source: Option<IpAddr>,
-) -> Result<(Hello, SessionRouting), SessionCloseReason> {
-    let (hello, routing, revision) = receive_hello(context, inbound).await?;
+) -> Result<(Hello, Option<Vec<u8>>), SessionCloseReason> {
+    let (hello, digest, revision) = receive_hello(context, inbound).await?;
     if let Some(node) = node.filter(|node| *node != hello.node_id) {
         return Err(CallError::from(AccessError::OtherNode { node: node.to_string() }).into());
     }
@@ -40,14 +40,14 @@ pub(super) async fn accept(
         return Err(SessionError::DuplicateNode.into());
     }
     register(context, &hello, revision).await?;
-    Ok((hello, routing))
+    Ok((hello, digest))
 }
 
 /// Waits for the Hello, and checks that the agent may connect.
 async fn receive_hello(
     context: &SessionContext,
     inbound: &mut SessionRequestStream,
-) -> Result<(Hello, SessionRouting, Revision), SessionCloseReason> {
+) -> Result<(Hello, Option<Vec<u8>>, Revision), SessionCloseReason> {
     let late = |_| SessionError::NoHello { within: HELLO_WITHIN };
     let first = timeout(HELLO_WITHIN, inbound.message()).await.map_err(late)?;
     let first = first.map_err(|status| {
@@ -66,8 +66,7 @@ async fn receive_hello(
         let (ours, theirs) = (context.cluster_id.to_string(), theirs.to_string());
         return Err(SessionError::OtherCluster { ours, theirs }.into());
     }
-    let routing = SessionRouting::new(hello.node_id, digest.filter(|_| hello.description.balances));
-    Ok((hello, routing, revision))
+    Ok((hello, digest, revision))
 }
 
 /// Registers the agent's description of its machine, unless the state already has it. After a change of leader all

@@ -18,7 +18,7 @@ pub(super) async fn exchange(
     let (mut state, node) = (context.store.snapshot(), agent.node);
     let mut answer = v1::HeartbeatAnswer::default();
     if status.shutting_down {
-        let drains = context.dispatch.drains.lock();
+        let drains = context.dispatch.books.drains.lock();
         for instance in
             state.instances_on(node).filter(|one| one.observed.progress.phase == InstancePhase::Draining)
         {

@@ -48,7 +48,7 @@ impl SessionNetwork {
     /// The update that brings the agent to the current state, and so covers every message that was computed earlier.
     pub(super) fn next_update(&mut self, context: &SessionContext) -> Option<v1::NetworkUpdate> {
         self.status.as_ref()?;
-        let current = context.dispatch.network.lock().follow(&context.store.snapshot());
+        let current = context.dispatch.books.network.lock().follow(&context.store.snapshot());
         let update = current.update_since(self.sent.as_ref())?;
         self.sent = Some(current);
         Some((&update).into())

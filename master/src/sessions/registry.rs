@@ -1,8 +1,7 @@
 //! The sessions of all nodes, each with an inbox.
 //!
 //! Invariant: a node has one session, which is the latest stream of its highest incarnation. Writing to an inbox never
-//! blocks. The inbox is bounded: when too many instances have changed, their ids are replaced by a single "everything
-//! changed" flag.
+//! blocks, and its size is bounded.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -11,21 +10,15 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use skein_common::{InstanceId, NodeId, SessionId};
+use skein_common::{NodeId, SessionId};
+use skein_master_leader::{dispatch::SessionNews, session::PendingNews};
 use skein_proto::v1::{StartExec, StartImageTasks, StartLogs, StartVolumeTask};
 use tokio::sync::Notify;
 
 use crate::status::SessionError;
 
-/// Maximum number of changed instances that an inbox lists individually.
-const MAX_CHANGED: usize = 1024;
-/// Maximum number of pending log stream requests in an inbox.
-const MAX_LOGS: usize = 64;
-/// Maximum number of pending exec requests in an inbox.
-const MAX_EXECS: usize = 64;
-/// Maximum number of pending requests for image task streams in an inbox.
-const MAX_IMAGE_STREAMS: usize = 64;
-/// Maximum number of pending volume task requests in an inbox.
+/// Maximum number of pending requests of one kind in an inbox.
+const MAX_REQUESTS: usize = 64;
 const MAX_VOLUME_TASKS: usize = 16;
 
 /// All sessions of one leader.
@@ -38,8 +31,6 @@ pub struct Mailbox {
     pub session: SessionId,
     pub node: NodeId,
     pub incarnation: u64,
-    /// The agent has a balancer, and receives endpoints.
-    pub balances: bool,
     /// The agent supports image tasks.
     pub runs_image_tasks: bool,
     /// The agent supports volume task requests. An earlier version would close its session on receiving one.
@@ -56,18 +47,12 @@ pub struct Mailbox {
 
 /// Notifications that a session has not handled yet.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent notifications")]
 pub struct Inbox {
-    /// Instances of the node that changed.
-    pub changed: Vec<InstanceId>,
-    /// Too many instances have changed to list them, so the session checks all.
-    pub everything: bool,
+    pub news: PendingNews,
     pub logs: Vec<StartLogs>,
     pub execs: Vec<StartExec>,
     pub image_tasks: Vec<StartImageTasks>,
     pub volume_tasks: Vec<StartVolumeTask>,
-    /// The endpoints differ from those that the session has sent.
-    pub endpoints: bool,
     /// The agent should respond before its next heartbeat.
     pub wants_response: bool,
     /// A newer session of the node took over.
@@ -76,13 +61,12 @@ pub struct Inbox {
 
 impl Mailbox {
     #[must_use]
-    pub fn new(session: SessionId, node: NodeId, incarnation: u64, balances: bool) -> Self {
+    pub fn new(session: SessionId, node: NodeId, incarnation: u64) -> Self {
         let (inbox, wake) = (Mutex::default(), Notify::new());
         Self {
             session,
             node,
             incarnation,
-            balances,
             runs_image_tasks: false,
             runs_volume_tasks: false,
             extended_volume_tasks: false,
@@ -93,88 +77,41 @@ impl Mailbox {
         }
     }
 
-    /// Sets whether the agent supports volume task requests.
-    #[must_use]
-    pub fn with_volume_tasks(mut self, runs_volume_tasks: bool, extended: bool) -> Self {
-        self.runs_volume_tasks = runs_volume_tasks;
-        self.extended_volume_tasks = extended;
-        self
-    }
-
     fn put(&self, write: impl FnOnce(&mut Inbox)) {
         write(&mut self.inbox.lock());
         self.wake.notify_one();
     }
 
-    /// Records that an instance of the node changed.
-    pub fn changed(&self, instance: InstanceId) {
+    /// Returns `false` if too many such requests are pending.
+    fn request<T>(&self, queue: fn(&mut Inbox) -> &mut Vec<T>, limit: usize, start: T) -> bool {
+        let mut has_room = false;
         self.put(|inbox| {
-            if inbox.changed.len() < MAX_CHANGED {
-                inbox.changed.push(instance);
-            } else {
-                inbox.everything = true;
-            }
+            has_room = queue(inbox).len() < limit;
+            queue(inbox).extend(has_room.then_some(start));
         });
-    }
-
-    /// Makes the session check everything, because the individual changes are unknown.
-    pub fn everything(&self) {
-        self.put(|inbox| {
-            inbox.everything = true;
-            inbox.endpoints = self.balances;
-        });
+        has_room
     }
 
     /// Requests a log stream from the agent. Returns `false` if too many such requests are pending.
     #[must_use]
     pub fn ask_logs(&self, start: StartLogs) -> bool {
-        let mut taken = false;
-        self.put(|inbox| {
-            taken = inbox.logs.len() < MAX_LOGS;
-            if taken {
-                inbox.logs.push(start);
-            }
-        });
-        taken
+        self.request(|inbox| &mut inbox.logs, MAX_REQUESTS, start)
     }
 
-    /// Requests that the agent run a command. Returns `false` if too many such requests are pending.
     #[must_use]
     pub fn ask_exec(&self, start: StartExec) -> bool {
-        let mut taken = false;
-        self.put(|inbox| {
-            taken = inbox.execs.len() < MAX_EXECS;
-            if taken {
-                inbox.execs.push(start);
-            }
-        });
-        taken
+        self.request(|inbox| &mut inbox.execs, MAX_REQUESTS, start)
     }
 
-    /// Requests a stream for image tasks. Returns `false` if the agent is too old, or too many requests are pending.
+    /// Also returns `false` if the agent is too old.
     #[must_use]
     pub fn ask_image_tasks(&self, start: StartImageTasks) -> bool {
-        let mut taken = false;
-        self.put(|inbox| {
-            taken = self.runs_image_tasks && inbox.image_tasks.len() < MAX_IMAGE_STREAMS;
-            if taken {
-                inbox.image_tasks.push(start);
-            }
-        });
-        taken
+        self.runs_image_tasks && self.request(|inbox| &mut inbox.image_tasks, MAX_REQUESTS, start)
     }
 
-    /// Requests a volume task from the agent. Returns `false` if too many such requests are pending.
     #[must_use]
     pub fn ask_volume_task(&self, start: StartVolumeTask) -> bool {
-        let mut taken = false;
-        self.put(|inbox| {
-            taken = inbox.volume_tasks.len() < MAX_VOLUME_TASKS;
-            if taken {
-                inbox.volume_tasks.push(start);
-            }
-        });
-        taken
+        self.request(|inbox| &mut inbox.volume_tasks, MAX_VOLUME_TASKS, start)
     }
 
     /// Waits until there is something in the inbox. Cancel-safe.
@@ -233,28 +170,12 @@ impl SessionRegistry {
         self.lock().get(&node).cloned()
     }
 
-    /// Makes every session compare the network with what it has sent.
-    pub fn wake_all(&self) {
-        self.lock().values().for_each(|mailbox| mailbox.wake.notify_one());
-    }
-
-    /// Notifies sessions of their changed instances.
-    pub fn notify_changed(&self, changed: &[(NodeId, InstanceId)]) {
-        if changed.is_empty() {
-            return;
-        }
-        let sessions = self.lock();
-        for (node, instance) in changed {
-            if let Some(mailbox) = sessions.get(node) {
-                mailbox.changed(*instance);
-            }
-        }
-    }
-
-    /// Makes a node's session check the state.
-    pub fn wake(&self, node: NodeId) {
-        if let Some(mailbox) = self.of(node) {
-            mailbox.put(|_| {});
+    /// `None` = all nodes.
+    pub fn notify(&self, node: Option<NodeId>, news: &SessionNews) {
+        let notify = |mailbox: &Arc<Mailbox>| mailbox.put(|inbox| inbox.news.add(news));
+        match node {
+            Some(node) => self.of(node).iter().for_each(notify),
+            None => self.lock().values().for_each(notify),
         }
     }
 
@@ -263,25 +184,6 @@ impl SessionRegistry {
         if let Some(mailbox) = self.of(node) {
             mailbox.put(|inbox| inbox.wants_response = true);
         }
-    }
-
-    /// Notifies the sessions of all balancers that the endpoints have changed.
-    pub fn notify_all_balancers(&self) {
-        for mailbox in self.lock().values().filter(|mailbox| mailbox.balances) {
-            mailbox.put(|inbox| inbox.endpoints = true);
-        }
-    }
-
-    /// Notifies the session of one balancer that its endpoints may have changed.
-    pub fn notify_balancer(&self, node: NodeId) {
-        if let Some(mailbox) = self.of(node).filter(|mailbox| mailbox.balances) {
-            mailbox.put(|inbox| inbox.endpoints = true);
-        }
-    }
-
-    /// Makes all sessions check everything.
-    pub fn resync_all_sessions(&self) {
-        self.lock().values().for_each(|mailbox| mailbox.everything());
     }
 
     #[must_use]
@@ -300,7 +202,7 @@ mod tests {
     use super::*;
 
     fn mailbox(node: u64, incarnation: u64) -> Arc<Mailbox> {
-        Arc::new(Mailbox::new(SessionId::from_random(9), NodeId::from_random(node), incarnation, false))
+        Arc::new(Mailbox::new(SessionId::from_random(9), NodeId::from_random(node), incarnation))
     }
 
     #[test]
@@ -318,18 +220,5 @@ mod tests {
         assert!(!registry.leave(&first));
         assert!(registry.leave(&newer));
         assert!(registry.is_empty());
-    }
-
-    #[test]
-    fn inbox_overflow_triggers_a_full_resync() {
-        let registry = SessionRegistry::default();
-        let mailbox = mailbox(1, 1);
-        registry.enter(mailbox.clone()).unwrap();
-        for number in 0..=MAX_CHANGED as u64 {
-            registry.notify_changed(&[(mailbox.node, InstanceId::from_random(number))]);
-        }
-        let inbox = mailbox.take();
-        assert!(inbox.everything);
-        assert_eq!(inbox.changed.len(), MAX_CHANGED);
     }
 }

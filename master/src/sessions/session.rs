@@ -13,9 +13,8 @@ use std::{
 
 use skein_common::{
     ClusterId, InstanceId, NodeId, Revision, SessionId,
-    endpoint::EndpointsUpdate,
     instance::{
-        DesiredState, InstanceReport, ReportedStatus,
+        InstanceReport, ReportedStatus,
         assignment::{Assignment, AssignmentUpdate},
     },
     metric::{
@@ -25,10 +24,9 @@ use skein_common::{
     monitoring::SamplingSettings,
     routed::NetworkStatus,
 };
+use skein_master_leader::session::{SessionSync, SessionUpdates};
 use skein_master_metrics::backfill;
-use skein_master_state::{
-    ClusterState, assignment_sync::SentAssignments, command::AgentInstanceReport, endpoints::SentEndpoints,
-};
+use skein_master_state::command::AgentInstanceReport;
 use skein_proto::{
     InvalidMessage, MAX_MESSAGE_BYTES, ProtocolRange,
     convert::{Hello, InParts, Joiner, PART_BYTES, cut, duration_to_wire},
@@ -72,8 +70,7 @@ struct Session<'a> {
     context: Arc<SessionContext>,
     outbox: &'a Outbox<v1::SessionResponse>,
     entry: SessionRegistration,
-    told: SentAssignments,
-    told_endpoints: SentEndpoints,
+    sync: SessionSync,
     network: SessionNetwork,
     routing: SessionRouting,
     saved_revision: SavedRevision,
@@ -81,8 +78,6 @@ struct Session<'a> {
     joins_parts: bool,
     /// The sampling intervals.
     monitoring: watch::Receiver<Arc<SamplingSettings>>,
-    /// The entry of the endpoint book that the agent's balancer uses.
-    heard_number: u64,
     interval: Duration,
     last_heard: Instant,
     process: AgentProcess,
@@ -108,7 +103,7 @@ impl Drop for SessionRegistration {
     fn drop(&mut self) {
         let SessionContext { dispatch, receivers, .. } = &*self.context;
         if dispatch.registry.leave(&self.mailbox) {
-            dispatch.drains.lost(self.mailbox.node);
+            dispatch.books.drains.lock().balancer_disconnected(self.mailbox.node);
             receivers.measurements.forget(self.mailbox.node);
             receivers.observer.forget(self.mailbox.node);
         }
@@ -123,13 +118,14 @@ pub async fn serve(
     node: Option<NodeId>,
     source: Option<IpAddr>,
 ) -> Result<(), SessionCloseReason> {
-    let (hello, routing) = handshake::accept(&context, &mut inbound, node, source).await?;
+    let (hello, digest) = handshake::accept(&context, &mut inbound, node, source).await?;
     let process = AgentProcess { incarnation: hello.incarnation, source };
     let source = source.filter(|source| hello.description.address.parse() != Ok(*source));
-    if source.is_some_and(|source| context.dispatch.network.lock().record_source(hello.node_id, source)) {
-        context.dispatch.routing.outdated.notify_one();
+    if source.is_some_and(|source| context.dispatch.books.network.lock().record_source(hello.node_id, source))
+    {
+        context.dispatch.source_changed.notify_one();
     }
-    let mut session = Session::enter(context, outbox, &hello, routing, process)?;
+    let mut session = Session::enter(context, outbox, &hello, digest, process)?;
     session.open(hello).await?;
     session.run_message_loop(&mut inbound).await
 }
@@ -139,29 +135,27 @@ impl<'a> Session<'a> {
         context: Arc<SessionContext>,
         outbox: &'a Outbox<v1::SessionResponse>,
         hello: &Hello,
-        routing: SessionRouting,
+        digest: Option<Vec<u8>>,
         process: AgentProcess,
     ) -> Result<Self, SessionError> {
         let session = SessionId::from_random(rand::random());
-        let mut mailbox = Mailbox::new(session, hello.node_id, hello.incarnation, hello.description.balances);
+        let mut mailbox = Mailbox::new(session, hello.node_id, hello.incarnation);
         mailbox.runs_image_tasks = hello.runs_image_tasks;
         mailbox.surveys_storage = hello.surveys_storage;
         mailbox.serves_logs = hello.serves_logs;
-        let mailbox =
-            Arc::new(mailbox.with_volume_tasks(hello.runs_volume_tasks, hello.extended_volume_tasks));
+        mailbox.runs_volume_tasks = hello.runs_volume_tasks;
+        mailbox.extended_volume_tasks = hello.extended_volume_tasks;
+        let mailbox = Arc::new(mailbox);
         context.dispatch.registry.enter(mailbox.clone())?;
         let agents = context.store.snapshot().node_count().max(context.dispatch.registry.len());
-        let (node, term) = (hello.node_id, context.term);
         Ok(Self {
             interval: context.liveness.heartbeat(agents),
-            told: SentAssignments::new(node, term),
-            told_endpoints: SentEndpoints::new(term),
+            sync: SessionSync::new(hello.node_id, context.term, hello.description.balances, digest),
             network: SessionNetwork::new(hello.network.clone()),
-            routing,
+            routing: SessionRouting::default(),
             saved_revision: SavedRevision::default(),
             joins_parts: hello.joins_parts,
             monitoring: context.dispatch.monitoring.subscribe(),
-            heard_number: 0,
             entry: SessionRegistration { context: context.clone(), mailbox },
             last_heard: Instant::now(),
             process,
@@ -201,8 +195,7 @@ impl<'a> Session<'a> {
         }))
         .await?;
         self.send_full_state().await?;
-        let gone = self.removed_and_not_held(&hello.instances);
-        self.report(hello.instances.into_iter().chain(gone));
+        self.report(self.sync.with_removals(&self.context.store.snapshot(), hello.instances));
         Ok(())
     }
 
@@ -235,18 +228,6 @@ impl<'a> Session<'a> {
         removed.iter().map(ToString::to_string).collect()
     }
 
-    /// Instances that were to be removed and are not on the node. The agent does not know them, so it cannot report
-    /// their removal.
-    fn removed_and_not_held(&self, held: &[InstanceReport]) -> Vec<InstanceReport> {
-        let held: BTreeSet<_> = held.iter().map(|report| report.instance).collect();
-        let state = self.context.store.snapshot();
-        let gone = state
-            .instances_on(self.entry.mailbox.node)
-            .filter(|instance| instance.desired == DesiredState::Remove && !held.contains(&instance.id))
-            .map(|instance| InstanceReport { instance: instance.id, news: ReportedStatus::Gone });
-        gone.collect()
-    }
-
     async fn run_message_loop(
         &mut self,
         inbound: &mut SessionRequestStream,
@@ -263,7 +244,7 @@ impl<'a> Session<'a> {
                     Err(status) => return Err(end_of_stream(status).map_or(SessionCloseReason::Gone, SessionCloseReason::Failed)),
                 },
                 () = self.entry.mailbox.woken() => self.empty_inbox().await?,
-                () = self.routing.ready(&self.context.dispatch.turns, self.outbox) => self.send_updates(None, None).await?,
+                () = self.routing.ready(&self.context.dispatch.turns, self.outbox) => self.send_updates(SessionUpdates::default()).await?,
                 Ok(()) = self.monitoring.changed() => {
                     let monitoring = v1::Monitoring::from(&**self.monitoring.borrow_and_update());
                     self.send_bounded(Message::Monitoring(monitoring)).await?;
@@ -331,22 +312,17 @@ impl<'a> Session<'a> {
                 Ok(())
             }
             session_request::Message::EndpointsApplied(applied) => {
-                if self.told_endpoints.is_late(applied.generation) {
-                    return Ok(());
-                }
                 let busy = applied.busy_instance_ids.iter().map(|id| instance_id(id));
                 let busy = busy.collect::<Result<BTreeSet<_>, InvalidMessage>>()?;
-                if let Some(number) = self.told_endpoints.record_confirmation(applied.generation) {
-                    self.heard_number = number;
+                if self.sync.confirm(&self.context.dispatch.books, applied.generation, busy) {
+                    self.context.dispatch.balancer_reported.notify_one();
                 }
-                let node = self.entry.mailbox.node;
-                self.context.dispatch.drains.record_balancer_report(node, self.heard_number, busy);
                 Ok(())
             }
             session_request::Message::Resync(resync) => {
                 let node = self.entry.mailbox.node;
                 tracing::info!(%node, reason = resync.reason, "the agent missed a message; resyncing");
-                self.routing.restart();
+                self.sync.restart_routing();
                 self.send_full_state().await
             }
         }
@@ -436,7 +412,7 @@ impl<'a> Session<'a> {
         if inbox.replaced {
             return Err(SessionError::Replaced.into());
         }
-        self.routing.wants_response |= inbox.wants_response;
+        self.sync.wants_response |= inbox.wants_response;
         for start in inbox.logs {
             self.send(Message::StartLogs(start)).await?;
         }
@@ -456,33 +432,21 @@ impl<'a> Session<'a> {
         if self.recovers {
             return self.follow_recovery().await;
         }
-        let update = if inbox.everything {
-            self.told.difference_of_all(&state, &self.context.dispatch.drains.lock())
-        } else {
-            self.told.difference(&state, &self.context.dispatch.drains.lock(), inbox.changed)
-        };
-        let endpoints = (inbox.endpoints && !self.routing.is_supported()).then(|| {
-            let labels = self.labels(&state);
-            self.told_endpoints.difference(&self.context.dispatch.endpoints.lock(), labels)
-        });
-        self.send_updates(update, endpoints.flatten()).await
+        let updates = self.sync.difference(&state, &self.context.dispatch.books, inbox.news);
+        self.send_updates(updates).await
     }
 
     /// Sends the network first, because assignments and endpoints refer to its addresses.
-    async fn send_updates(
-        &mut self,
-        assignments: Option<AssignmentUpdate>,
-        endpoints: Option<EndpointsUpdate>,
-    ) -> Result<(), SessionCloseReason> {
-        if self.routing.is_supported() {
-            self.routing.advance(&self.context, self.outbox, &mut self.told_endpoints).await?;
+    async fn send_updates(&mut self, updates: SessionUpdates) -> Result<(), SessionCloseReason> {
+        if self.sync.reads_routing_log() {
+            self.routing.advance(&self.context, self.outbox, &mut self.sync).await?;
         } else if let Some(update) = self.network.next_update(&self.context) {
             self.send_in_parts(update, Message::Network).await?;
         }
-        if let Some(update) = assignments {
+        if let Some(update) = updates.assignments {
             self.send_assignments(update).await?;
         }
-        match endpoints {
+        match updates.endpoints {
             Some(update) => self.send_in_parts((&update).into(), Message::Endpoints).await,
             None => Ok(()),
         }
@@ -518,17 +482,8 @@ impl<'a> Session<'a> {
         if state.node(self.entry.mailbox.node).is_none() {
             return Err(SessionError::NodeRemoved.into());
         }
-        let update = self.told.full_update(&state, &self.context.dispatch.drains.lock());
-        let endpoints = (self.entry.mailbox.balances && !self.routing.is_supported()).then(|| {
-            let labels = self.labels(&state);
-            self.told_endpoints.full_update(&self.context.dispatch.endpoints.lock(), labels)
-        });
-        self.send_updates(Some(update), endpoints).await
-    }
-
-    /// The labels of the session's node.
-    fn labels(&self, state: &ClusterState) -> BTreeMap<String, String> {
-        state.node(self.entry.mailbox.node).map(|node| node.all_labels()).unwrap_or_default()
+        let updates = self.sync.full_update(&state, &self.context.dispatch.books);
+        self.send_updates(updates).await
     }
 
     /// Sends a large full set in parts that the agent reassembles, and a large diff as several diffs, which every agent
@@ -539,7 +494,7 @@ impl<'a> Session<'a> {
             message if message.encoded_len() <= PART_BYTES => self.send(message).await,
             _ => {
                 let size = |one: &Assignment| prost::Message::encoded_len(&v1::Assignment::from(one));
-                for part in self.told.in_parts(update, PART_BYTES, size) {
+                for part in self.sync.assignments.in_parts(update, PART_BYTES, size) {
                     self.send_bounded(Message::from(&part)).await?;
                 }
                 Ok(())

@@ -1,12 +1,12 @@
-//! The leader's loop for volume tasks: it commits the planner's transitions, calls agents, and feeds their results back.
+//! Drives the loop of volume tasks: commits its transitions, calls agents, and feeds their results back.
 //!
-//! Invariant: an agent is called only after the transition is committed, and only the call for a task's current
-//! version stays open. Closing a call cancels the agent's work.
+//! Invariant: closing a call cancels the agent's work.
 
-use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, sync::Arc};
 
 use skein_common::{NodeId, VolumeTaskId};
-use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner};
+use skein_master_leader::volumes::TICK;
+use skein_master_planner::volume_tasks::{Transition, VolumePlanner};
 use skein_master_state::{
     Command, CommandKind, FeatureLevel,
     command::Actor,
@@ -15,28 +15,18 @@ use skein_master_state::{
 use skein_proto::v1;
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{LeaderVolumes, VolumeError, step};
-
-/// Interval between checks of deadlines and schedules, and the delay before a step is retried.
-const TICK: Duration = Duration::from_secs(1);
-/// Interval between checks while a task waits for a replica or an agent.
-const BUSY_TICK: Duration = Duration::from_millis(100);
-/// Interval between checks of schedules while the state is unchanged.
-const IDLE: Duration = Duration::from_secs(10);
 
 type CallResult = Result<v1::VolumeTaskResult, VolumeError>;
 
 /// A step that an agent is performing. Dropping it cancels the call.
 #[derive(Debug)]
 pub(super) struct AgentCall {
-    version: u32,
     progress: Option<v1::VolumeProgress>,
-    /// Kept until the transition that it causes is committed.
-    result: Option<StepResult>,
     _cancel: DropGuard,
 }
 
@@ -67,25 +57,23 @@ impl LeaderVolumes {
     /// Runs until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let driving = async {
-            let mut scheduled = (Instant::now(), self.store.snapshot().revision());
+            let started = Instant::now();
+            let next =
+                |planner: &VolumePlanner| Ok(self.tasks.lock().next(planner, started.elapsed(), new_id()));
             loop {
-                let revision = self.store.snapshot().revision();
-                let schedules = scheduled.0.elapsed() >= if revision == scheduled.1 { IDLE } else { TICK };
-                if schedules {
-                    scheduled = (Instant::now(), revision);
-                }
-                if let Err(error) = self.advance(schedules).await {
-                    tracing::info!(error = &error as &dyn Error, "cannot advance a volume task; retrying");
-                    sleep(TICK).await;
-                }
-                let is_waiting = self
-                    .planner()
-                    .tasks
-                    .active()
-                    .any(|task| matches!(task.step, TaskStep::Stopping | TaskStep::Starting));
-                tokio::select! {
-                    () = self.wake.notified() => {}
-                    () = sleep(if is_waiting { BUSY_TICK } else { TICK }) => {}
+                match self.decide(next).await {
+                    Ok(true) => {}
+                    Ok(false) => {
+                        let pause = self.tasks.lock().pause(&self.store.snapshot());
+                        let _ = timeout(pause, self.wake.notified()).await;
+                    }
+                    Err(error) => {
+                        tracing::info!(
+                            error = &error as &dyn Error,
+                            "cannot advance a volume task; retrying"
+                        );
+                        sleep(TICK).await;
+                    }
                 }
             }
         };
@@ -97,42 +85,17 @@ impl LeaderVolumes {
         .await;
     }
 
-    async fn advance(self: &Arc<Self>, schedules: bool) -> Result<(), VolumeError> {
-        let next = |planner: &VolumePlanner| {
-            let report = |(id, call): (&VolumeTaskId, &AgentCall)| {
-                planner.report(*id, call.version, call.result.clone()?)
-            };
-            let reported = self.calls.lock().iter().find_map(report);
-            let next = reported.or_else(|| planner.next(new_id()));
-            Ok(next.or_else(|| schedules.then(|| planner.next_due(new_id()))?))
-        };
-        while self.decide(next).await? {}
-        Ok(())
-    }
-
     /// The current input for decisions.
     #[must_use]
     pub fn planner(&self) -> VolumePlanner {
-        let state = self.store.snapshot();
-        let mut tasks = state.volume_tasks().clone();
-        let own = self.unreplicated.lock().clone();
-        if tasks.sequence == 0 {
-            tasks = own;
-        } else {
-            // The feature level was raised while these were running. Their next transition replicates them.
-            own.active()
-                .filter(|task| state.volume_tasks().get(task.id).is_none())
-                .for_each(|task| tasks.put(task.clone()));
-        }
         let agents =
             self.streams.sessions.nodes().into_iter().map(|node| (node, self.is_current(node))).collect();
-        let calls = self.calls.lock().keys().copied().collect();
-        VolumePlanner { state, tasks, agents, calls, now: self.store.now() }
+        self.tasks.lock().planner(self.store.snapshot(), agents, self.store.now())
     }
 
     #[must_use]
     pub fn progress(&self, id: VolumeTaskId) -> Option<v1::VolumeProgress> {
-        self.calls.lock().get(&id)?.progress
+        self.tasks.lock().handle(id)?.progress
     }
 
     /// Commits the transition that `decide` returns. Returns whether there was one.
@@ -168,7 +131,7 @@ impl LeaderVolumes {
                 }
             }
         }
-        let mut own = self.unreplicated.lock();
+        let own = &mut self.tasks.lock().unreplicated;
         if let Some(task) = task.filter(|task| level < FeatureLevel::THIRD || own.get(task.id).is_some()) {
             own.put(task);
         }
@@ -186,8 +149,7 @@ impl LeaderVolumes {
 
     /// Cancels outdated calls, and notifies the followers of finished tasks.
     fn close_finished(&self) {
-        let tasks = self.planner().tasks;
-        self.calls.lock().retain(|id, call| tasks.get(*id).is_some_and(|task| task.version == call.version));
+        let tasks = self.tasks.lock().close_outdated_calls(&self.store.snapshot());
         self.followers.lock().retain(|id, follower| match tasks.get(*id).filter(|task| !task.is_active()) {
             Some(task) => {
                 let _gone = follower.send(TaskNews::Finished(task.clone()));
@@ -199,13 +161,9 @@ impl LeaderVolumes {
 
     fn start_call(self: &Arc<Self>, task: Arc<VolumeTask>) {
         let (this, cancel) = (self.clone(), CancellationToken::new());
-        let call = AgentCall {
-            version: task.version,
-            progress: None,
-            result: None,
-            _cancel: cancel.clone().drop_guard(),
-        };
-        self.calls.lock().insert(task.id, call);
+        self.tasks
+            .lock()
+            .open_call(&task, AgentCall { progress: None, _cancel: cancel.clone().drop_guard() });
         self.streams.tasks.spawn_until_end(async move {
             cancel.run_until_cancelled(this.follow_call(&task)).await;
         });
@@ -214,7 +172,7 @@ impl LeaderVolumes {
     async fn follow_call(&self, task: &VolumeTask) {
         let tell = |news| self.followers.lock().get(&task.id).map(|follower| follower.send(news).is_ok());
         let on_progress = |progress| {
-            self.calls.lock().entry(task.id).and_modify(|call| call.progress = Some(progress));
+            self.tasks.lock().handle(task.id).into_iter().for_each(|call| call.progress = Some(progress));
             tell(TaskNews::Progress(task.step, progress));
         };
         let response = self.perform(task, &on_progress).await;
@@ -223,12 +181,7 @@ impl LeaderVolumes {
         if result.is_none() {
             sleep(TICK).await;
         }
-        let mut calls = self.calls.lock();
-        match calls.get_mut(&task.id).filter(|call| call.version == task.version) {
-            Some(call) if result.is_some() => call.result = result,
-            Some(_) => drop(calls.remove(&task.id)),
-            None => {}
-        }
+        self.tasks.lock().end_call(task, result);
         self.wake.notify_one();
     }
 

@@ -98,6 +98,8 @@ fn pure_cores_have_no_io_dependencies() {
                 "skein-master-planner",
                 "skein-master-autoscaler",
                 "skein-master-metrics",
+                "imbl",
+                "parking_lot",
             ],
         ),
         (

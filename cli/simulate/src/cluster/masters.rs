@@ -1,8 +1,6 @@
-//! Drives the leader's sizing and pool controllers, and a dry run of its planner, with agents and a provider that
-//! never fail.
+//! The cluster of a replay: one pool, whose machines boot within a minute. See `replay` in `master/leader` for its leader.
 
 use std::{
-    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -10,66 +8,64 @@ use std::{
 
 use skein_common::{
     ClusterId, NodeId, PoolId, Resources, ServiceId, Timestamp,
-    instance::{Instance, Slot},
+    instance::Slot,
     metric::usage::InstanceUsage,
     node::{NodeDescription, Platform},
     placement::constraint::POOL_LABEL,
     pool::{ExecProvider, MAX_POOL_NODES, NodeTemplate, PoolPhase, PoolSpec, ProviderSpec, VERIFIED_LABEL},
     service::{ContainerSpec, ServiceSpec},
 };
-use skein_master_leader::{
-    controller::{LeaderTime, Runner},
-    effect::{Effect, Event},
-    inputs::Inputs,
-    pools, sizing,
-};
+use skein_master_leader::replay::{Replay, ReplayProvider};
 use skein_master_planner::{
     disruption::MOVABLE_LABEL,
-    node_pools::{Machine, MachineState, NodeFailures, NodeOperation, ProviderCall, ProviderListing},
+    node_pools::{Machine, MachineState, NodeOperation, ProviderCall, ProviderListing},
     orchestrator::dry_run::DryRun,
 };
 use skein_master_state::{ClusterState, CommandKind, FeatureLevel, command::Rejection};
 
 const POOL: &str = "pool";
-const SIZING: usize = 0;
-const POOLS: usize = 1;
 
 pub(super) struct ReplayedCluster {
-    run: DryRun,
-    /// At [`SIZING`] and [`POOLS`].
-    controllers: [Runner; 2],
+    leader: Replay,
     /// In ascending order, which is the order of the input.
     services: Vec<ServiceId>,
     capacity: Resources,
-    pub(super) machines: BTreeSet<String>,
-    last_id: Cell<u64>,
+    pub(super) machines: Machines,
+    last_node: u64,
 }
 
-struct StepInputs<'a> {
-    services: &'a [ServiceId],
-    usage: &'a [Option<Resources>],
-    now: Timestamp,
-    last_id: &'a Cell<u64>,
-}
+/// The names of the machines.
+pub(super) struct Machines(pub(super) BTreeSet<String>);
 
-impl Inputs for StepInputs<'_> {
-    fn random(&self) -> u64 {
-        self.last_id.update(|id| id + 1);
-        self.last_id.get()
+impl ReplayProvider for Machines {
+    fn list(&self, at: Timestamp) -> ProviderListing {
+        let machine = |name: &String| Machine {
+            provider_id: name.clone(),
+            name: name.clone(),
+            state: MachineState::Running,
+        };
+        ProviderListing { at, machines: self.0.iter().map(machine).collect(), ..Default::default() }
     }
 
-    fn usage(&self, one: &Instance) -> Option<InstanceUsage> {
-        let Resources { cpu_millis, memory_bytes } =
-            self.usage[self.services.binary_search(&one.service).ok()?]?;
-        Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, self.now) })
+    fn call(&mut self, call: &ProviderCall, run: &mut DryRun) -> Result<(), Rejection> {
+        for record in &call.nodes {
+            if call.verb == NodeOperation::Create {
+                self.0.insert(record.name.clone());
+            } else if self.0.remove(&record.name)
+                && let Some(id) = record.node.filter(|id| run.state.node(*id).is_some())
+            {
+                run.command(CommandKind::DeleteNode { id, expected: None, force: true })?;
+            }
+        }
+        Ok(())
     }
 }
 
 impl ReplayedCluster {
     /// Starts with one machine.
     pub(super) fn new(services: usize, capacity: Resources) -> Result<Self, Rejection> {
-        let mut run = DryRun::new(&ClusterState::default(), Timestamp::default());
-        run.upkeep = true;
+        let mut leader = Replay::new(&ClusterState::default(), Timestamp::default());
+        let run = &mut leader.run;
         run.command(CommandKind::FormCluster {
             id: ClusterId::from_random(1),
             level: FeatureLevel::NEWEST,
@@ -96,19 +92,10 @@ impl ReplayedCluster {
             spec.labels.insert(MOVABLE_LABEL.to_owned(), "true".to_owned());
             run.command(CommandKind::CreateService { id, spec: Arc::new(spec) })?;
         }
-        let mut cluster = Self {
-            run,
-            controllers: [
-                sizing::runner(|normal, _| normal),
-                pools::runner(Timestamp::default(), Duration::ZERO),
-            ],
-            services,
-            capacity,
-            machines: [format!("{POOL}-first")].into(),
-            last_id: Cell::new(0),
-        };
+        let machines = Machines([format!("{POOL}-first")].into());
+        let mut cluster = Self { leader, services, capacity, machines, last_node: 0 };
         cluster.boot_machines()?;
-        cluster.run.settle();
+        cluster.leader.settle();
         Ok(cluster)
     }
 
@@ -118,11 +105,17 @@ impl ReplayedCluster {
         now: Timestamp,
         counts: impl Iterator<Item = u32>,
     ) -> Result<(), Rejection> {
-        self.run.pass_time(now);
+        self.leader.run.pass_time(now);
         for (id, replicas) in self.services.iter().copied().zip(counts) {
-            if self.run.state.service(id).and_then(|service| service.spec.replicas()) != Some(replicas) {
-                self.run.command(CommandKind::ScaleService { id, expected: None, replicas, stops: false })?;
-                self.run.settle();
+            if self.leader.run.state.service(id).and_then(|service| service.spec.replicas()) != Some(replicas)
+            {
+                self.leader.run.command(CommandKind::ScaleService {
+                    id,
+                    expected: None,
+                    replicas,
+                    stops: false,
+                })?;
+                self.leader.settle();
             }
         }
         Ok(())
@@ -136,19 +129,19 @@ impl ReplayedCluster {
     ) -> Result<(), Rejection> {
         for minute in 0..5 {
             let now = start + Duration::from_mins(minute);
-            self.run.pass_time(now);
-            self.drive(SIZING, now, usage)?;
+            self.leader.run.pass_time(now);
+            self.leader.learn_sizes(&|one| {
+                let Resources { cpu_millis, memory_bytes } =
+                    usage[self.services.binary_search(&one.service).ok()?]?;
+                Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, now) })
+            })?;
             // An overload needs two measurements.
             if minute == 0 {
                 continue;
             }
             self.boot_machines()?;
-            self.run.settle();
-            // In the skipped minutes, the leader would have listed the machines.
-            let listing = self.listing(now);
-            self.controllers[POOLS].send(listing);
-            self.drive(POOLS, now, usage)?;
-            let state = &self.run.state;
+            self.leader.scale_pools(&mut self.machines)?;
+            let state = &self.leader.run.state;
             let is_changing = state.pools().any(|pool| pool.count(|phase| phase != PoolPhase::Joined) > 0);
             if !is_changing && state.overloaded_nodes().next().is_none() {
                 break;
@@ -157,62 +150,9 @@ impl ReplayedCluster {
         Ok(())
     }
 
-    /// Runs a controller until it waits for a later time.
-    fn drive(&mut self, index: usize, now: Timestamp, usage: &[Option<Resources>]) -> Result<(), Rejection> {
-        let elapsed = now.since(Timestamp::default());
-        while self.controllers[index].next_pass().is_some_and(|at| at <= elapsed) {
-            let inputs = StepInputs { services: &self.services, usage, now, last_id: &self.last_id };
-            let output = self.controllers[index].pass(&self.run.state, LeaderTime { now, elapsed }, &inputs);
-            for effect in output.effects {
-                let event = match effect {
-                    Effect::List(_, at) => self.listing(at),
-                    Effect::Call(provider, calls) => {
-                        calls.into_iter().try_for_each(|call| self.call_provider(call))?;
-                        Event::CallsFinished(provider.pool)
-                    }
-                    _ => continue,
-                };
-                self.controllers[index].send(event);
-            }
-            for kind in output.commands {
-                self.run.command(kind)?;
-                if index == POOLS {
-                    self.run.settle();
-                }
-            }
-            self.controllers[index].finish(true, Duration::ZERO, elapsed);
-        }
-        Ok(())
-    }
-
-    fn listing(&self, at: Timestamp) -> Event {
-        let machine = |name: &String| Machine {
-            provider_id: name.clone(),
-            name: name.clone(),
-            state: MachineState::Running,
-        };
-        let listing =
-            ProviderListing { machines: self.machines.iter().map(machine).collect(), ..Default::default() };
-        Event::Listed(PoolId::from_random(1), at, Ok(Box::new(listing)))
-    }
-
-    fn call_provider(&mut self, call: ProviderCall) -> Result<(), Rejection> {
-        for record in &call.nodes {
-            if call.verb == NodeOperation::Create {
-                self.machines.insert(record.name.clone());
-            } else if self.machines.remove(&record.name)
-                && let Some(id) = record.node.filter(|id| self.run.state.node(*id).is_some())
-            {
-                self.run.command(CommandKind::DeleteNode { id, expected: None, force: true })?;
-            }
-        }
-        self.controllers[POOLS].send(Event::Called(call, NodeFailures::new()));
-        Ok(())
-    }
-
     fn boot_machines(&mut self) -> Result<(), Rejection> {
-        for name in &self.machines {
-            if self.run.state.node_by_name(name).is_some() {
+        for name in &self.machines.0 {
+            if self.leader.run.state.node_by_name(name).is_some() {
                 continue;
             }
             let description = Arc::new(NodeDescription {
@@ -232,9 +172,9 @@ impl ReplayedCluster {
                 balances: false,
                 pids: 0,
             });
-            self.last_id.update(|id| id + 1);
-            let id = NodeId::from_random(self.last_id.get());
-            self.run.command(CommandKind::RegisterNode {
+            self.last_node += 1;
+            let id = NodeId::from_random(self.last_node);
+            self.leader.run.command(CommandKind::RegisterNode {
                 id,
                 description,
                 incarnation: 1,
@@ -246,7 +186,7 @@ impl ReplayedCluster {
 
     /// The node of each replica, by the position of its service and its slot.
     pub(super) fn placements(&self) -> BTreeMap<(usize, u32), NodeId> {
-        let live = self.run.state.instances().filter(|one| one.is_live());
+        let live = self.leader.run.state.instances().filter(|one| one.is_live());
         live.filter_map(|one| {
             let Slot::Number(slot) = one.slot else { return None };
             Some(((self.services.binary_search(&one.service).ok()?, slot), one.node?))
@@ -256,6 +196,6 @@ impl ReplayedCluster {
 
     /// The learned size of each service, without the cap at the size of a machine.
     pub(super) fn sizes(&self) -> impl Iterator<Item = Option<Resources>> {
-        self.services.iter().map(|id| Some(self.run.state.sizing(*id)?.history.recommended))
+        self.services.iter().map(|id| Some(self.leader.run.state.sizing(*id)?.history.recommended))
     }
 }

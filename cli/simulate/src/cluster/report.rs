@@ -62,7 +62,7 @@ impl ClusterReport {
         }
         self.steps.push(StepResult {
             at,
-            machines: cluster.machines.len() as f64,
+            machines: cluster.machines.0.len() as f64,
             instances: self.nodes.len() as f64,
             moves,
             cpu: loads.values().map(|load| load.0).sum(),

@@ -30,8 +30,6 @@ const RESTORE_PASSES: usize = 10;
 #[derive(Debug, Clone)]
 pub struct DryRun {
     pub state: ClusterState,
-    /// Whether instances also move for load and spread. A prediction of one change omits those moves.
-    pub upkeep: bool,
     now: Timestamp,
     next_id: u64,
 }
@@ -39,7 +37,7 @@ pub struct DryRun {
 impl DryRun {
     #[must_use]
     pub fn new(state: &ClusterState, now: Timestamp) -> Self {
-        Self { state: state.clone(), upkeep: false, now: now.max(state.time()), next_id: 0 }
+        Self { state: state.clone(), now: now.max(state.time()), next_id: 0 }
     }
 
     /// Applies a user's command.
@@ -66,13 +64,19 @@ impl DryRun {
         };
         let measured = BTreeMap::new();
         let draft = PlanDraft::new(state, self.now.max(state.time()), &measured, None, &mut ids);
-        let planned = super::complete(draft, &PlanScope::All, self.upkeep);
+        // A prediction of one change omits the moves for load and spread.
+        let planned = super::complete(draft, &PlanScope::All, false);
         self.next_id = next;
         if !planned.plan.is_empty() {
             // A plan is never rejected.
             let _ = self.command(CommandKind::Plan(planned.plan.clone()));
         }
         planned
+    }
+
+    #[must_use]
+    pub const fn now(&self) -> Timestamp {
+        self.now
     }
 
     /// Advances the time, when nothing is left to do before then.

@@ -1,8 +1,7 @@
 //! Simulates the balancer of every node: its endpoints, the requests in flight, and the rule that an instance stops
 //! only after balancers have released it.
 //!
-//! Invariant: the endpoint book, the updates to sessions and the delay of stops are the real code
-//! (`skein_master_state::{endpoints, drain}`), and so is the endpoint table (`skein_agent_core`).
+//! Invariant: the endpoint table is the real code (`skein_agent_core`). See `dispatch` for the leader's part.
 //! Endpoint selection is tested in `agent/core` (`balance`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +14,9 @@ use skein_common::{
         DesiredState, Instance, InstancePhase,
         assignment::{AssignmentContent, AssignmentUpdate},
     },
+    routed::{NetworkUpdate, NetworkView},
 };
-use skein_master_state::{ClusterState, drain, endpoints::touched, state::StateChange};
+use skein_master_state::{ClusterState, networks::NetworkBook};
 
 use super::{
     SimCluster, SimEvent,
@@ -32,6 +32,9 @@ const LONGEST_REQUEST: u64 = 8_000;
 #[derive(Debug, Default)]
 pub struct SimBalancer {
     table: EndpointTable,
+    /// From the routing log.
+    view: NetworkView,
+    digest: Vec<u8>,
     /// Removed endpoints that still have requests in flight, and when those finish.
     busy: BTreeMap<InstanceId, u64>,
 }
@@ -59,95 +62,17 @@ impl SimBalancer {
 }
 
 impl SimCluster {
-    /// Does what the leader's dispatcher does after a commit.
-    pub(super) fn dispatch_endpoints(&mut self, master: usize, term: u64, changes: &[StateChange]) {
-        let now = self.master_time(master);
-        let Some(leader) = self.leader(master, term) else { return };
-        let state = leader.state.clone();
-        let number = leader.book.write(&state, &touched(&state, changes.iter()));
-        for change in changes {
-            match change {
-                StateChange::Instance { instance, deleted: true } => leader.drains.forget(instance.id),
-                StateChange::Instance { instance, .. } => {
-                    if let Some(instance) = state.instance(instance.id) {
-                        leader.drains.track_instance(instance, number, drain::limit(&state, instance), now);
-                    }
-                }
-                _ => {}
-            }
-        }
-        if std::mem::replace(&mut leader.number, number) != number {
-            let told = leader.sessions.iter_mut().filter(|(_, session)| session.balances);
-            let told: Vec<usize> = told
-                .map(|(node, session)| {
-                    session.endpoints = true;
-                    *node
-                })
-                .collect();
-            for node in told {
-                self.after(0, 12, SimEvent::Tell { master, term, node });
-            }
-        }
-        self.release(master, term);
+    /// The digest in an agent's Hello; it cannot change before the Welcome. `n3` predates the routing log.
+    pub(super) fn routing_digest(&self, node: usize) -> Option<Vec<u8>> {
+        self.nodes[node].agent.as_ref().filter(|_| node != 2).map(|agent| agent.balancer.digest.clone())
     }
 
-    /// Reads all endpoints when a new leader starts.
-    pub(super) fn look_at_all_endpoints(&mut self, master: usize, term: u64) {
-        let now = self.master_time(master);
-        let Some(leader) = self.leader(master, term) else { return };
-        let state = leader.state.clone();
-        leader.number = leader.book.write_all(&state);
-        for instance in state.instances() {
-            leader.drains.track_instance(instance, leader.number, drain::limit(&state, instance), now);
-        }
-        self.release(master, term);
-    }
-
-    /// Lets agents stop the instances that no balancer uses any more.
-    pub(super) fn release(&mut self, master: usize, term: u64) {
-        let now = self.master_time(master);
-        let Some(leader) = self.leader(master, term).filter(|leader| leader.drains.is_waiting()) else {
-            return;
-        };
-        let released = leader.drains.release(now, &drain::balancers(&leader.state));
-        leader.released.extend(&released.instances);
-        let state = leader.state.clone();
-        if let Some(next) = released.next {
-            let wait = next.unix_ms().saturating_sub(now.unix_ms());
-            self.after(wait, wait + 1, SimEvent::Release { master, term });
-        }
-        for instance in released.instances.iter().filter_map(|id| state.instance(*id)) {
-            if let Some(early) = self.released_too_early(master, &state, instance) {
-                self.fail(early);
-            }
-            let node = instance.node.and_then(|id| self.nodes.iter().position(|node| node.id == id));
-            if let Some(node) = node.filter(|_| self.settings.mixed) {
-                self.after(0, 8, SimEvent::Inbox { master, term, node, instance: instance.id });
-            }
-        }
-    }
-
-    /// Handles a balancer's report of the endpoints that it has applied.
-    pub(super) fn on_endpoints_applied(
-        &mut self,
-        master: usize,
-        node: usize,
-        generation: u64,
-        busy: BTreeSet<InstanceId>,
-    ) {
-        let id = self.nodes[node].id;
-        let Some(leader) = self.masters[master].leads.as_deref_mut() else { return };
-        let Some(session) = leader.sessions.get_mut(&node) else { return };
-        if session.told_endpoints.is_late(generation) {
-            return;
-        }
-        if let Some(number) = session.told_endpoints.record_confirmation(generation) {
-            session.heard_number = number;
-        }
-        session.busy.clone_from(&busy);
-        leader.drains.record_confirmation(id, session.heard_number, busy);
-        let term = leader.term;
-        self.release(master, term);
+    pub(super) fn check_release(&mut self, master: usize, id: InstanceId) -> Option<()> {
+        self.masters[master].leads.as_mut()?.released.insert(id);
+        let state = &self.masters[master].leads.as_ref()?.state;
+        let early = self.released_too_early(master, state, state.instance(id)?)?;
+        self.fail(early);
+        Some(())
     }
 
     /// Handles the Welcome of a leader: the agent reports the endpoints that it uses before anything else.
@@ -165,6 +90,7 @@ impl SimCluster {
         life: u64,
         stream: StreamId,
         update: EndpointsUpdate,
+        log: Option<(NetworkUpdate, [u8; 16])>,
     ) {
         let now = self.now;
         let Some(agent) = self.agent(node, life) else { return };
@@ -175,6 +101,10 @@ impl SimCluster {
             UpdateOutcome::Gap { .. } | UpdateOutcome::LowerTerm { .. } => {
                 return self.send(stream, Direction::ToMaster, SimMessage::Resync);
             }
+        }
+        if let Some((network, digest)) = log {
+            agent.balancer.view.apply(network);
+            agent.balancer.digest = digest.to_vec();
         }
         let after = agent.balancer.endpoints();
         for left in before.difference(&after) {
@@ -263,6 +193,13 @@ impl SimCluster {
         // Instances that fail forever keep changing the endpoints of their service.
         let failing: BTreeSet<_> =
             state.instances().filter(|i| self.fails_until_replaced(i)).map(|i| i.service).collect();
+        if failing.is_empty() && !agent.balancer.digest.is_empty() {
+            let mut view = agent.balancer.view.clone();
+            let missed = view.apply(NetworkBook::default().follow(state).update_since(None)?);
+            if !missed.is_empty() {
+                return Some(format!("the network view of {} lacks {missed:?}", node.name));
+            }
+        }
         let rests = |id: ServiceId| !failing.contains(&id);
         let services = state.services().filter(|service| rests(service.id));
         let wanted: Vec<_> = services.filter_map(|service| state.endpoints_of(service.id)).collect();

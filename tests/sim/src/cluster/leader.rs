@@ -5,21 +5,24 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
 };
 
-use skein_common::{InstanceId, NodeId, Timestamp, instance::InstanceReport};
+use skein_common::{InstanceId, NodeId, Timestamp, endpoint::ServiceEndpoints, instance::InstanceReport};
 use skein_master_autoscaler::Autoscaler;
-use skein_master_leader::{controller::Runner, inputs::Contacts, report_queue::ReportQueue};
+use skein_master_leader::{
+    controller::Runner,
+    dispatch::{DispatchBooks, Dispatcher},
+    inputs::Contacts,
+    report_queue::ReportQueue,
+    routing_log::{RoutingChange, RoutingCodec},
+    session::{PendingNews, SessionSync},
+};
 use skein_master_metrics::{
     alerting::RecordingSince, instance_counters::InstanceCounters, series::SeriesStore,
 };
-use skein_master_state::{
-    ClusterState,
-    assignment_sync::SentAssignments,
-    drain::ConnectionDrains,
-    endpoints::{EndpointBook, SentEndpoints},
-    state::StateChange,
-};
+use skein_master_state::{ClusterState, state::StateChange};
 
 use super::{backups::VolumeDriver, network::StreamId};
 
@@ -31,12 +34,12 @@ pub struct SimLeader {
     /// The last state that it applied. It no longer changes once the master is cut off.
     pub(super) state: ClusterState,
     pub(super) sessions: BTreeMap<usize, SimSession>,
-    pub(super) book: EndpointBook,
-    pub(super) drains: ConnectionDrains,
+    pub(super) books: DispatchBooks<PlainRouting>,
+    pub(super) dispatcher: Dispatcher<PlainRouting>,
+    /// When the dispatcher's next timer fires.
+    pub(super) dispatch_at: Option<u64>,
     /// Instances that balancers no longer use, so that they may be stopped.
     pub(super) released: BTreeSet<InstanceId>,
-    /// Latest entry of the endpoint book that sessions were notified of.
-    pub(super) number: u64,
     /// Changes that the dispatcher has not processed yet.
     pub(super) feed: Vec<StateChange>,
     pub(super) hellos: BTreeMap<StreamId, Vec<InstanceReport>>,
@@ -58,18 +61,42 @@ pub struct SimLeader {
 #[derive(Debug)]
 pub struct SimSession {
     pub(super) stream: StreamId,
-    pub(super) balances: bool,
-    pub(super) told_endpoints: SentEndpoints,
-    pub(super) heard_number: u64,
+    pub(super) sync: SessionSync,
+    pub(super) news: PendingNews,
     /// Instances for which its balancer last reported requests in flight.
     pub(super) busy: BTreeSet<InstanceId>,
-    /// Whether the endpoint book has changes for this session.
-    pub(super) endpoints: bool,
     pub(super) heard: u64,
-    /// The real code, because the messages to agents are not simulated.
-    pub(super) told: SentAssignments,
-    /// Instances whose changes the session has not processed yet.
-    pub(super) inbox: BTreeSet<InstanceId>,
+}
+
+/// Sends the changes of the routing log as values. The master's tests cover the wire format.
+#[derive(Debug, Clone, Default)]
+pub struct PlainRouting;
+
+impl RoutingCodec for PlainRouting {
+    type Change = Arc<RoutingChange>;
+    type Packed = Vec<Arc<RoutingChange>>;
+    type Cache = ();
+
+    fn encode(change: RoutingChange) -> Self::Change {
+        Arc::new(change)
+    }
+
+    fn patch(_: &Self::Change, _: &ServiceEndpoints) -> Option<Self::Change> {
+        None
+    }
+
+    fn hash(change: &Self::Change) -> u128 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(format!("{change:?}")).into()
+    }
+
+    fn pack(changes: Vec<&Self::Change>) -> Self::Packed {
+        changes.into_iter().cloned().collect()
+    }
+
+    /// Changes count as large, so that the log is short and some agents need a full update.
+    fn size(packed: &Self::Packed) -> usize {
+        packed.len() << 19
+    }
 }
 
 #[derive(Debug)]

@@ -4,11 +4,17 @@
 
 use std::time::Duration;
 
+use skein_common::Timestamp;
+use skein_master_leader::replay::{Replay, ReplayProvider};
 use skein_master_planner::{
-    node_pools::{NodeOperation, PoolController},
+    node_pools::{NodeOperation, ProviderCall, ProviderListing},
     orchestrator::dry_run::DryRun,
 };
-use skein_master_state::{CommandKind, command::RecoveryCommand, recovery::RecoveryComparison};
+use skein_master_state::{
+    CommandKind,
+    command::{RecoveryCommand, Rejection},
+    recovery::RecoveryComparison,
+};
 
 use super::{SimCluster, pool};
 
@@ -25,7 +31,8 @@ impl SimCluster {
             .filter_map(|state| Some((state, state.pool_by_name(pool::NAME)?.id)));
         let (backup, id) = with_pool.next_back()?;
         let start = self.raft.state.time();
-        let (mut run, mut pools) = (DryRun::new(backup, start), PoolController::new(start, Duration::ZERO));
+        let mut leader = Replay::new(backup, start);
+        let run = &mut leader.run;
         run.command(CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: backup.time() }))
             .ok()?;
         run.command(CommandKind::Recovery(RecoveryComparison::default().finish())).ok()?;
@@ -34,18 +41,23 @@ impl SimCluster {
         self.narrate(&format!("restore the state of {age} steps ago, and let its pool shrink"));
         *self.happened.entry("StateRestored".to_owned()).or_default() += 1;
         for now in (1..=MINUTES).map(|minute| start + Duration::from_mins(minute)) {
-            run.pass_time(now);
-            run.settle();
-            let listings = [(id, self.listing(now))].into();
-            let steps = pools.next_steps(&run.state, &listings, now, &mut || self.dice.bits());
-            run.command(CommandKind::PoolSteps { steps }).ok()?;
-            let calls = pools.due(&run.state, &listings, now, |_| true);
-            for record in
-                calls.iter().filter(|call| call.verb == NodeOperation::Delete).flat_map(|call| &call.nodes)
-            {
-                self.check_deletion(&record.name);
-            }
+            leader.run.pass_time(now);
+            leader.scale_pools(self).ok()?;
         }
         Some(())
+    }
+}
+
+/// Checks each deletion, but changes no machine.
+impl ReplayProvider for SimCluster {
+    fn list(&self, at: Timestamp) -> ProviderListing {
+        self.listing(at)
+    }
+
+    fn call(&mut self, call: &ProviderCall, _: &mut DryRun) -> Result<(), Rejection> {
+        for record in call.nodes.iter().filter(|_| call.verb == NodeOperation::Delete) {
+            self.check_deletion(&record.name);
+        }
+        Ok(())
     }
 }

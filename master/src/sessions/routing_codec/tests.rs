@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 
 use skein_common::{
-    InstanceId, NodeId,
-    endpoint::{BalancedPort, Endpoint, ServiceEndpoints},
+    InstanceId, NodeId, ServiceId,
+    endpoint::{BalancedPort, Endpoint, EndpointsUpdate},
     random::mix,
-    routed::{NetworkView, NodeLocation},
+    routed::{NetworkEntry, NetworkKey, NetworkView, NodeLocation},
     service::{BalancePolicy, Protocol},
 };
+use skein_master_leader::routing_log::{MAX_STEPS, RoutingPosition, RoutingStep};
 use skein_master_state::endpoints::SentEndpoints;
 use skein_proto::routing::{RoutingDecoder, RoutingJoiner};
 
 use super::*;
+
+type Version = Arc<RoutingVersion<WireRouting>>;
 
 #[derive(Debug, Default)]
 struct Content {
@@ -29,27 +32,28 @@ impl Content {
     }
 
     /// Returns whether that took a full update.
-    async fn follow(&mut self, version: &RoutingVersion, position: &mut RoutingPosition) -> bool {
-        let (steps, mut joiner) = (version.steps_from(position).await, RoutingJoiner::default());
+    async fn follow(&mut self, version: &Version, position: &mut RoutingPosition) -> bool {
+        let (steps, mut joiner) = (version.steps_from(position), RoutingJoiner::default());
         for step in steps.clone() {
-            let parts = step.changes.into_parts((&header(step.is_full)).into(), Bytes::new());
+            let header = header(step.is_full());
+            let parts = packed(version, step.content).await.into_parts((&header).into(), Bytes::new());
             let (network, endpoints) =
                 self.decoder.unpack(&parts.into_iter().find_map(|part| joiner.take(part)).unwrap()).unwrap();
             self.apply(network.try_into().unwrap(), endpoints.into());
         }
-        steps.iter().any(|step| step.is_full)
+        steps.iter().any(RoutingStep::is_full)
     }
 
     /// Returns the first version of a new leader, which knows no source addresses.
-    fn elect(&mut self) -> RoutingVersion {
+    fn elect(&mut self) -> Version {
         self.view.nodes.values_mut().for_each(|node| node.source = None);
         let entries = self.view.nodes.values().cloned().map(NetworkEntry::Node).collect();
         let endpoints =
             EndpointsUpdate { services: self.services.values().cloned().collect(), ..header(true) };
-        RoutingVersion::default().next(&NetworkUpdate { entries, ..Default::default() }, Some(&endpoints), 1)
+        Arc::new(Version::default().next(NetworkUpdate { entries, ..Default::default() }, Some(endpoints), 1))
     }
 
-    fn change(&mut self, version: &RoutingVersion, seed: u64) -> RoutingVersion {
+    fn change(&mut self, version: &Version, seed: u64) -> Version {
         let [node, service, kind, value, ..] = mix(seed).to_be_bytes();
         let (node, service) =
             (NodeId::from_random((node % 8).into()), ServiceId::from_random((service % 8).into()));
@@ -72,7 +76,7 @@ impl Content {
                 routes: Vec::new(),
             });
         }
-        let next = version.next(&network, Some(&endpoints), seed);
+        let next = Arc::new(version.next(network.clone(), Some(endpoints.clone()), seed));
         self.apply(network, endpoints);
         next
     }
@@ -99,8 +103,8 @@ fn header(is_full: bool) -> EndpointsUpdate {
     SentEndpoints::new(1).header(1, is_full, &BTreeMap::new())
 }
 
-fn reconnected(version: &RoutingVersion) -> RoutingPosition {
-    RoutingPosition::Digest(version.digest.to_be_bytes().to_vec())
+fn reconnected(version: &Version) -> RoutingPosition {
+    RoutingPosition::Digest(version.step(StepContent::Entries(Selection::Everything)).digest.to_vec())
 }
 
 #[tokio::test]

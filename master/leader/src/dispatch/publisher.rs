@@ -11,9 +11,9 @@ use std::{
 
 use skein_common::{NodeId, Revision};
 use skein_master_state::{endpoints::SentEndpoints, networks::NetworkSnapshot};
-use tokio::time::Instant;
 
-use crate::sessions::{DispatchState, routing_log::RoutingVersion};
+use super::{DispatchPass, Notice, SessionNews};
+use crate::routing_log::{RoutingCodec, RoutingVersion};
 
 /// The pause after an update grows by `PAUSE` for this many sessions. Small clusters have none.
 const SESSIONS_PER_PAUSE: usize = 25;
@@ -24,57 +24,41 @@ const BYTES_PER_SECOND: f64 = 60e6;
 /// Well below the 5 s for which a drain waits for a balancer.
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
-#[derive(Debug)]
-pub(super) struct RoutingPublisher {
+#[derive(Debug, Default)]
+pub(super) struct RoutingPublisher<C: RoutingCodec> {
     /// The books contain all changes up to this revision.
     pub(super) revision: Revision,
     pub(super) network: NetworkSnapshot,
     /// Their labels may have changed, or their sessions may be waiting for `revision`.
     pub(super) changed_nodes: BTreeSet<NodeId>,
-    pub(super) paused_until: Instant,
+    pub(super) paused_until: Duration,
     /// Changes are waiting for the end of the pause.
     pub(super) is_due: bool,
-    version: Arc<RoutingVersion>,
+    version: Arc<RoutingVersion<C>>,
     sent_network: Option<NetworkSnapshot>,
-    sent_endpoints: SentEndpoints,
+    sent_endpoints: Option<SentEndpoints>,
 }
 
-impl RoutingPublisher {
-    pub(super) fn new() -> Self {
-        Self {
-            revision: Revision::default(),
-            network: NetworkSnapshot::default(),
-            changed_nodes: BTreeSet::new(),
-            paused_until: Instant::now(),
-            is_due: false,
-            version: Arc::default(),
-            sent_network: None,
-            sent_endpoints: SentEndpoints::new(0),
-        }
-    }
-
-    pub(super) fn publish(&mut self, shared: &DispatchState) {
-        self.is_due = self.paused_until > Instant::now();
+impl<C: RoutingCodec> RoutingPublisher<C> {
+    pub(super) fn publish(&mut self, pass: &DispatchPass<'_, C>, notices: &mut Vec<Notice>) {
+        self.is_due = self.paused_until > (pass.clock)().elapsed;
         if self.is_due {
             return;
         }
+        let sent = self.sent_endpoints.get_or_insert_with(|| SentEndpoints::new(0));
         let network = self.network.update_since(self.sent_network.as_ref());
-        let endpoints = self.sent_endpoints.difference(&shared.endpoints.lock(), BTreeMap::new());
-        let has_changes = network.is_some() || endpoints.is_some();
-        if has_changes {
-            let number = self.sent_endpoints.number();
-            self.version =
-                Arc::new(self.version.next(&network.unwrap_or_default(), endpoints.as_ref(), number));
+        let endpoints = sent.difference(&pass.books.endpoints.lock(), BTreeMap::new());
+        let changed_nodes = mem::take(&mut self.changed_nodes);
+        if network.is_some() || endpoints.is_some() {
+            self.version = Arc::new(self.version.next(network.unwrap_or_default(), endpoints, sent.number()));
             self.sent_network = Some(self.network.clone());
-            self.sent_endpoints.record_confirmation(u64::MAX);
+            sent.record_confirmation(u64::MAX);
+            self.paused_until = (pass.clock)().elapsed + pause(pass.sessions, self.version.last_step_bytes());
+            notices.push((None, SessionNews::Routing));
+        } else {
+            notices.extend(changed_nodes.into_iter().map(|node| (Some(node), SessionNews::Routing)));
         }
-        shared.routing.publish(self.revision, self.version.clone());
-        mem::take(&mut self.changed_nodes).into_iter().for_each(|node| shared.registry.notify_balancer(node));
-        if has_changes {
-            shared.registry.notify_all_balancers();
-            shared.registry.wake_all();
-            self.paused_until = Instant::now() + pause(shared.registry.len(), self.version.last_step_bytes());
-        }
+        *pass.books.routing.lock() = Some((self.revision, self.version.clone()));
     }
 }
 

@@ -1,0 +1,191 @@
+//! What the leader sends to one agent: its assignments, and its share of the routing data.
+//!
+//! Invariant: every message is the difference between the current state and the earlier messages of the session.
+//!
+//! See `dispatch` for what wakes a session.
+
+use std::{collections::BTreeSet, mem, sync::Arc};
+
+use skein_common::{
+    InstanceId, NodeId,
+    endpoint::EndpointsUpdate,
+    instance::{DesiredState, InstanceReport, ReportedStatus, assignment::AssignmentUpdate},
+};
+use skein_master_state::{ClusterState, assignment_sync::SentAssignments, endpoints::SentEndpoints};
+
+use crate::{
+    dispatch::{DispatchBooks, SessionNews},
+    routing_log::{RoutingCodec, RoutingPosition, RoutingStep, RoutingVersion, StepContent},
+};
+
+/// Maximum number of changed instances that are listed individually.
+const MAX_CHANGED: usize = 1024;
+
+/// The news that a session has not handled yet. Its size is bounded.
+#[derive(Debug, Default)]
+pub struct PendingNews {
+    instances: Vec<InstanceId>,
+    all_instances: bool,
+    routing: bool,
+}
+
+impl PendingNews {
+    pub fn add(&mut self, news: &SessionNews) {
+        match news {
+            SessionNews::Instances(changed) => self.instances.extend(changed),
+            SessionNews::Drained(instance) => self.instances.push(*instance),
+            SessionNews::Routing => self.routing = true,
+            SessionNews::Everything => (self.all_instances, self.routing) = (true, true),
+        }
+        if self.instances.len() > MAX_CHANGED {
+            (self.instances, self.all_instances) = (Vec::new(), true);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct SessionUpdates {
+    pub assignments: Option<AssignmentUpdate>,
+    /// Only for a balancer that does not read the routing log.
+    pub endpoints: Option<EndpointsUpdate>,
+}
+
+/// Updates from one version of the routing log, each with its header for this agent.
+pub type RoutingUpdates<C> = (Arc<RoutingVersion<C>>, Vec<(EndpointsUpdate, RoutingStep<C>)>);
+
+/// What one agent has been sent, and what it has confirmed.
+#[derive(Debug)]
+pub struct SessionSync {
+    node: NodeId,
+    balances: bool,
+    pub assignments: SentAssignments,
+    endpoints: SentEndpoints,
+    /// The entry of the endpoint book that the agent's balancer uses.
+    confirmed: u64,
+    /// `None` = the agent needs separate network and endpoint updates.
+    position: Option<RoutingPosition>,
+    /// A routing update is due even if nothing has changed, because the agent confirms each one.
+    pub wants_response: bool,
+}
+
+impl SessionSync {
+    /// `digest`: from the Hello of an agent that reads the routing log.
+    #[must_use]
+    pub fn new(node: NodeId, term: u64, balances: bool, digest: Option<Vec<u8>>) -> Self {
+        Self {
+            node,
+            balances,
+            assignments: SentAssignments::new(node, term),
+            endpoints: SentEndpoints::new(term),
+            confirmed: 0,
+            position: digest.filter(|_| balances).map(RoutingPosition::Digest),
+            wants_response: false,
+        }
+    }
+
+    #[must_use]
+    pub const fn reads_routing_log(&self) -> bool {
+        self.position.is_some()
+    }
+
+    /// Makes the next routing update a full one.
+    pub fn restart_routing(&mut self) {
+        self.position.iter_mut().for_each(|position| *position = RoutingPosition::Digest(Vec::new()));
+    }
+
+    pub fn full_update<C: RoutingCodec>(
+        &mut self,
+        state: &ClusterState,
+        books: &DispatchBooks<C>,
+    ) -> SessionUpdates {
+        let assignments = Some(self.assignments.full_update(state, &books.drains.lock()));
+        let node = state.node(self.node).filter(|_| self.balances && !self.reads_routing_log());
+        let endpoints =
+            node.map(|node| self.endpoints.full_update(&books.endpoints.lock(), node.all_labels()));
+        SessionUpdates { assignments, endpoints }
+    }
+
+    pub fn difference<C: RoutingCodec>(
+        &mut self,
+        state: &ClusterState,
+        books: &DispatchBooks<C>,
+        news: PendingNews,
+    ) -> SessionUpdates {
+        let assignments = if news.all_instances {
+            self.assignments.difference_of_all(state, &books.drains.lock())
+        } else {
+            self.assignments.difference(state, &books.drains.lock(), news.instances)
+        };
+        let node =
+            state.node(self.node).filter(|_| news.routing && self.balances && !self.reads_routing_log());
+        let endpoints =
+            node.and_then(|node| self.endpoints.difference(&books.endpoints.lock(), node.all_labels()));
+        SessionUpdates { assignments, endpoints }
+    }
+
+    /// The updates from the agent's position to the end of the routing log. They count as sent.
+    pub fn routing_updates<C: RoutingCodec>(
+        &mut self,
+        state: &ClusterState,
+        books: &DispatchBooks<C>,
+    ) -> Option<RoutingUpdates<C>> {
+        let (revision, version) = books.routing.lock().clone()?;
+        let (position, node) = (self.position.as_mut()?, state.node(self.node)?);
+        // An earlier version may describe this node as down. The dispatcher wakes the session when it has caught up.
+        if matches!(position, RoutingPosition::Digest(_)) && revision < node.modified_revision {
+            return None;
+        }
+        let (mut steps, labels) = (version.steps_from(position), node.all_labels());
+        if (mem::take(&mut self.wants_response) || *self.endpoints.labels() != labels) && steps.is_empty() {
+            steps.push(version.step(StepContent::Packed(C::Packed::default())));
+        }
+        let with_header =
+            |step: RoutingStep<C>| (self.endpoints.header(step.book_number, step.is_full(), &labels), step);
+        Some((version, steps.into_iter().map(with_header).collect()))
+    }
+
+    /// Records that the balancer has applied this update, and has requests in flight to `busy`. Returns `false` for an
+    /// outdated report; any other one may end a drain.
+    pub fn confirm<C: RoutingCodec>(
+        &mut self,
+        books: &DispatchBooks<C>,
+        generation: u64,
+        busy: BTreeSet<InstanceId>,
+    ) -> bool {
+        if self.endpoints.is_late(generation) {
+            return false;
+        }
+        self.confirmed = self.endpoints.record_confirmation(generation).unwrap_or(self.confirmed);
+        books.drains.lock().record_confirmation(self.node, self.confirmed, busy);
+        true
+    }
+
+    /// Completes the reports of a Hello. The agent cannot report the removal of an instance that it does not know.
+    #[must_use]
+    pub fn with_removals(
+        &self,
+        state: &ClusterState,
+        mut reports: Vec<InstanceReport>,
+    ) -> Vec<InstanceReport> {
+        let held: BTreeSet<_> = reports.iter().map(|report| report.instance).collect();
+        let gone = state
+            .instances_on(self.node)
+            .filter(|one| one.desired == DesiredState::Remove && !held.contains(&one.id));
+        reports.extend(gone.map(|one| InstanceReport { instance: one.id, news: ReportedStatus::Gone }));
+        reports
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_changes_become_a_check_of_all_instances() {
+        let mut news = PendingNews::default();
+        news.add(&SessionNews::Instances((1..=MAX_CHANGED as u64).map(InstanceId::from_random).collect()));
+        assert!(!news.all_instances);
+        news.add(&SessionNews::Drained(InstanceId::from_random(1)));
+        assert!(news.all_instances && news.instances.is_empty());
+    }
+}

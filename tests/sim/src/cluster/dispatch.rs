@@ -1,0 +1,138 @@
+//! Drives the leader's dispatcher and the updates of its sessions in virtual time.
+//!
+//! See `skein-master-leader` for the decisions, which are those of the master.
+
+use std::{collections::BTreeSet, mem, sync::Arc};
+
+use skein_common::{InstanceId, endpoint::EndpointsUpdate, routed::NetworkUpdate};
+use skein_master_leader::{
+    dispatch::{DispatchPass, SessionNews, Trigger},
+    routing_log::{RoutingChange, RoutingKey, RoutingStep, RoutingVersion, StepContent},
+};
+use skein_master_state::StateChange;
+
+use super::{
+    SimCluster, SimEvent,
+    leader::PlainRouting,
+    network::{Direction, SimMessage},
+};
+
+impl SimCluster {
+    /// Passes applied changes to the dispatcher after a short delay, as the real feed does.
+    pub(super) fn feed(&mut self, master: usize, term: u64, changes: &[StateChange]) {
+        let Some(leader) = self.leader(master, term) else { return };
+        let is_first = leader.feed.is_empty();
+        leader.feed.extend_from_slice(changes);
+        if is_first && !changes.is_empty() {
+            self.after(0, 20, SimEvent::Feed { master, term });
+        }
+    }
+
+    pub(super) fn fed(&mut self, master: usize, term: u64) {
+        let Some(leader) = self.leader(master, term) else { return };
+        let (revision, changes) = (leader.state.revision(), mem::take(&mut leader.feed));
+        self.dispatch(master, term, Trigger::Changes(revision, &Vec::from_iter(&changes)));
+    }
+
+    pub(super) fn dispatch_when_due(&mut self, master: usize, term: u64) -> Option<()> {
+        let now = self.now;
+        let leader = self.leader(master, term)?;
+        leader.dispatch_at.take_if(|at| *at == now)?;
+        let (_, trigger) = leader.dispatcher.next_pass()?;
+        self.dispatch(master, term, trigger)
+    }
+
+    pub(super) fn dispatch(&mut self, master: usize, term: u64, trigger: Trigger<'_>) -> Option<()> {
+        let (time, now) = (self.leader_time(master), self.now);
+        let leader = self.leader(master, term)?;
+        let (state, books, sessions) = (&leader.state, &leader.books, leader.sessions.len());
+        let notices =
+            leader.dispatcher.pass(trigger, &DispatchPass { state, books, sessions, clock: &|| time });
+        let next = leader
+            .dispatcher
+            .next_pass()
+            .and_then(|(at, _)| u64::try_from(at.as_micros().div_ceil(1_000)).ok());
+        let next = next.map(|at| at.max(now));
+        if let Some(at) = next.filter(|_| mem::replace(&mut leader.dispatch_at, next) != next) {
+            self.at(at, SimEvent::Dispatch { master, term });
+        }
+        let mut woken = BTreeSet::new();
+        for (id, news) in notices {
+            if let SessionNews::Drained(instance) = news {
+                self.check_release(master, instance);
+            }
+            for (node, session) in &mut self.masters[master].leads.as_mut()?.sessions {
+                if id.is_none_or(|id| id == self.nodes[*node].id) {
+                    session.news.add(&news);
+                    woken.insert(*node);
+                }
+            }
+        }
+        woken.into_iter().for_each(|node| self.after(0, 12, SimEvent::Tell { master, term, node }));
+        Some(())
+    }
+
+    /// The session reads the current state, which may be newer than its news.
+    pub(super) fn send_session_updates(
+        &mut self,
+        master: usize,
+        term: u64,
+        node: usize,
+        is_full: bool,
+    ) -> Option<()> {
+        let leader = self.leader(master, term)?;
+        let (state, books, session) = (&leader.state, &leader.books, leader.sessions.get_mut(&node)?);
+        let updates = if is_full {
+            session.sync.full_update(state, books)
+        } else {
+            session.sync.difference(state, books, mem::take(&mut session.news))
+        };
+        let (stream, routing) = (session.stream, session.sync.routing_updates(state, books));
+        if let Some((version, steps)) = routing {
+            for (header, step) in steps {
+                self.send(stream, Direction::ToAgent, routing_message(&version, header, step));
+            }
+        }
+        if let Some(update) = updates.assignments {
+            self.check_stops(master, &update);
+            self.send(stream, Direction::ToAgent, SimMessage::Assign(update));
+        }
+        self.send(stream, Direction::ToAgent, SimMessage::Endpoints(updates.endpoints?, None));
+        Some(())
+    }
+
+    /// Handles a balancer's report of the endpoints that it has applied.
+    pub(super) fn on_endpoints_applied(
+        &mut self,
+        master: usize,
+        node: usize,
+        generation: u64,
+        busy: BTreeSet<InstanceId>,
+    ) -> Option<()> {
+        let leader = self.masters[master].leads.as_deref_mut()?;
+        let (term, session) = (leader.term, leader.sessions.get_mut(&node)?);
+        session.busy = session.sync.confirm(&leader.books, generation, busy.clone()).then_some(busy)?;
+        self.dispatch(master, term, Trigger::Drains)
+    }
+}
+
+fn routing_message(
+    version: &RoutingVersion<PlainRouting>,
+    mut endpoints: EndpointsUpdate,
+    step: RoutingStep<PlainRouting>,
+) -> SimMessage {
+    let mut network = NetworkUpdate { complete: step.is_full(), ..NetworkUpdate::default() };
+    let changes = match step.content {
+        StepContent::Packed(changes) => changes,
+        StepContent::Entries(selection) => version.pack(selection),
+    };
+    for change in changes {
+        match Arc::unwrap_or_clone(change) {
+            RoutingChange::Network(entry) => network.entries.push(entry),
+            RoutingChange::Endpoints(service) => endpoints.services.push(service),
+            RoutingChange::Removal(RoutingKey::Network(key)) => network.removals.push(key),
+            RoutingChange::Removal(RoutingKey::Endpoints(service)) => endpoints.removals.push(service),
+        }
+    }
+    SimMessage::Endpoints(endpoints, Some((network, step.digest)))
+}
