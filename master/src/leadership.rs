@@ -137,7 +137,8 @@ impl LeaderConfig {
         LeaderHandle { store: self.store.clone(), services: self.services.subscribe() }
     }
 
-    /// Starts and stops the leader's tasks when this master's role changes. Returns after `stop`, once they have finished.
+    /// Starts and stops the leader's tasks when this master's role changes. Returns after `stop`, once they have
+    /// finished.
     pub async fn supervise(self, stop: CancellationToken) {
         let mut leadership = self.store.leadership();
         let mut role = LeadershipRole::Follower;

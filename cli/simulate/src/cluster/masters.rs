@@ -1,4 +1,6 @@
-//! The cluster of a replay: one pool, whose machines boot within a minute. See `replay` in `master/leader` for its leader.
+//! The cluster of a replay: one pool, whose machines boot within a minute.
+//!
+//! See `replay` in `master/leader` for its leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
