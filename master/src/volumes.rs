@@ -15,12 +15,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use skein_common::{NodeId, VolumeTaskId, node::Liveness};
 use skein_master_consensus::store::Store;
-use skein_master_planner::volume_tasks::change;
-use skein_master_state::{
-    state::{DataKind, DataNeed},
-    volume_backups::VolumeChange,
-    volume_tasks::{VolumeEffect, VolumeTasks},
-};
+use skein_master_leader::volumes::VolumeLoop;
+use skein_master_planner::volume_tasks::{change, removal::replica_needing};
+use skein_master_state::{state::DataKind, volume_backups::VolumeChange, volume_tasks::VolumeEffect};
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::{
     sync::{Notify, mpsc},
@@ -45,9 +42,7 @@ pub struct LeaderVolumes {
     pub streams: Arc<VolumeStreams>,
     /// Held from a decision until it is committed.
     deciding: tokio::sync::Mutex<()>,
-    /// The tasks that cannot be replicated, because some masters may run version 0.2.
-    unreplicated: Mutex<VolumeTasks>,
-    calls: Mutex<BTreeMap<VolumeTaskId, AgentCall>>,
+    tasks: Mutex<VolumeLoop<AgentCall>>,
     followers: Mutex<BTreeMap<VolumeTaskId, mpsc::UnboundedSender<TaskNews>>>,
     wake: Notify,
 }
@@ -55,8 +50,8 @@ pub struct LeaderVolumes {
 impl LeaderVolumes {
     #[must_use]
     pub fn new(store: Store, security: Security, streams: Arc<VolumeStreams>) -> Self {
-        let (deciding, unreplicated, calls, followers, wake) = Default::default();
-        Self { store, security, streams, deciding, unreplicated, calls, followers, wake }
+        let (deciding, tasks, followers, wake) = Default::default();
+        Self { store, security, streams, deciding, tasks, followers, wake }
     }
 
     /// Checks that a backup repository is configured.
@@ -156,16 +151,8 @@ impl LeaderVolumes {
     /// completely deleted.
     pub async fn remove(self: &Arc<Self>, node: NodeId, volume: String) -> Result<(), VolumeError> {
         let state = self.store.snapshot();
-        let users = state.volume_users(node);
-        if let Some((service, slot)) = users.get(&volume).and_then(|users| users.first()) {
-            let service = state.service(*service);
-            let replica = service.map(|service| state.slot_name(service, *slot)).unwrap_or_default();
+        if let Some(replica) = replica_needing(&state, node, &volume) {
             return Err(VolumeError::InUse { volume, node: state.node_name(node), replica });
-        }
-        let mut anonymous =
-            state.data_on(node, state.time()).into_iter().filter(|one| one.kind == DataKind::AnonymousVolume);
-        if let Some(data) = anonymous.find(|one| one.source == volume && one.need <= DataNeed::Stopped) {
-            return Err(VolumeError::InUse { volume, node: state.node_name(node), replica: data.owner });
         }
         let adopted = self.adopted(node).contains(&volume);
         self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone(), adopted })).await?;

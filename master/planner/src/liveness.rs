@@ -20,6 +20,7 @@
 //! Heartbeats arrive through the agents' sessions. See `orchestrator` for what happens when a node is lost.
 
 pub mod rejection;
+pub mod restored;
 mod witnesses;
 
 use std::{

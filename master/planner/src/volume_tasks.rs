@@ -9,6 +9,7 @@
 mod backup;
 pub mod catalog;
 mod orphans;
+pub mod removal;
 mod restore;
 pub mod restore_request;
 mod schedule;

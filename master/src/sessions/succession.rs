@@ -7,10 +7,8 @@
 //! See `RegisterNode` in `skein-master-state` for what happens to the previous node.
 
 use skein_common::{ClusterId, NodeId, Revision, node::Liveness};
-use skein_master_state::{
-    ClusterState, CommandKind,
-    command::{LivenessChange, RecoveryCommand},
-};
+use skein_master_planner::liveness::restored::ReturningAgent;
+use skein_master_state::{ClusterState, CommandKind, command::LivenessChange};
 use skein_proto::convert::Hello;
 
 /// The node that the new one replaces.
@@ -42,12 +40,8 @@ pub(super) fn preparation(
         return (is_absent && known.liveness != Liveness::Down)
             .then_some(CommandKind::JudgeNodes { verdicts });
     }
-    let (before, now) = (&known.description, &hello.description);
-    let has_moved = (&before.name, &before.address) != (&now.name, &now.address);
-    let is_outdated =
-        hello.incarnation < known.incarnation || (hello.incarnation == known.incarnation && has_moved);
-    let is_restored = if is_outdated { is_absent } else { state.is_rolled_back(node, seen) };
-    is_restored.then_some(CommandKind::Recovery(RecoveryCommand::ResetIncarnation { node, drawn_from }))
+    let agent = ReturningAgent { description: &hello.description, incarnation: hello.incarnation, seen };
+    agent.reset(state, known, is_connected(node))
 }
 
 /// The agent's neighbours on the same engine that are no longer nodes of this cluster.
@@ -63,6 +57,7 @@ pub(super) fn removed(
 #[cfg(test)]
 mod tests {
     use skein_master_planner::testing::{self, Cluster};
+    use skein_master_state::command::RecoveryCommand;
 
     use super::*;
 
