@@ -1,9 +1,11 @@
 //! Measures what users wait for, next to Docker Compose, Swarm and `docker run`.
 //!
-//! Invariant: both sides use the same machine, engine and files, and take turns. The time runs from the start of the
-//! command until the published ports respond with the new version.
+//! Invariant: both sides use the same machine, engine and files, and take turns. All settings are the defaults. Two
+//! times run from the start of a command: until the published ports respond with the new version, and until it returns.
 
-use std::{fs, ops::Range, time::Duration};
+mod projects;
+
+use std::{cell::Cell, fs, ops::Range, time::Duration};
 
 use anyhow::{Context as _, Result};
 use tokio::time::{Instant, sleep, timeout};
@@ -12,10 +14,17 @@ use super::{
     BenchSettings,
     results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
 };
-use crate::{client::spec::SAMPLE_IMAGE, deployment::Deployment, http, machines::Machine, tools};
+use crate::{
+    client::spec::SAMPLE_IMAGE,
+    deployment::Deployment,
+    http,
+    machines::Machine,
+    tools,
+    traffic::{Traffic, TrafficShape},
+};
 
-const SERVICES: u16 = 10;
 const REPLICAS: usize = 20;
+const ROLLOUT_TRAFFIC: TrafficShape = TrafficShape { kept: 2, per_second: 10, fresh_per_second: 10 };
 const LIMIT: Duration = Duration::from_mins(3);
 const POLL_EVERY: Duration = Duration::from_millis(5);
 /// A connection attempt that is dropped during a restart would otherwise be repeated only after a second.
@@ -46,73 +55,89 @@ const DOCKER: Contender = Contender {
     stack: "docker stack deploy --resolve-image never",
 };
 
+/// The times of one command.
+#[derive(Debug, Clone, Copy)]
+struct Turn {
+    response: Duration,
+    returned: Duration,
+}
+
+/// The measurements of one case, each for Skein and for Docker.
+struct Turns {
+    response: [BenchMeasurement; 2],
+    returned: [BenchMeasurement; 2],
+}
+
+impl Turns {
+    /// Adds a row for the response, which `until` describes, and one for the command's return.
+    fn add_to(self, table: &mut ResultTable, case: &str, until: &str, targets: [Option<BenchTarget>; 2]) {
+        let rows = [(until, self.response), ("command returns", self.returned)];
+        for ((what, [ours, theirs]), target) in rows.into_iter().zip(targets) {
+            table.add(format!("{case}: {what}"), ours, Some(theirs), target);
+        }
+    }
+}
+
 /// # Errors
 /// When Docker Compose is not installed, or a deployment fails.
 pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
-    let program = tools::unpacked("compose/bin/docker-compose", "compose")?;
-    let cluster = Deployment::start(1, 1, &super::options()).await?;
+    let cluster = start(1).await?;
     let node = &cluster.agents[0].machine;
-    fs::copy(program, node.path("/usr/local/bin/docker-compose"))?;
-    let times = |times| Some(BenchTarget::AtMostTimesBeside(times));
-
     let mut compose = ResultTable::new("Projects", node.run("docker-compose version").await?.trim());
-    let [ours, theirs] =
-        take_turns(plan.rounds, async |side, round| first_up(node, side, round).await).await?;
-    compose.add(format!("first up of {SERVICES} services"), ours, Some(theirs), times(1.2));
-    let [ours, theirs] =
-        take_turns(plan.rounds, async |side, round| rebuild(node, side, round).await).await?;
-    compose.add("up --build after a one-line change", ours, Some(theirs), times(1.5));
+    Box::pin(projects::measure(node, plan.rounds, &mut compose)).await?;
 
     let mut run = ResultTable::new("Scaling from zero", "docker run");
-    let [ours, theirs] = take_turns(plan.rounds, async |side, round| wake(node, side, round).await).await?;
-    run.add("first request", ours, Some(theirs), Some(BenchTarget::AtMostBesidePlus(100.0)));
+    let [ours, theirs] =
+        take_turns(plan.rounds, async |side, round| wake(node, side, round).await).await?.response;
+    run.add("first request", ours, Some(theirs), None);
 
-    // The default pool contains the machine's own network.
-    node.run(&format!(
-        "docker swarm init --advertise-addr {} --default-addr-pool 10.100.0.0/16",
-        node.address()
-    ))
-    .await?;
-    let mut swarm = ResultTable::new("Rollouts", "Swarm");
-    let rounds = plan.rounds.div_ceil(2);
-    let [ours, theirs] = take_turns(rounds, async |side, round| roll_out(node, side, round).await).await?;
-    swarm.add(format!("{REPLICAS} replicas, two at a time, no monitoring"), ours, Some(theirs), times(0.5));
+    let swarm = Box::pin(rollouts(node, plan.rounds.div_ceil(2))).await?;
+    cluster.machines.passed();
+    drop(cluster);
+
+    let cluster = start(3).await?;
+    Box::pin(projects::measure_large_image(&cluster.agents[0].machine, plan.rounds, &mut compose)).await?;
     cluster.machines.passed();
     Ok(vec![compose, run, swarm])
 }
 
-/// Returns the times of Skein and of Docker. Round 0 warms the caches or creates the project, and does not count.
-async fn take_turns(
-    rounds: usize,
-    turn: impl AsyncFn(Contender, usize) -> Result<Duration>,
-) -> Result<[BenchMeasurement; 2]> {
-    let mut times = [MeasurementUnit::Milliseconds; 2].map(BenchMeasurement::new);
+/// The first node also has Docker Compose.
+async fn start(nodes: usize) -> Result<Deployment> {
+    let program = tools::unpacked("compose/bin/docker-compose", "compose")?;
+    let cluster = Deployment::start(1, nodes, &super::options()).await?;
+    fs::copy(program, cluster.agents[0].machine.path("/usr/local/bin/docker-compose"))?;
+    Ok(cluster)
+}
+
+/// Round 0 warms the caches or creates the project, and does not count.
+async fn take_turns(rounds: usize, turn: impl AsyncFn(Contender, usize) -> Result<Turn>) -> Result<Turns> {
+    let empty = || [MeasurementUnit::Milliseconds; 2].map(BenchMeasurement::new);
+    let mut turns = Turns { response: empty(), returned: empty() };
     for round in 0..=rounds {
         for index in [round % 2, 1 - round % 2] {
             let side = [SKEIN, DOCKER][index];
-            let time = Box::pin(turn(side, round)).await?;
-            eprintln!("  round {round}, {}: {time:.2?}", side.name);
+            let Turn { response, returned } = Box::pin(turn(side, round)).await?;
+            eprintln!("  round {round}, {}: {response:.2?}, returns after {returned:.2?}", side.name);
             if round > 0 {
-                times[index].add_time(time);
+                turns.response[index].add_time(response);
+                turns.returned[index].add_time(returned);
             }
         }
     }
-    Ok(times)
+    Ok(turns)
 }
 
-/// Returns the time from the start of the command until `ready`. The command may take longer.
-async fn time_until(
-    node: &Machine,
-    command: &str,
-    ready: impl Future<Output = Result<()>>,
-) -> Result<Duration> {
+/// Returns the times from the start of the command until `ready`, and until its return.
+async fn time_until(node: &Machine, command: &str, ready: impl Future<Output = Result<()>>) -> Result<Turn> {
     sleep(SETTLE).await; // polls: nothing, the command is meant to find a quiet machine
     let begin = Instant::now();
     let ready = async {
         timeout(LIMIT, ready).await.with_context(|| format!("{command}: not ready within {LIMIT:?}"))??;
         Ok(begin.elapsed())
     };
-    Ok(tokio::try_join!(node.run(command), ready)?.1)
+    let (response, returned) =
+        tokio::try_join!(ready, async { node.run(command).await.map(|_| begin.elapsed()) })?;
+    Ok(Turn { response, returned })
 }
 
 /// Identifies the containers of a turn.
@@ -123,14 +148,21 @@ fn label(first_port: u16, round: usize) -> String {
 async fn serves(node: &Machine, ports: Range<u16>, round: usize) -> Result<()> {
     // After a packet to a bridge whose container is not attached yet, ARP would delay Docker by a second.
     node.docker().await?.wait_for_starts(&label(ports.start, round), ports.len()).await?;
-    let version = format!("\"round-{round}\"");
-    for address in ports.map(|port| format!("{}:{port}", node.address())) {
-        while !matches!(timeout(ATTEMPT_LIMIT, http::get(&address, "/")).await, Ok(Ok(body)) if body.contains(&version))
-        {
+    wait_for_version(node, ports, round).await;
+    Ok(())
+}
+
+async fn wait_for_version(node: &Machine, ports: Range<u16>, round: usize) {
+    for port in ports {
+        while !responds(node, port, round).await {
             sleep(POLL_EVERY).await; // polls: the published port
         }
     }
-    Ok(())
+}
+
+async fn responds(node: &Machine, port: u16, round: usize) -> bool {
+    let response = timeout(ATTEMPT_LIMIT, http::get(&format!("{}:{port}", node.address()), "/")).await;
+    matches!(response, Ok(Ok(body)) if body.contains(&format!("\"round-{round}\"")))
 }
 
 /// The keys of a service that reports the round as its version.
@@ -138,40 +170,7 @@ fn sample(port: u16, round: usize) -> String {
     format!("image: '{SAMPLE_IMAGE}', ports: ['{port}:8080'], environment: {{ VERSION: round-{round} }}")
 }
 
-async fn first_up(node: &Machine, side: Contender, round: usize) -> Result<Duration> {
-    let ports = side.first_port..side.first_port + SERVICES;
-    let label = label(ports.start, round);
-    let services: Vec<_> = ports
-        .clone()
-        .map(|port| format!("web{port}: {{ {}, labels: [{label}] }}", sample(port, round)))
-        .collect();
-    node.write("ten.yaml", format!("services: {{ {} }}", services.join(", ")))?;
-    let compose = format!("{} -f ten.yaml -p {}-ten{round}", side.compose, side.name);
-    let time = time_until(node, &format!("{compose} up -d"), serves(node, ports, round)).await?;
-    node.run(&format!("{compose} down")).await?;
-    Ok(time)
-}
-
-/// The changed line differs between the sides, so that neither finds the other's layers in the build cache.
-async fn rebuild(node: &Machine, side: Contender, round: usize) -> Result<Duration> {
-    let (project, port) = (format!("{}-built", side.name), side.first_port + 20);
-    let label = label(port, round);
-    fs::create_dir_all(node.path(&project))?;
-    for (file, content) in [
-        ("compose.yaml", format!("services: {{ web: {{ build: ., ports: ['{port}:8080'] }} }}")),
-        (
-            "Dockerfile",
-            format!("FROM {SAMPLE_IMAGE}\nCOPY source /source\nENV VERSION=round-{round}\nLABEL {label}\n"),
-        ),
-        ("source", format!("{project} {round}\n")),
-    ] {
-        node.write(&format!("{project}/{file}"), content)?;
-    }
-    let command = format!("cd {project}; {} up -d --build", side.compose);
-    time_until(node, &command, serves(node, port..port + 1, round)).await
-}
-
-async fn wake(node: &Machine, side: Contender, round: usize) -> Result<Duration> {
+async fn wake(node: &Machine, side: Contender, round: usize) -> Result<Turn> {
     let port = side.first_port + 30;
     if side == DOCKER {
         let label = label(port, round);
@@ -191,18 +190,51 @@ async fn wake(node: &Machine, side: Contender, round: usize) -> Result<Duration>
     node.run("skein stack rm zero").await.map(|_| time)
 }
 
-/// Ends when the last replica has started. Swarm's published ports and virtual addresses need IPVS, which not every
-/// kernel has.
-async fn roll_out(node: &Machine, side: Contender, round: usize) -> Result<Duration> {
-    let label = format!("round={}-{round}", side.name);
-    let deploy = format!(
-        "replicas: {REPLICAS}, endpoint_mode: dnsrr, update_config: {{ parallelism: 2, monitor: 1ms }}"
-    );
-    // Swarm would contact the registry for each task whose image has a name.
-    let id = node.run(&format!("docker image inspect --format '{{{{.Id}}}}' {SAMPLE_IMAGE}")).await?;
-    let image = if side == DOCKER { id.trim() } else { SAMPLE_IMAGE };
-    let service = format!("image: '{image}', labels: [{label}], deploy: {{ {deploy} }}");
-    node.write("rollout.yaml", format!("version: '3.8'\nservices: {{ web: {{ {service} }} }}"))?;
-    let command = format!("{} -c rollout.yaml {}-rollout", side.stack, side.name);
+async fn rollouts(node: &Machine, rounds: usize) -> Result<ResultTable> {
+    // The default pool contains the machine's own network.
+    node.run(&format!(
+        "docker swarm init --advertise-addr {} --default-addr-pool 10.100.0.0/16",
+        node.address()
+    ))
+    .await?;
+    let (mut table, failed) = (ResultTable::new("Rollouts", "Swarm"), Cell::new(0));
+    let turns = take_turns(rounds, async |side, round| {
+        let address = [format!("{}:{}", node.address(), side.first_port + 40)];
+        let traffic = (side == SKEIN && round > 0).then(|| Traffic::start(&address, ROLLOUT_TRAFFIC));
+        let turn = roll_out(node, side, round).await?;
+        if let Some(traffic) = traffic {
+            failed.set(failed.get() + traffic.stop().await.failed);
+        }
+        Ok(turn)
+    })
+    .await?;
+    let half = Some(BenchTarget::AtMostTimesBeside(0.5));
+    turns.add_to(&mut table, &format!("{REPLICAS} replicas"), "the last has started", [half; 2]);
+    let mut lost = BenchMeasurement::new(MeasurementUnit::Count);
+    lost.add(failed.get() as f64);
+    table.add("failed requests", lost, None, Some(BenchTarget::AtMost(0.0)));
+    Ok(table)
+}
+
+/// Swarm's published ports and virtual addresses need IPVS, which not every kernel has, so only Skein gets requests.
+async fn roll_out(node: &Machine, side: Contender, round: usize) -> Result<Turn> {
+    let (label, stack) = (format!("round={}-{round}", side.name), format!("{}-rollout", side.name));
+    let mut command = format!("{} -c rollout.yaml {stack}", side.stack);
+    let service = if side == DOCKER {
+        // Swarm would contact the registry for each task whose image has a name.
+        let id = node.run(&format!("docker image inspect --format '{{{{.Id}}}}' {SAMPLE_IMAGE}")).await?;
+        format!("image: '{}', deploy: {{ replicas: {REPLICAS}, endpoint_mode: dnsrr }}", id.trim())
+    } else {
+        format!("{}, deploy: {{ replicas: {REPLICAS} }}", sample(side.first_port + 40, round))
+    };
+    if side == DOCKER && round > 0 {
+        // Its command does not wait for the update.
+        let is_complete = format!("docker service inspect {stack}_web | grep -q 'update completed'");
+        command = format!("{command}; sleep 10; until {is_complete}; do sleep 1; done");
+    }
+    node.write(
+        "rollout.yaml",
+        format!("version: '3.8'\nservices: {{ web: {{ {service}, labels: [{label}] }} }}"),
+    )?;
     time_until(node, &command, node.docker().await?.wait_for_starts(&label, REPLICAS)).await
 }

@@ -114,6 +114,8 @@ pub enum BenchTarget {
     AtMostTimesBeside(f64),
     /// At most this much above the baseline.
     AtMostBesidePlus(f64),
+    /// At most this multiple of the baseline, plus a constant.
+    AtMostTimesBesidePlus(f64, f64),
     AtMost(f64),
     /// Limits for the median and for the worst value.
     MedianAndWorst(f64, f64),
@@ -167,6 +169,10 @@ impl ResultRow {
             BenchTarget::AtMostBesidePlus(more) => {
                 (format!("≤ + {}", amount(unit, more)), beside.map(|beside| ours <= beside + more))
             }
+            BenchTarget::AtMostTimesBesidePlus(times, more) => (
+                format!("≤ {times} × + {}", amount(unit, more)),
+                beside.map(|beside| ours <= beside.mul_add(times, more)),
+            ),
             BenchTarget::AtMost(most) => (format!("≤ {}", amount(unit, most)), Some(ours <= most)),
             BenchTarget::MedianAndWorst(median, worst) => (
                 format!("≤ {}, worst {}", amount(unit, median), amount(unit, worst)),

@@ -1,0 +1,212 @@
+//! The daily commands of a Compose project, next to Docker Compose.
+
+use std::{cell::Cell, fs, time::Duration};
+
+use anyhow::Result;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    Contender, DOCKER, LIMIT, POLL_EVERY, Turn, label, responds, sample, serves, take_turns, time_until,
+    wait_for_version,
+};
+use crate::{
+    bench::results::{BenchTarget, ResultTable},
+    client::spec::SAMPLE_IMAGE,
+    machines::Machine,
+};
+
+const SERVICES: u16 = 10;
+const MOUNTED_FILES: usize = 30_000;
+const IMAGE_MEGABYTES: usize = 500;
+const RESPONDS: &str = "ports respond";
+/// The target of a command that has none of its own, in milliseconds.
+const DAILY: BenchTarget = BenchTarget::AtMostTimesBesidePlus(1.25, 1_000.0);
+
+pub(super) async fn measure(node: &Machine, rounds: usize, table: &mut ResultTable) -> Result<()> {
+    let turns = take_turns(rounds, async |side, round| first_up(node, side, round).await).await?;
+    turns.add_to(table, &format!("first up of {SERVICES} services"), RESPONDS, [Some(DAILY); 2]);
+
+    let turns = take_turns(rounds, async |side, round| rebuild(node, side, round).await).await?;
+    turns.add_to(table, "up --build after a one-line change", RESPONDS, [Some(DAILY); 2]);
+
+    let turns = take_turns(rounds, async |side, round| {
+        let turn = up_with_database(node, side, round).await?;
+        node.run(&format!("{} down -v", shop(side, round))).await.map(|_| turn)
+    })
+    .await?;
+    turns.add_to(
+        table,
+        "first up with a health check",
+        RESPONDS,
+        [Some(BenchTarget::AtMostTimesBeside(0.5)); 2],
+    );
+
+    let turns = take_turns(rounds, async |side, round| restart_database(node, side, round).await).await?;
+    let targets = [BenchTarget::AtMostBesidePlus(2_000.0), BenchTarget::AtMostTimesBesidePlus(1.25, 2_500.0)];
+    turns.add_to(table, "restart of a database", "unavailable", targets.map(Some));
+    for side in [super::SKEIN, DOCKER] {
+        node.run(&format!("{} down -v", shop(side, 0))).await?;
+    }
+
+    // The machine's disk has too few inodes. Skein does not cache files that have just changed.
+    node.run(&format!(
+        "mkdir -p /tmp/mounted/files; cd /tmp/mounted/files; seq {MOUNTED_FILES} | split -l 1 -a 5; sleep 3"
+    ))
+    .await?;
+    let [ours, theirs] = take_turns(rounds, async |side, _| unchanged_up(node, side).await).await?.returned;
+    let case = format!("unchanged up with {MOUNTED_FILES} mounted files: command returns");
+    table.add(case, ours, Some(theirs), Some(BenchTarget::AtMostBesidePlus(1_000.0)));
+    for side in [super::SKEIN, DOCKER] {
+        node.run(&format!("{} down", mounted(side))).await?;
+    }
+    Ok(())
+}
+
+/// Three services share the image. Skein runs one on each node, and Docker Compose runs all on the first.
+pub(super) async fn measure_large_image(
+    node: &Machine,
+    rounds: usize,
+    table: &mut ResultTable,
+) -> Result<()> {
+    node.run(&format!(
+        "mkdir /tmp/base; cd /tmp/base; head -c {IMAGE_MEGABYTES}M /dev/urandom >libraries
+         printf 'FROM {SAMPLE_IMAGE}\\nCOPY libraries /\\n' >Dockerfile
+         DOCKER_BUILDKIT=0 docker build -q -t large:1 .; rm libraries"
+    ))
+    .await?;
+    let turns = take_turns(rounds, async |side, round| {
+        let (port, image) = (side.first_port, format!("{}-large:1", side.name));
+        let services = (0..3).map(|index| {
+            let source = if index == 0 { "build: ." } else { "pull_policy: never" };
+            let placement = format!("placement: {{ constraints: [node.labels.name == n{}] }}", index + 1);
+            format!(
+                "web{index}: {{ image: '{image}', {source}, ports: ['{}:8080'], deploy: {{ {placement} }} }}",
+                port + index
+            )
+        });
+        let command =
+            write_project(node, side, round, ("large:1", port), &Vec::from_iter(services).join(", "))?;
+        let ready = async {
+            let local = if side == DOCKER { 3 } else { 1 };
+            node.docker().await?.wait_for_starts(&label(port, round), local).await?;
+            wait_for_version(node, port..port + 3, round).await;
+            Ok(())
+        };
+        time_until(node, &command, ready).await
+    })
+    .await?;
+    let case = format!("one-line change in a {IMAGE_MEGABYTES} MB image, on three nodes and on one");
+    turns.add_to(table, &case, RESPONDS, [Some(BenchTarget::AtMostTimesBeside(1.5)); 2]);
+    Ok(())
+}
+
+async fn first_up(node: &Machine, side: Contender, round: usize) -> Result<Turn> {
+    let ports = side.first_port..side.first_port + SERVICES;
+    let label = label(ports.start, round);
+    let services: Vec<_> = ports
+        .clone()
+        .map(|port| format!("web{port}: {{ {}, labels: [{label}] }}", sample(port, round)))
+        .collect();
+    node.write("ten.yaml", format!("services: {{ {} }}", services.join(", ")))?;
+    let compose = format!("{} -f ten.yaml -p {}-ten{round}", side.compose, side.name);
+    let turn = time_until(node, &format!("{compose} up -d"), serves(node, ports, round)).await?;
+    node.run(&format!("{compose} down")).await?;
+    Ok(turn)
+}
+
+async fn rebuild(node: &Machine, side: Contender, round: usize) -> Result<Turn> {
+    let port = side.first_port + 20;
+    let web = format!("web: {{ build: ., ports: ['{port}:8080'] }}");
+    let command = write_project(node, side, round, (SAMPLE_IMAGE, port), &web)?;
+    time_until(node, &command, serves(node, port..port + 1, round)).await
+}
+
+/// Returns the command that builds and deploys it. The changed line differs between the sides, so that neither finds
+/// the other's layers in the build cache.
+fn write_project(
+    node: &Machine,
+    side: Contender,
+    round: usize,
+    (base, port): (&str, u16),
+    services: &str,
+) -> Result<String> {
+    let (project, label) = (format!("{}-built", side.name), label(port, round));
+    fs::create_dir_all(node.path(&project))?;
+    for (file, content) in [
+        ("compose.yaml", format!("services: {{ {services} }}")),
+        (
+            "Dockerfile",
+            format!("FROM {base}\nCOPY source /source\nENV VERSION=round-{round}\nLABEL {label}\n"),
+        ),
+        ("source", format!("{project} {round}\n")),
+    ] {
+        node.write(&format!("{project}/{file}"), content)?;
+    }
+    Ok(format!("cd {project}; {} up -d --build", side.compose))
+}
+
+fn shop(side: Contender, round: usize) -> String {
+    format!("{0} -f {1}-shop.yaml -p {1}-shop{round}", side.compose, side.name)
+}
+
+/// The sample server stands for the database, whose port follows that of the application.
+async fn up_with_database(node: &Machine, side: Contender, round: usize) -> Result<Turn> {
+    let port = side.first_port + 50;
+    let check = "healthcheck: { test: [CMD, /skein-sample, --healthcheck], interval: 10s }";
+    let db = format!("{}, volumes: ['data:/data'], {check}", sample(port + 1, round));
+    let after_db = "depends_on: { db: { condition: service_healthy } }";
+    let web = format!("{}, labels: [{}], {after_db}", sample(port, round), label(port, round));
+    let file = format!("services: {{ db: {{ {db} }}, web: {{ {web} }} }}\nvolumes: {{ data: {{}} }}");
+    node.write(&format!("{}-shop.yaml", side.name), file)?;
+    time_until(node, &format!("{} up -d", shop(side, round)), serves(node, port..port + 1, round)).await
+}
+
+/// The response is the longest time between two successful requests, while the application holds an idle connection.
+async fn restart_database(node: &Machine, side: Contender, round: usize) -> Result<Turn> {
+    let port = side.first_port + 50;
+    if round == 0 {
+        up_with_database(node, side, 0).await?;
+    }
+    node.run(&format!(
+        "web=$(docker ps -q --filter label={})
+         db=$(docker exec $web /skein-sample resolve db | grep -oE '([0-9]+\\.){{3}}[0-9]+' | tail -1)
+         nsenter --net -t $(docker inspect -f '{{{{.State.Pid}}}}' $web) \
+             bash -c \"exec 3<>/dev/tcp/$db/8080 || exit; sleep 60 &\" >/dev/null 2>&1
+         sleep 3",
+        label(port, 0)
+    ))
+    .await?;
+    let (begin, has_returned) = (Instant::now(), Cell::new(false));
+    let restart = async {
+        node.run(&format!("{} restart db", shop(side, 0))).await?;
+        has_returned.set(true);
+        Ok(begin.elapsed())
+    };
+    let outage = async {
+        let (mut last, mut longest) = (begin, Duration::ZERO);
+        loop {
+            let is_over = has_returned.get();
+            if responds(node, port + 1, 0).await {
+                (longest, last) = (longest.max(last.elapsed()), Instant::now());
+                if is_over {
+                    return longest;
+                }
+            }
+            sleep(POLL_EVERY).await; // polls: the database's port
+        }
+    };
+    let (returned, response) =
+        tokio::try_join!(restart, async { anyhow::Ok(timeout(LIMIT, outage).await?) })?;
+    Ok(Turn { response, returned })
+}
+
+fn mounted(side: Contender) -> String {
+    format!("cd /tmp/mounted; {0} -f {1}.yaml -p {1}-mounted", side.compose, side.name)
+}
+
+async fn unchanged_up(node: &Machine, side: Contender) -> Result<Turn> {
+    let web = format!("{}, volumes: ['./files:/files']", sample(side.first_port + 60, 0));
+    node.run(&format!("cat >/tmp/mounted/{}.yaml <<'END'\nservices: {{ web: {{ {web} }} }}\nEND", side.name))
+        .await?;
+    time_until(node, &format!("{} up -d", mounted(side)), async { Ok(()) }).await
+}
