@@ -146,6 +146,14 @@ pub struct ContainerView {
     pub volumes: Vec<ObservedVolume>,
 }
 
+/// What the engine runs as a container's health check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HealthCommand {
+    /// The executable and its arguments.
+    pub words: Vec<String>,
+    pub timeout: Duration,
+}
+
 /// The result of a command that was run in a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecCompletion {
@@ -449,6 +457,12 @@ pub trait ContainerRuntime: VolumeRuntime {
 
     /// Returns the TCP ports of a running container; `None` = the agent cannot see its sockets.
     async fn ports(&self, _id: &str) -> Result<Option<ContainerPorts>, RuntimeError> {
+        Ok(None)
+    }
+
+    /// Returns the container's health check, from its spec or its image. `None` = it has none, or the engine runs it
+    /// often enough at the start.
+    async fn slow_health_check(&self, _id: &str) -> Result<Option<HealthCommand>, RuntimeError> {
         Ok(None)
     }
 

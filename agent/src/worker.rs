@@ -25,8 +25,8 @@ use std::{collections::BTreeSet, io, sync::Arc};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use skein_agent_balancer::PortWarnings;
 use skein_agent_core::{
-    AgentCheckpoint, HeldInstances, NodeState, ProbeResult, UpdateOutcome, memory_shortage::MemoryKill,
-    shutdown::DrainNews,
+    AgentCheckpoint, EarlyResult, HeldInstances, NodeState, ProbeResult, UpdateOutcome,
+    memory_shortage::MemoryKill, shutdown::DrainNews,
 };
 use skein_agent_network::HostPorts;
 use skein_common::{
@@ -231,12 +231,13 @@ struct EngineDriver {
     watch: EngineWatch,
     steps: FuturesUnordered<BoxFuture<'static, CompletedStep>>,
     prober: Prober,
-    tests: FuturesUnordered<BoxFuture<'static, ProbeResult>>,
+    tests: FuturesUnordered<BoxFuture<'static, WorkerEvent>>,
 }
 
 enum WorkerEvent {
     Step(CompletedStep),
     Probed(ProbeResult),
+    CheckedEarly(EarlyResult),
     Sight(EngineObservation),
     /// `None`: all handles are gone, so there will be no further request.
     Request(Option<WorkerRequest>),
@@ -268,7 +269,7 @@ impl EngineDriver {
                 biased;
                 Some(done) = engine.steps.next() => WorkerEvent::Step(done),
                 sight = engine.watch.next() => WorkerEvent::Sight(sight),
-                Some(result) = engine.tests.next() => WorkerEvent::Probed(result),
+                Some(result) = engine.tests.next() => result,
             },
             None => std::future::pending().await,
         }
@@ -372,6 +373,7 @@ impl Worker {
             WorkerEvent::Step(done) => self.finish(done),
             WorkerEvent::Sight(sight) => self.apply_observation(sight),
             WorkerEvent::Probed(result) => self.state.probed(result, self.clock.now()),
+            WorkerEvent::CheckedEarly(result) => self.state.checked_early(result, self.clock.now()),
             WorkerEvent::Request(Some(request)) => self.handle_request(request),
             // `reconcile_and_publish` handles these.
             WorkerEvent::Request(None) | WorkerEvent::Written => {}
@@ -525,7 +527,10 @@ impl Worker {
                 prober.forget(*gone);
             }
             for run in plan.probes {
-                tests.push(prober.clone().run(run).boxed());
+                tests.push(prober.clone().run(run).map(WorkerEvent::Probed).boxed());
+            }
+            for check in plan.early_checks {
+                tests.push(prober.clone().check_early(check).map(WorkerEvent::CheckedEarly).boxed());
             }
         }
         self.wake_at = plan.wake_at.map(|at| self.clock.instant(at));

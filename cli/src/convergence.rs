@@ -3,6 +3,8 @@
 //!
 //! Invariant: the code is pure, and does not decide whether a service is ready.
 
+use std::time::Duration;
+
 use skein_output::{
     instance::has_terminated,
     text::{printable, shorten, with_reason},
@@ -16,13 +18,15 @@ use crate::failure::{UnmetGoal, UnmetGoalReason};
 pub struct GoalStatus {
     pub text: String,
     pub reached: bool,
+    /// Set when the service is ready, and only its rollout's monitoring remains.
+    pub startup_period: Option<Duration>,
     /// Set when the goal cannot be reached without action by the user.
     pub stuck: Option<UnmetGoal>,
 }
 
 impl GoalStatus {
     const fn new(text: String, reached: bool) -> Self {
-        Self { text, reached, stuck: None }
+        Self { text, reached, startup_period: None, stuck: None }
     }
 }
 
@@ -85,7 +89,9 @@ pub fn of_running(name: &str, generation: u64, service: &Service) -> GoalStatus 
         ReadinessState::Failed | ReadinessState::AwaitingPromotion => {
             status.stuck = Some(unmet_goal(name, &readiness.reason, &readiness.message));
         }
-        ReadinessState::Converging | ReadinessState::Unspecified => {}
+        ReadinessState::Converging | ReadinessState::Unspecified => {
+            status.startup_period = readiness.remaining_startup()
+        }
     }
     status
 }

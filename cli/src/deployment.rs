@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use skein_output::{OutputFormat, text::printable};
 use skein_proto::v1::{DeployedChange, DeployedService, Deployment, DeploymentOutcome, ReadinessState};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
     convergence::{line, unmet_goal},
     failure::{Failure, UnmetGoal, UnmetGoalReason},
-    progress::{ProgressPrinter, WaitArgs, not_converged},
+    progress::{ProgressPrinter, StartupWatch, WaitArgs, not_converged},
 };
 
 /// How often the progress is updated. The masters respond earlier when there is an outcome.
@@ -50,7 +50,8 @@ pub fn print_file_changes(app: &App, deployment: &Deployment, is_dry_run: bool) 
     Ok(())
 }
 
-/// Waits for the outcome of a deployment, and for its rollback if the masters start one.
+/// Waits for the outcome of a deployment, and for its rollback if the masters start one. With `until_ready`, it is
+/// enough that the services are ready.
 ///
 /// # Errors
 /// `NotConverged` unless it succeeds in time.
@@ -63,13 +64,13 @@ pub async fn wait(app: &App, started: &Deployment, args: &WaitArgs) -> Result<()
         "no longer waiting; the operation continues in the background\nnext: skein stack history {stack}"
     ));
     let deadline = Instant::now() + args.wait_timeout;
-    let deployment = follow(app, stack, number, deadline).await?;
+    let (deployment, is_ready) = follow(app, stack, number, deadline, args.until_ready).await?;
     for failure in &deployment.failures {
         for line in &failure.log {
             app.terminal.print_stderr(&format!("{} | {}", failure.instance, printable(line)));
         }
     }
-    let mut unmet = unmet_goals(&deployment);
+    let mut unmet = if is_ready { Vec::new() } else { unmet_goals(&deployment) };
     if deployment.rolled_back_by > 0 && !deployment.failures.is_empty() {
         unmet.push(follow_rollback(app, &deployment, deadline).await?);
     }
@@ -83,18 +84,27 @@ pub async fn wait(app: &App, started: &Deployment, args: &WaitArgs) -> Result<()
     Ok(())
 }
 
-/// Returns the deployment once it has an outcome or needs a user, or at the deadline.
-async fn follow(app: &App, stack: &str, number: u64, deadline: Instant) -> Result<Deployment, Failure> {
-    let mut printer = ProgressPrinter::new(app);
+/// Returns the deployment once it has an outcome or needs a user, or at the deadline. With `until_ready`, it returns
+/// earlier, and with `true`, when only the monitoring remains.
+async fn follow(
+    app: &App,
+    stack: &str,
+    number: u64,
+    deadline: Instant,
+    until_ready: bool,
+) -> Result<(Deployment, bool), Failure> {
+    let (mut printer, mut startup) = (ProgressPrinter::new(app), StartupWatch::default());
     loop {
         let wait = REFRESH.min(deadline.saturating_duration_since(Instant::now()));
-        let deployment = match app.api.deployment(stack, number, wait).await {
+        let deployment = match app.api.deployment(stack, number, wait, until_ready).await {
             Err(failure) if failure.is_not_found() => {
                 return Err(Failure::Failed(format!("stack {stack} has been removed by someone else")));
             }
             result => result?,
         };
-        let is_last = deployment.outcome() != DeploymentOutcome::InProgress || deployment.needs_user;
+        let is_ready = startup.has_passed(deployment.startup_period().filter(|_| until_ready));
+        let is_last =
+            is_ready || deployment.outcome() != DeploymentOutcome::InProgress || deployment.needs_user;
         let lines = deployment
             .services
             .iter()
@@ -104,20 +114,23 @@ async fn follow(app: &App, stack: &str, number: u64, deadline: Instant) -> Resul
             printer.show(lines, is_last);
         }
         if is_last || Instant::now() >= deadline {
-            return Ok(deployment);
+            return Ok((deployment, is_ready));
+        }
+        if let Some(until) = startup.until() {
+            sleep_until(until.min(deadline)).await;
         }
     }
 }
 
 async fn follow_rollback(app: &App, failed: &Deployment, deadline: Instant) -> Result<UnmetGoal, Failure> {
     let stack = &failed.stack;
-    let started = app.api.deployment(stack, failed.rolled_back_by, Duration::ZERO).await?;
+    let started = app.api.deployment(stack, failed.rolled_back_by, Duration::ZERO, false).await?;
     app.terminal.print_stderr(&format!(
         "deployment {} failed; rolling back to deployment {}",
         failed.number, started.restores
     ));
     print_warnings(app, &started);
-    let rollback = follow(app, stack, started.number, deadline).await?;
+    let (rollback, _) = follow(app, stack, started.number, deadline, false).await?;
     let result = match rollback.outcome() {
         DeploymentOutcome::Succeeded => format!("was rolled back to deployment {}", rollback.restores),
         DeploymentOutcome::InProgress => format!("is still rolling back to deployment {}", rollback.restores),

@@ -22,8 +22,9 @@ use crate::{
 };
 
 /// Minimum time between two checks of the services while instances change.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
-/// Maximum time between two checks, because some changes are not visible in any instance.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+/// Maximum time between two checks. Some changes are not visible in any instance, but usually follow one that is, so
+/// the pause grows with the time since then.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Without a terminal, progress is written at most once per second, except for the last line.
 const LINE_PAUSE: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ impl WaitGoal {
 
 impl Default for WaitArgs {
     fn default() -> Self {
-        Self { detach: false, wait_timeout: Duration::from_mins(5) }
+        Self { detach: false, wait_timeout: Duration::from_mins(5), until_ready: false }
     }
 }
 
@@ -84,6 +85,29 @@ pub struct WaitArgs {
     /// Maximum time to wait for the result before exiting with code 2
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = humantime::parse_duration)]
     pub wait_timeout: Duration,
+    /// Return when the services are ready, while the masters still monitor them.
+    #[arg(skip)]
+    pub until_ready: bool,
+}
+
+/// Times the period in which ready services could still crash at startup.
+#[derive(Debug, Default)]
+pub struct StartupWatch {
+    until: Option<Instant>,
+}
+
+impl StartupWatch {
+    /// Takes the period that the masters have just reported; `None` = a service is not ready, so the time starts again.
+    pub fn has_passed(&mut self, period: Option<Duration>) -> bool {
+        let now = Instant::now();
+        self.until = period.map(|period| self.until.unwrap_or(now + period));
+        self.until.is_some_and(|until| until <= now)
+    }
+
+    /// When to check again.
+    pub const fn until(&self) -> Option<Instant> {
+        self.until
+    }
 }
 
 /// Waits for all goals, unless detached.
@@ -100,7 +124,7 @@ pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<()
     ));
     let mut view = GoalTracker::new(app, goals);
     let deadline = Instant::now() + args.wait_timeout;
-    let mut printer = ProgressPrinter::new(app);
+    let (mut printer, mut startup) = (ProgressPrinter::new(app), StartupWatch::default());
     // The watches must be complete first. Otherwise existing instances would look as if they were missing.
     tokio::select! {
         () = sleep_until(deadline) => {}
@@ -109,7 +133,10 @@ pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<()
     loop {
         let looked = Instant::now();
         let standings = view.check_goals(app).await?;
-        let reached = standings.iter().all(|standing| standing.reached);
+        let mut open = standings.iter().filter(|standing| !standing.reached).peekable();
+        let is_converged = open.peek().is_none();
+        let period = open.try_fold(Duration::ZERO, |longest, one| Some(one.startup_period?.max(longest)));
+        let reached = is_converged || startup.has_passed(period.filter(|_| args.until_ready));
         printer.show(standings.iter().map(|standing| standing.text.clone()).collect(), reached);
         if reached {
             app.on_interrupt(String::new());
@@ -126,7 +153,7 @@ pub async fn wait(app: &App, goals: Vec<WaitGoal>, args: &WaitArgs) -> Result<()
                 print_failed_steps(app, &view.goals, &standings).await;
                 return Err(not_converged(app, view.timed_out_goals(&standings)));
             }
-            changed = view.changed(looked) => changed?,
+            changed = view.changed(looked, startup.until()) => changed?,
         }
     }
 }
@@ -211,6 +238,7 @@ struct GoalTracker<'a> {
     goals: Vec<WaitGoal>,
     watch: ResumableWatch<'a, InstancesSubject>,
     instances: BTreeMap<String, Instance>,
+    last_change: Instant,
 }
 
 impl<'a> GoalTracker<'a> {
@@ -222,7 +250,12 @@ impl<'a> GoalTracker<'a> {
             [WaitGoal::Drained { id, .. }] => InstancesSubject { service: String::new(), node: id.clone() },
             _ => InstancesSubject::default(),
         };
-        Self { goals, watch: ResumableWatch::new(&app.api.masters, subject), instances: BTreeMap::new() }
+        Self {
+            goals,
+            watch: ResumableWatch::new(&app.api.masters, subject),
+            instances: BTreeMap::new(),
+            last_change: Instant::now(),
+        }
     }
 
     async fn check_goals(&self, app: &App) -> Result<Vec<GoalStatus>, Failure> {
@@ -286,15 +319,18 @@ impl<'a> GoalTracker<'a> {
     }
 
     /// Returns when the state should be checked again.
-    async fn changed(&mut self, looked: Instant) -> Result<(), Failure> {
+    async fn changed(&mut self, looked: Instant, at_latest: Option<Instant>) -> Result<(), Failure> {
+        let next =
+            looked + looked.saturating_duration_since(self.last_change).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+        let next = at_latest.map_or(next, |latest| latest.min(next));
         tokio::select! {
             news = self.watch.next() => match news {
                 Ok(news) => self.take(news),
                 // A service that is being removed may be gone before its watch starts.
-                Err(failure) if failure.is_not_found() => sleep_until(looked + LONGEST_PAUSE).await,
+                Err(failure) if failure.is_not_found() => sleep_until(next).await,
                 Err(failure) => return Err(failure),
             },
-            () = sleep_until(looked + LONGEST_PAUSE) => return Ok(()),
+            () = sleep_until(next) => return Ok(()),
         }
         // Collects the rest of a burst of changes.
         while let Some(news) = found(self.watch.next_until(looked + SHORTEST_PAUSE).await)?.flatten() {
@@ -304,6 +340,7 @@ impl<'a> GoalTracker<'a> {
     }
 
     fn take(&mut self, news: WatchUpdate<Instance>) {
+        self.last_change = Instant::now();
         match news {
             WatchUpdate::All(all) => {
                 self.instances = all.into_iter().map(|instance| (instance.id.clone(), instance)).collect();

@@ -137,10 +137,16 @@ pub struct ObservedState {
     /// A route leads to a port on which the running container does not listen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_closed_route: bool,
+    /// The TCP ports on which the container listened when the agent stopped it. `None` = not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listened: Option<Vec<u16>>,
     /// The container's named volumes, and the anonymous ones that it has written to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<ObservedVolume>,
 }
+
+/// The number of ports that [`ObservedState::listened`] keeps.
+pub const MAX_LISTENED_PORTS: usize = 16;
 
 /// Why an instance has failed or has a warning, as far as a decision depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -360,6 +366,7 @@ impl ObservedState {
             exposed: Vec::new(),
             warns: false,
             has_closed_route: false,
+            listened: None,
             volumes: Vec::new(),
         }
     }

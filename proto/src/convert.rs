@@ -12,6 +12,7 @@ mod alert;
 mod assignment;
 mod cluster;
 mod config;
+mod deployment;
 mod endpoint;
 mod field_reader;
 mod hello;

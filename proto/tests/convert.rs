@@ -172,6 +172,7 @@ prop_compose! {
     ) -> UpdatePolicy {
         UpdatePolicy {
             parallelism, delay, monitor, progress_deadline, max_failure_permille, canary, auto_promote,
+            unmonitored: monitor.is_zero() && auto_promote,
             order: if auto_promote { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst },
             failure_action: if auto_promote { FailureAction::Rollback } else { FailureAction::Pause },
         }
@@ -230,6 +231,7 @@ fn balance(dice: u16) -> BalancePolicy {
         timeouts: BalanceTimeouts {
             request: Duration::from_secs(9),
             hold: Some(Duration::from_secs(30)),
+            explicit_drain: dice.is_multiple_of(2),
             ..BalanceTimeouts::default()
         },
         upstream: if dice.is_multiple_of(2) { UpstreamProtocol::H2c } else { UpstreamProtocol::Http1 },
@@ -593,6 +595,7 @@ fn observed_state_round_trips() {
     let observed = ObservedState {
         readiness: ReadinessCounter(7),
         has_closed_route: true,
+        listened: Some(vec![80]),
         reported_cause: Some(skein_common::instance::InstanceCause::NodeOutOfMemory),
         restarts: restarts(2),
         exposed: vec![PortBinding {

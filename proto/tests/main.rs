@@ -4,3 +4,4 @@
 
 mod contract;
 mod convert;
+mod explicit_defaults;

@@ -544,7 +544,8 @@ impl Balancer {
             self.leaving.extend(port.remove_all_endpoints());
         }
         self.leaving.retain(|(_, load)| load.in_flight() > 0);
-        let mut busy: Vec<InstanceId> = self.leaving.iter().map(|(instance, _)| *instance).collect();
+        let busy = self.leaving.iter().filter(|(_, load)| load.is_busy());
+        let mut busy: Vec<InstanceId> = busy.map(|(instance, _)| *instance).collect();
         busy.extend(self.closed.iter().flat_map(|(_, port)| port.instances()));
         busy.sort_unstable();
         busy.dedup();

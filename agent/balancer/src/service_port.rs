@@ -6,6 +6,7 @@
 
 mod client_affinity;
 pub(crate) mod client_filter;
+mod idle_lease;
 
 use std::{
     cell::RefCell,

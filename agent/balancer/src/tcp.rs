@@ -80,6 +80,9 @@ struct TcpRelay<'a> {
     is_counted: Cell<bool>,
     /// The client has sent something since the instance last did.
     is_asking: Cell<bool>,
+    /// Whether the connection began like TLS or HTTP/2; `None` = the client has sent nothing. Their servers also send
+    /// bytes that are no response, such as session tickets and window updates.
+    hides_requests: Cell<Option<bool>>,
 }
 
 /// Serves one client's connection until either side closes it, or until the agent stops and no response is outstanding.
@@ -163,6 +166,7 @@ impl<'a> TcpRelay<'a> {
             began: Cell::new(Instant::now()),
             is_counted: Cell::new(false),
             is_asking: Cell::new(false),
+            hides_requests: Cell::new(None),
         }
     }
 
@@ -190,6 +194,8 @@ impl<'a> TcpRelay<'a> {
         let mut still = pin!(until_timeout(&self.activity, idle));
         let node = NodeWatch::new(self.held.endpoint().address.ip());
         let is_released = || self.held.load().is_closed() && self.is_idle();
+        // Allocated only for the connections of a removed endpoint.
+        let mut idleness = None;
         poll_fn(|context| {
             // Polled once, which is enough to be woken. Each poll takes a lock that all connections to the endpoint
             // share.
@@ -207,6 +213,10 @@ impl<'a> TcpRelay<'a> {
             if is_released() {
                 return Poll::Ready(Ok(RelayOutcome::Released));
             }
+            if self.held.load().is_closed() {
+                let count = || Box::pin(self.held.count_idleness(&self.activity, || self.is_waiting()));
+                let _ = idleness.get_or_insert_with(count).as_mut().poll(context);
+            }
             if let Err(error) = node.check(context) {
                 return Poll::Ready(Ok(RelayOutcome::Lost(error)));
             }
@@ -222,6 +232,15 @@ impl<'a> TcpRelay<'a> {
 
     fn is_idle(&self) -> bool {
         self.held_up.get() == 0 && self.requests.borrow().is_idle()
+    }
+
+    /// Whether the client may expect more from the instance. This assumes a request-response protocol.
+    fn is_waiting(&self) -> bool {
+        let requests = self.requests.borrow();
+        self.is_asking.get()
+            || self.hides_requests.get() == Some(true)
+            || self.held_up.get() > 0
+            || !requests.is_opaque() && requests.open() > 0
     }
 
     /// The connection speaks HTTP, and the last request is answered.
@@ -242,6 +261,9 @@ impl<'a> TcpRelay<'a> {
 
     fn received(&self, bytes: &[u8]) {
         self.is_asking.set(true);
+        if self.hides_requests.get().is_none() {
+            self.hides_requests.set(Some(bytes.starts_with(b"\x16\x03") || bytes.starts_with(b"PRI *")));
+        }
         self.activity.count(bytes.len());
         self.held.load().received(bytes.len());
         self.record.iter().for_each(|record| record.received(bytes.len()));

@@ -61,6 +61,8 @@ pub struct FinishedAction {
 pub enum ActionOutput {
     /// The engine's id of the new container.
     Created(String),
+    /// The TCP ports on which the container listened before it was stopped.
+    Stopped(Vec<u16>),
     Done,
 }
 

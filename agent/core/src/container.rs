@@ -4,7 +4,7 @@
 //!
 //! See `agent/src/runtime` for the engine interface and the configuration that a container is created from.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use skein_common::{
     InstanceId, Timestamp,
@@ -77,6 +77,15 @@ pub enum RuntimeError {
     /// Any other error of the engine. It counts as a failed attempt.
     #[error("{0}")]
     Failed(String),
+}
+
+/// The TCP ports of a running container.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ContainerPorts {
+    /// Declared by the image or the service.
+    pub exposed: BTreeSet<u16>,
+    /// Accepting connections on an address other than loopback.
+    pub listening: BTreeSet<u16>,
 }
 
 /// One container of one attempt of one instance.

@@ -21,6 +21,7 @@ use skein_common::{
 use crate::{
     action::EngineAction,
     container::{ContainerHealth, ContainerStatus, SeenContainer},
+    early_health::EarlyCheck,
     image::ImageRequirement,
     interruption::Interruption,
     probe::{self, ProbeRun},
@@ -34,6 +35,7 @@ use crate::{
 const MAX_KEPT: usize = 3;
 const AWAITS_CLIENT: &str = "waiting for a client to attach";
 const SHUTDOWN: &str = "the machine is shutting down";
+const RIVAL: &str = "waiting for an earlier container on this node to stop";
 const FENCED: &str = "waiting for a master to confirm that the volumes were not restored on another node";
 
 /// The desired state of an instance.
@@ -59,6 +61,8 @@ pub(crate) struct LifecycleInput<'a> {
     pub(crate) containers: &'a [SeenContainer],
     /// No container may start, because the instance may have been restored on another node.
     pub(crate) is_fenced: bool,
+    /// No container may be created, because an unwanted one may still write to its data.
+    pub(crate) has_rival: bool,
     /// No master can be reached, so none can choose another node.
     pub(crate) is_alone: bool,
     /// Set while the machine shuts down.
@@ -156,7 +160,12 @@ fn apply_health(
     health: &ContainerHealth,
     now: Timestamp,
 ) -> String {
-    let is_well = matches!(health, ContainerHealth::Unchecked | ContainerHealth::Healthy);
+    if *health == ContainerHealth::Healthy {
+        record.probing.early.finish();
+    }
+    let early = record.probing.early.verdict();
+    let is_well = matches!(health, ContainerHealth::Unchecked | ContainerHealth::Healthy)
+        || *health == ContainerHealth::Starting && early == Some(true);
     let (serves, complaint) = match probes {
         Some(probes) if record.probing.has_started(probes) => {
             if probes.startup.is_some() {
@@ -166,6 +175,10 @@ fn apply_health(
         }
         Some(probes) => (None, record.probing.not_ready_reason(probes)),
         None => (None, String::new()),
+    };
+    let (serves, complaint) = match early {
+        Some(false) => (Some(false), "the health check has passed, but fails now".to_owned()),
+        _ => (serves, complaint),
     };
     if is_well && (serves == Some(true) || record.was_ready()) {
         record.advance(TransitionCause::Serve, now);
@@ -228,6 +241,10 @@ fn run(
     match current(record, situation).map(|container| (container, &container.status)) {
         None if situation.is_fenced => {
             record.set_obstacle(FENCED, situation.now);
+            LifecycleStep::Wait(None)
+        }
+        None if situation.has_rival => {
+            record.set_obstacle(RIVAL, situation.now);
             LifecycleStep::Wait(None)
         }
         None => launch(record, situation, assignment, need),
@@ -532,6 +549,28 @@ pub(crate) fn probe(
         target: probes.get(kind).and_then(|probe| probe::target(&probe.test, container, assignment)),
     };
     (kinds.into_iter().map(run).collect(), next)
+}
+
+/// Returns the early health check that must start now, or when the next one is due.
+pub(crate) fn check_early(
+    record: &mut InstanceRecord,
+    situation: &LifecycleInput<'_>,
+) -> (Option<EarlyCheck>, Option<Timestamp>) {
+    let (InstanceGoal::Run(assignment), Some(container)) = (situation.goal, current(record, situation))
+    else {
+        return (None, None);
+    };
+    let is_starting =
+        matches!(container.status, ContainerStatus::Running { health: ContainerHealth::Starting, .. });
+    let is_wanted = match record.phase() {
+        InstancePhase::Running => true,
+        InstancePhase::Ready => record.probing.early.verdict().is_some(),
+        _ => false,
+    };
+    if !is_starting || !is_wanted || record.ending.is_some() {
+        return (None, None);
+    }
+    record.probing.early.due(container, assignment, situation.now)
 }
 
 const fn exit_kind(oom_killed: bool) -> InstanceCause {

@@ -4,7 +4,7 @@
 //!
 //! The masters request the wait with `Assignment::awaited_ports`. It runs as an implicit startup probe.
 
-use std::{borrow::Cow, collections::BTreeSet, time::Duration};
+use std::{borrow::Cow, time::Duration};
 
 use skein_common::{
     instance::assignment::Assignment,
@@ -12,6 +12,7 @@ use skein_common::{
 };
 
 use crate::ProbeOutcome;
+pub use crate::container::ContainerPorts;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A request may be waiting for the instance, and many servers listen within moments, so the first checks are frequent.
@@ -23,15 +24,6 @@ const DECLARED_TIMEOUT: Duration = Duration::from_secs(120);
 const EXPOSED_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout if nothing suggests that the process is a server.
 const UNDECLARED_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The TCP ports of a running container.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ContainerPorts {
-    /// Declared by the image or the service.
-    pub exposed: BTreeSet<u16>,
-    /// Accepting connections on an address other than loopback.
-    pub listening: BTreeSet<u16>,
-}
 
 /// The instance's probes, including the implicit one. Only its timing is used; [`outcome`] is its check.
 pub(crate) fn probes(assignment: &Assignment) -> Cow<'_, Probes> {
@@ -80,6 +72,8 @@ pub fn closed_route(route_ports: &[u16], ports: &ContainerPorts) -> Option<Strin
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]

@@ -14,7 +14,7 @@ use skein_common::{
     service::{Probe, ProbeKind, ProbeTest, Probes, Protocol},
 };
 
-use crate::container::SeenContainer;
+use crate::{container::SeenContainer, early_health::EarlyHealth};
 
 /// A check to run now. It must always get a result: see [`ProbeResult`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +63,7 @@ pub(crate) struct ContainerProbeState {
     startup: ProbeTracker,
     readiness: ProbeTracker,
     liveness: ProbeTracker,
+    pub(crate) early: EarlyHealth,
 }
 
 /// One run of one container.

@@ -20,8 +20,10 @@ use crate::{
     assignments::{Assignments, UpdateOutcome},
     backoff,
     container::{ContainerStatus, RuntimeError, SeenContainer},
+    early_health::{EarlyCheck, EarlyResult, VolumeUse},
     engine_view::{ContainerCheck, ContainerList, EngineView},
     image::ImagePulls,
+    leftovers::Leftover,
     lifecycle::{self, InstanceGoal, LifecycleInput, LifecycleStep},
     listening,
     memory_shortage::MemoryKill,
@@ -83,6 +85,8 @@ pub struct ReconcilePlan {
     pub actions: Vec<EngineAction>,
     /// Probes to run. The result of each must be passed to [`NodeState::probed`].
     pub probes: Vec<ProbeRun>,
+    /// Health checks to run. The result of each must be passed to [`NodeState::checked_early`].
+    pub early_checks: Vec<EarlyCheck>,
     /// Reconcile again at this time, unless something happens before.
     pub wake_at: Option<Timestamp>,
     /// Instances whose `status_report` changed since the last pass.
@@ -170,6 +174,19 @@ impl NodeState {
         let assignment = self.assignments.get(result.instance);
         if let (Some(record), Some(assignment)) = (self.records.get_mut(&result.instance), assignment) {
             record.probing.take(&listening::probes(assignment), result, now);
+        }
+    }
+
+    /// Records the result of an early health check, unless the container has been replaced since.
+    pub fn checked_early(&mut self, result: EarlyResult, now: Timestamp) {
+        let EarlyResult { instance, container, finding } = result;
+        let seen = self.seen.containers(instance).iter().find(|one| one.id == container);
+        if let (Some(record), Some(assignment), Some(seen)) =
+            (self.records.get_mut(&instance), self.assignments.get(instance), seen)
+            && seen.attempt == record.attempt()
+        {
+            let uptime = record.probing.uptime(now);
+            record.probing.early.take(finding, VolumeUse::of(assignment, seen), uptime, now);
         }
     }
 
@@ -307,6 +324,11 @@ impl NodeState {
                 };
                 self.seen.add(at, container);
             }
+            (EngineAction::Stop { instance, .. }, ActionOutput::Stopped(ports)) => {
+                if let Some(record) = self.records.get_mut(instance) {
+                    record.listened = Some(ports);
+                }
+            }
             (EngineAction::Remove { instance, container }, _) => self.seen.remove(at, *instance, container),
             // The inspection that accompanies the result shows the effect of these actions.
             (
@@ -417,8 +439,9 @@ impl NodeState {
                 shutdown.advance(&running.collect::<Vec<_>>(), now);
             }
             let instances: Vec<InstanceId> = self.records.keys().copied().collect();
+            let leftovers = Leftover::all(&self.assignments, &self.seen, |id| self.busy.contains(&id));
             for instance in instances {
-                self.decide(instance, now, &mut plan);
+                self.decide(instance, &leftovers, now, &mut plan);
             }
             let assignments = self.assignments.iter();
             self.images.keep(&assignments.map(|each| each.container.image.as_str()).collect());
@@ -452,7 +475,13 @@ impl NodeState {
         }
     }
 
-    fn decide(&mut self, instance: InstanceId, now: Timestamp, plan: &mut ReconcilePlan) {
+    fn decide(
+        &mut self,
+        instance: InstanceId,
+        leftovers: &[Leftover],
+        now: Timestamp,
+        plan: &mut ReconcilePlan,
+    ) {
         let Some(record) = self.records.get_mut(&instance) else { return };
         let assignment = self.assignments.get(instance);
         if let Some(assignment) = assignment {
@@ -473,8 +502,11 @@ impl NodeState {
         }
         let is_fenced = is_unconfirmed && !self.survivors.contains(&instance);
         let shutdown = self.shutdown.as_ref().map(|shutdown| shutdown.turn(instance, now));
+        let has_rival =
+            assignment.is_some_and(|own| leftovers.iter().any(|one| one.may_share_data_with(own)));
+        let is_alone = self.is_alone;
         let situation =
-            LifecycleInput { goal, probes, containers, is_fenced, is_alone: self.is_alone, shutdown, now };
+            LifecycleInput { goal, probes, containers, is_fenced, has_rival, is_alone, shutdown, now };
         lifecycle::observe(record, &situation);
         let next = match self.busy.contains(&instance) {
             true => LifecycleStep::Wait(None),
@@ -482,7 +514,9 @@ impl NodeState {
         };
         let (probes, next_probe) = lifecycle::probe(record, &situation);
         plan.probes.extend(probes);
-        plan.wake_at = earliest(plan.wake_at, next_probe);
+        let (check, next_check) = lifecycle::check_early(record, &situation);
+        plan.early_checks.extend(check);
+        plan.wake_at = earliest(plan.wake_at, earliest(next_probe, next_check));
         match next {
             LifecycleStep::Act(action) => {
                 self.busy.insert(instance);

@@ -89,6 +89,9 @@ pub struct InstanceRecord {
     /// See [`crate::listening::closed_route`]. It is stored, so that a restart of the agent resolves no alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     closed_route: Option<String>,
+    /// See `ObservedState::listened`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) listened: Option<Vec<u16>>,
     /// The warning about a container that fails its health check, but is left to finish its start.
     #[serde(skip)]
     health_warning: Option<String>,
@@ -163,6 +166,7 @@ impl InstanceRecord {
             was_ready: false,
             memory_warning: None,
             closed_route: None,
+            listened: None,
             health_warning: None,
             probing: ContainerProbeState::default(),
             retry: BackoffState::default(),
@@ -386,6 +390,7 @@ impl InstanceRecord {
         self.obstacle.clear();
         self.container.clear();
         self.closed_route = None;
+        self.listened = None;
         self.touch(now);
     }
 

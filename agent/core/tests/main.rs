@@ -3,6 +3,8 @@
 #![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used)] // clippy allows these only in `#[test]` functions
 
 mod assignments;
+mod early_health;
+mod leftovers;
 mod lifecycle;
 mod memory_shortage;
 mod model;

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    io,
+    fs, io,
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
 };
 
@@ -19,6 +19,7 @@ use skein_common::InstanceId;
 use crate::{
     flows::{Flow, FlowAction, FlowState},
     netlink::{Netlink, unless},
+    table::ASKING,
     tcp_reset,
 };
 
@@ -27,12 +28,20 @@ const SYN_SENT: u8 = 1;
 const SYN_RECEIVED: u8 = 2;
 const ESTABLISHED: u8 = 3;
 
+/// Each packet resets an entry's timeout to this setting, so the difference is the time since the last packet.
+const ESTABLISHED_TIMEOUT: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established";
+/// The timeout is rounded down, so this difference means at least one second.
+const IDLE_SECONDS: u32 = 2;
+/// The kernel's default timeout while data is unacknowledged or being retransmitted.
+const UNACKNOWLEDGED_SECONDS: u32 = 300;
+
 /// Returns the instances that are still draining.
 pub(crate) fn sweep(decide: impl Fn(Flow) -> Option<FlowAction>) -> io::Result<BTreeSet<InstanceId>> {
     let netlink = Netlink::netfilter()?;
+    let full_timeout = fs::read_to_string(ESTABLISHED_TIMEOUT).ok().and_then(|text| text.trim().parse().ok());
     let (mut draining, mut stale) = (BTreeSet::new(), Vec::new());
     netlink.for_each(request(ConntrackMessage::Get(Vec::new())), NLM_F_DUMP, |entry: NetfilterMessage| {
-        let Some((flow, key)) = read(entry) else { return };
+        let Some((flow, key)) = read(entry, full_timeout) else { return };
         match decide(flow) {
             Some(FlowAction::Drain(instance)) => drop(draining.insert(instance)),
             Some(action) => stale.push((key, action)),
@@ -56,16 +65,19 @@ fn request(message: ConntrackMessage) -> NetfilterMessage {
 }
 
 /// Returns the flow, and the tuple that identifies its entry.
-fn read(entry: NetfilterMessage) -> Option<(Flow, Vec<Tuple>)> {
+fn read(entry: NetfilterMessage, full_timeout: Option<u32>) -> Option<(Flow, Vec<Tuple>)> {
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = entry.inner else {
         return None;
     };
     let (mut original, mut reply, mut state) = (None, None, FlowState::Other);
+    let (mut mark, mut timeout) = (0, 0);
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuple) => original = Some(tuple),
             ConntrackAttribute::CtaTupleReply(tuple) => reply = Some(tuple),
             ConntrackAttribute::CtaProtoInfo(info) => state = tcp_state(&info).unwrap_or(state),
+            ConntrackAttribute::CtaMark(value) => mark = value,
+            ConntrackAttribute::CtaTimeout(seconds) => timeout = seconds,
             _ => {}
         }
     }
@@ -75,7 +87,9 @@ fn read(entry: NetfilterMessage) -> Option<(Flow, Vec<Tuple>)> {
         state = FlowState::Udp;
     }
     let ([client, dialed], [server, _]) = (ends(&original), ends(&reply?));
-    Some((Flow { state, client, dialed, server }, original))
+    let is_quiet = full_timeout.is_some_and(|full| full.saturating_sub(timeout) >= IDLE_SECONDS);
+    let is_idle = is_quiet && timeout > UNACKNOWLEDGED_SECONDS && mark & ASKING == 0;
+    Some((Flow { state, client, dialed, server, is_idle }, original))
 }
 
 fn tcp_state(info: &[ProtoInfo]) -> Option<FlowState> {

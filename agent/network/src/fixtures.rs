@@ -70,6 +70,7 @@ pub(crate) fn add_member<'a>(
         networks: [(network.to_owned(), Vec::new())].into(),
         hostname: String::new(),
         in_project: false,
+        skips_idle_connections: true,
         proxied: [].into(),
     });
     view.members.entry(address).or_insert(NetworkMember {

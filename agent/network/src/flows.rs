@@ -19,6 +19,8 @@ pub(crate) struct Flow {
     /// What the client connected to.
     pub(crate) dialed: SocketAddrV4,
     pub(crate) server: SocketAddrV4,
+    /// The client is not waiting for a response, and nothing has been sent for a while.
+    pub(crate) is_idle: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,12 +62,13 @@ impl FlowSweep {
         self.is_due |= !self.released.is_empty()
             || !self.new_host_ports.is_empty()
             || old.stopping != new.stopping
+            || !new.stopping.is_empty() && old.skipping_idle != new.skipping_idle
             || old.proxied != new.proxied
             || !old.backends.iter().all(is_kept);
     }
 
     pub(crate) fn action(&self, plan: &NodePlan, flow: Flow) -> Option<FlowAction> {
-        let Flow { state, client, dialed, server } = flow;
+        let Flow { state, client, dialed, server, is_idle } = flow;
         if self.released.contains(client.ip()) || self.released.contains(server.ip()) {
             let survives =
                 |end: SocketAddrV4| plan.local.contains_key(end.ip()) && !self.released.contains(end.ip());
@@ -85,6 +88,7 @@ impl FlowSweep {
             return is_stale.then_some(FlowAction::Forget);
         }
         let protocol = match state {
+            FlowState::Established if is_idle && plan.skipping_idle.contains(dialed.ip()) => return None,
             FlowState::Established => return plan.stopping.get(server.ip()).copied().map(FlowAction::Drain),
             FlowState::Other => return None,
             FlowState::Udp => Protocol::Udp,
@@ -107,6 +111,26 @@ mod tests {
     use crate::fixtures::{add_member, address, plan, service_address, view};
 
     #[test]
+    fn an_idle_connection_delays_a_stop_only_if_that_causes_no_outage_or_is_configured() {
+        for (other, skips_idle, is_idle, drains) in [
+            (Unready, true, true, false),
+            (Unready, true, false, true),
+            (Unready, false, true, true),
+            (Serving, true, true, true),
+        ] {
+            let mut view = view();
+            add_member(&mut view, (1, 2), 1, "front");
+            add_member(&mut view, (2, 2), 2, "front").state = Stopping;
+            add_member(&mut view, (2, 3), 2, "front").state = other;
+            view.services.values_mut().for_each(|service| service.skips_idle_connections = skips_idle);
+            let [client, dialed, server] =
+                [address(1, 2), service_address(2), address(2, 2)].map(|at| SocketAddrV4::new(at, 80));
+            let flow = Flow { state: Established, client, dialed, server, is_idle };
+            assert_eq!(FlowSweep::default().action(&plan(&view), flow).is_some(), drains);
+        }
+    }
+
+    #[test]
     fn flows_follow_the_state_and_the_owner_of_their_backend() {
         let mut view = view();
         add_member(&mut view, (1, 2), 1, "front");
@@ -127,7 +151,7 @@ mod tests {
             let (new, mut sweep) = (plan(&view), FlowSweep::default());
             sweep.note(&old, &new);
             let actions = [Udp, Connecting, Established, Other]
-                .map(|state| sweep.action(&new, Flow { state, client, dialed, server }));
+                .map(|state| sweep.action(&new, Flow { state, client, dialed, server, is_idle: false }));
             assert_eq!((actions, sweep.is_due), (expected, expected != [None; 4]), "{state:?}");
         }
     }

@@ -50,6 +50,8 @@ pub struct NodePlan {
     /// The instances in these networks, sorted by address.
     pub(crate) owners: Vec<(Ipv4Addr, InstanceId)>,
     pub(crate) stopping: BTreeMap<Ipv4Addr, InstanceId>,
+    /// The addresses of the services without backends whose stopping instances do not wait for idle connections.
+    pub(crate) skipping_idle: BTreeSet<Ipv4Addr>,
     /// By service address.
     pub(crate) backends: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     pub(crate) proxied: BTreeSet<(Ipv4Addr, Protocol, u16)>,
@@ -96,6 +98,7 @@ impl NodePlan {
             local,
             owners: Vec::new(),
             stopping: BTreeMap::new(),
+            skipping_idle: BTreeSet::new(),
             backends: BTreeMap::new(),
             proxied: BTreeSet::new(),
             host_ports,
@@ -126,7 +129,10 @@ impl NodePlan {
                 continue;
             }
             self.proxied.extend(service.proxied.iter().map(|(protocol, port)| (address, *protocol, *port)));
-            let Some(mut members) = serving.remove(&service.service) else { continue };
+            let Some(mut members) = serving.remove(&service.service) else {
+                self.skipping_idle.extend(service.skips_idle_connections.then_some(address));
+                continue;
+            };
             // A probe can be wrong, so it never leaves a service without backends.
             let rank = |member: &&NetworkMember| {
                 (member.state, unreachable.contains(&member.node), view.avoids(node, member.node))

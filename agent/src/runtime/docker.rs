@@ -582,6 +582,10 @@ impl ContainerRuntime for DockerRuntime {
         Ok(listening.ok().flatten().and_then(|listening| sockets::ports(&running, listening)))
     }
 
+    async fn slow_health_check(&self, id: &str) -> Result<Option<super::HealthCommand>, RuntimeError> {
+        Ok(self.inspect_raw(id).await?.and_then(|container| probe_exec::slow_health_check(container.config?)))
+    }
+
     async fn prepare_exec(&self, id: &str, words: &[String]) -> Result<String, RuntimeError> {
         pause::retry_if_paused(|| {
             self.paused.admit_exec(id, probe_exec::prepare(&self.connection, id, words))
@@ -656,7 +660,7 @@ impl ContainerRuntime for DockerRuntime {
                     state.filter(|_| !is_running).and_then(|state| state.exit_code).unwrap_or_default();
                 return Ok(i32::try_from(code).unwrap_or(i32::MAX));
             }
-            time::sleep(REMOVAL_POLL).await;
+            time::sleep(exec::EXIT_POLL).await;
         }
     }
 

@@ -24,7 +24,7 @@ use skein_agent_core::{
 };
 use skein_common::{
     InstanceId,
-    instance::{DesiredState, assignment::Assignment},
+    instance::{DesiredState, MAX_LISTENED_PORTS, assignment::Assignment},
     service::{ContainerOptions, ContainerSpec},
 };
 use tokio::{sync::Semaphore, time};
@@ -49,6 +49,8 @@ const STOPS_AT_ONCE: usize = 256;
 /// A runtime applies its own timeouts; this one is a safety net in case it does not.
 const STEP_LIMIT: Duration = Duration::from_secs(120);
 const LOOK_LIMIT: Duration = Duration::from_secs(60);
+/// A stop proceeds without the list of ports after this time.
+const PORTS_LIMIT: Duration = Duration::from_secs(1);
 /// How long the next attempt of an instance waits for the log of an earlier attempt to be archived.
 const ARCHIVE_PATIENCE: Duration = Duration::from_millis(100);
 /// A pull may take a long time, as long as it makes progress.
@@ -269,19 +271,32 @@ impl Executor {
             }
             EngineAction::Stop { instance, container, grace } => {
                 let _permit = stops.acquire().await;
-                let hooks = self.options_of(*instance).pre_stop;
-                if let Err(error) =
-                    with_timeout(*grace, hooks::run(&*self.runtime, container, "pre_stop", &hooks)).await
-                {
-                    tracing::warn!(%instance, %error, "a pre_stop hook has failed; stopping the container");
-                }
-                with_timeout(grace.saturating_add(STEP_LIMIT), self.runtime.stop(container, *grace)).await
+                return self.stop(*instance, container, *grace).await;
             }
             EngineAction::Remove { instance, container } => {
                 self.archive_and_remove(*instance, container).await
             }
         };
         done.map(|()| ActionOutput::Done)
+    }
+
+    async fn stop(
+        &self,
+        instance: InstanceId,
+        container: &str,
+        grace: Duration,
+    ) -> Result<ActionOutput, RuntimeError> {
+        let ports = with_timeout(PORTS_LIMIT, self.runtime.ports(container)).await.ok().flatten();
+        let hooks = self.options_of(instance).pre_stop;
+        if let Err(error) =
+            with_timeout(grace, hooks::run(&*self.runtime, container, "pre_stop", &hooks)).await
+        {
+            tracing::warn!(%instance, %error, "a pre_stop hook has failed; stopping the container");
+        }
+        with_timeout(grace.saturating_add(STEP_LIMIT), self.runtime.stop(container, grace)).await?;
+        Ok(ports.map_or(ActionOutput::Done, |ports| {
+            ActionOutput::Stopped(ports.listening.into_iter().take(MAX_LISTENED_PORTS).collect())
+        }))
     }
 
     /// An instance has one step in flight, so a slow copy continues in the background if the instance should run. If the

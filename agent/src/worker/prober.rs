@@ -11,7 +11,9 @@ mod http;
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
-use skein_agent_core::{ProbeOutcome, ProbeResult, ProbeRun, RuntimeError, listening};
+use skein_agent_core::{
+    EarlyCheck, EarlyFinding, EarlyResult, ProbeOutcome, ProbeResult, ProbeRun, RuntimeError, listening,
+};
 use skein_common::{
     InstanceId,
     service::{Probe, ProbeKind, ProbeTest},
@@ -70,6 +72,27 @@ impl Prober {
         };
         let ProbeRun { instance, container, kind, .. } = run;
         ProbeResult { instance, container, kind, outcome }
+    }
+
+    pub(crate) async fn check_early(self, check: EarlyCheck) -> EarlyResult {
+        let finding = self.find_early(&check).await;
+        EarlyResult { instance: check.instance, container: check.container, finding }
+    }
+
+    /// After an error of the engine or a timeout, the engine's own check decides.
+    async fn find_early(&self, EarlyCheck { container, expected, .. }: &EarlyCheck) -> Option<EarlyFinding> {
+        let command = self.runtime.slow_health_check(container).await.ok()??;
+        let ports = self.runtime.ports(container).await.ok()??;
+        if expected.as_ref() != Some(&ports) {
+            return Some(EarlyFinding { ports, has_passed: false });
+        }
+        let _turn = self.shared.programs.acquire().await;
+        let exec = self.runtime.prepare_exec(container, &command.words).await.ok()?;
+        let Ok(end) = time::timeout(command.timeout, self.runtime.run_exec(&exec)).await else {
+            let _ended = time::timeout(END_LIMIT, self.runtime.end_exec(&exec)).await;
+            return None;
+        };
+        Some(EarlyFinding { ports, has_passed: end.ok()?.exit_code == 0 })
     }
 
     async fn check_listening(&self, run: &ProbeRun) -> ProbeOutcome {

@@ -66,20 +66,26 @@ impl ApiClient {
         )
     }
 
-    pub async fn stack_removal(&self, stack: &str) -> Result<Option<v1::StackRemoval>, Failure> {
-        let request = v1::GetStackProgressRequest { stack: stack.to_owned(), wait: None };
+    pub async fn stack_removal(
+        &self,
+        stack: &str,
+        wait: Duration,
+    ) -> Result<Option<v1::StackRemoval>, Failure> {
+        let request =
+            v1::GetStackProgressRequest { stack: stack.to_owned(), wait: Some(duration_to_wire(wait)) };
         Ok(call!(self, RetrySafety::Read, stacks.get_stack_progress(request))?.removal)
     }
 
-    /// Returns a deployment once it has an outcome, or after `wait`.
+    /// Returns a deployment once it has an outcome, with `until_ready` once its services are ready, or after `wait`.
     pub async fn deployment(
         &self,
         stack: &str,
         number: u64,
         wait: Duration,
+        until_ready: bool,
     ) -> Result<v1::Deployment, Failure> {
         let (stack, wait) = (stack.to_owned(), Some(duration_to_wire(wait)));
-        let request = v1::GetDeploymentRequest { stack, number, wait, ..Default::default() };
+        let request = v1::GetDeploymentRequest { stack, number, wait, until_ready, ..Default::default() };
         call!(self, RetrySafety::Read, stacks.get_deployment(request), deployment)
     }
 
@@ -90,8 +96,13 @@ impl ApiClient {
         number: u64,
     ) -> Result<(v1::Deployment, Vec<v1::ServiceSpec>), Failure> {
         let (stack, consistency) = (stack.to_owned(), self.consistency);
-        let request =
-            v1::GetDeploymentRequest { stack, number, include_definition: true, consistency, wait: None };
+        let request = v1::GetDeploymentRequest {
+            stack,
+            number,
+            include_definition: true,
+            consistency,
+            ..Default::default()
+        };
         let response = call!(self, RetrySafety::Read, stacks.get_deployment(request))?;
         Ok((response.deployment.ok_or_else(|| missing("deployment"))?, response.added_services))
     }

@@ -176,7 +176,8 @@ async fn leave_as_node(
         app.terminal.note(&format!("draining {}", name(node)));
         app.api.set_availability(&node.id, Availability::Drained, None).await?;
         let goal = WaitGoal::Drained { id: node.id.clone(), name: name(node).to_owned() };
-        progress::wait(app, vec![goal], &WaitArgs { detach: false, wait_timeout: args.wait_timeout }).await?;
+        progress::wait(app, vec![goal], &WaitArgs { wait_timeout: args.wait_timeout, ..WaitArgs::default() })
+            .await?;
     }
     host.agent.stop()?;
     let Some(id) = host.node_id() else { return Ok(()) };

@@ -15,15 +15,19 @@ use skein_output::{
 use skein_proto::v1::{
     self, Instance, Phase, Service, exec_request::Message as Input, exec_start::ConnectTo,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{
     container_stream::ContainerStream,
     exec::{self, ExecRequestSender, ProcessArgs, raw},
 };
-use crate::{app::App, completion, failure::Failure};
+use crate::{
+    app::App,
+    completion,
+    failure::Failure,
+    watch::{InstancesSubject, ResumableWatch, WatchUpdate},
+};
 
-const POLL: Duration = Duration::from_millis(100);
 /// Time for the node to report a process whose output has ended.
 const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -166,10 +170,19 @@ fn outcome(instance: &Instance) -> Result<(), Failure> {
 
 /// Waits until the job's instance meets a condition, and reports what delays its start.
 async fn wait_for(app: &App, job: &Service, is_met: impl Fn(&Instance) -> bool) -> Result<Instance, Failure> {
-    let mut shown = String::new();
+    let subject = InstancesSubject { service: job.id.clone(), node: String::new() };
+    let (mut watch, mut shown, mut latest) =
+        (ResumableWatch::new(&app.api.masters, subject), String::new(), 0);
     loop {
-        let instances = app.api.instances(&job.id, "").await?;
-        if let Some(instance) = instances.into_iter().max_by_key(|instance| instance.created_revision) {
+        let instances = match watch.next().await? {
+            WatchUpdate::All(all) => all,
+            WatchUpdate::Changed(instance) => vec![instance],
+            // This fails if someone has removed the job.
+            WatchUpdate::Gone(_) => app.api.instances(&job.id, "").await?,
+        };
+        let instance = instances.into_iter().max_by_key(|instance| instance.created_revision);
+        if let Some(instance) = instance.filter(|instance| instance.created_revision >= latest) {
+            latest = instance.created_revision;
             if is_met(&instance) {
                 return Ok(instance);
             }
@@ -182,7 +195,6 @@ async fn wait_for(app: &App, job: &Service, is_met: impl Fn(&Instance) -> bool) 
                 shown = delay;
             }
         }
-        sleep(POLL).await;
     }
 }
 

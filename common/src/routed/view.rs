@@ -91,6 +91,9 @@ pub struct NetworkService {
     /// It belongs to a Compose project, so each member resolves the service's names to itself.
     #[serde(default)]
     pub in_project: bool,
+    /// While no member serves, idle connections do not delay the stop of one.
+    #[serde(default)]
+    pub skips_idle_connections: bool,
     /// The ports of `address` that lead to the balancer. The kernel spreads all others evenly over the serving members.
     pub proxied: BTreeSet<(Protocol, u16)>,
 }

@@ -240,6 +240,9 @@ pub struct BalanceTimeouts {
     pub idle: Duration,
     /// Time for requests in flight to finish when an instance should stop.
     pub drain: Duration,
+    /// A user has chosen `drain`, although it equals the default.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub explicit_drain: bool,
     /// How long a request waits while the service has no instance at all; `None` = as long as `connect`.
     pub hold: Option<Duration>,
 }
@@ -315,6 +318,20 @@ impl Default for BalanceLimits {
     }
 }
 
+impl BalanceTimeouts {
+    /// Sets the drain timeout that a user has chosen.
+    pub fn set_drain(&mut self, drain: Duration) {
+        (self.drain, self.explicit_drain) = (drain, drain == DEFAULT_DRAIN_TIMEOUT);
+    }
+
+    /// By default, idle connections do not delay the stop of an instance while no other one serves, because new
+    /// connections are refused in the meantime.
+    #[must_use]
+    pub fn skips_idle_connections(&self) -> bool {
+        self.drain == DEFAULT_DRAIN_TIMEOUT && !self.explicit_drain
+    }
+}
+
 impl Default for BalanceTimeouts {
     fn default() -> Self {
         Self {
@@ -322,6 +339,7 @@ impl Default for BalanceTimeouts {
             request: DEFAULT_REQUEST_TIMEOUT,
             idle: DEFAULT_IDLE_TIMEOUT,
             drain: DEFAULT_DRAIN_TIMEOUT,
+            explicit_drain: false,
             hold: None,
         }
     }

@@ -120,6 +120,7 @@ impl ServiceSpec {
     fn setting_that_needs_the_proxy(&self) -> Option<&'static str> {
         let mut plain = BalancePolicy::default();
         plain.timeouts.drain = self.balance.timeouts.drain;
+        plain.timeouts.explicit_drain = self.balance.timeouts.explicit_drain;
         plain.loopback_ports.clone_from(&self.balance.loopback_ports);
         if self.balance == plain {
             self.autoscale.is_some().then_some("autoscaling")

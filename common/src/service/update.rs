@@ -2,9 +2,13 @@
 //!
 //! Invariant: plain data. `master/planner` decides how a policy affects a rollout.
 
+mod stored;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+use super::ServiceSpec;
 
 /// How long a new instance is monitored for failures (Swarm's default).
 pub const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
@@ -14,16 +18,18 @@ pub const DEFAULT_PROGRESS_DEADLINE: Duration = Duration::from_secs(600);
 pub const KEPT_GENERATIONS: usize = 10;
 
 /// How a rollout proceeds. The defaults are Swarm's, plus a progress deadline.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UpdatePolicy {
     /// Instances replaced at a time; 0 = all at once.
     pub parallelism: u32,
     pub order: UpdateOrder,
     /// Time from an instance becoming Ready to the replacement of the next one. It is at least `monitor`.
     pub delay: Duration,
-    /// An instance that fails within this time after becoming Ready counts as failed. The next batch starts, and the
-    /// rollout completes, only when the previous batch has been Ready for this long.
+    /// Each batch must have been Ready for this long before the rollout continues or completes. As in Docker, zero
+    /// selects the default, which holds only the first and the last batch: see [`Self::monitoring_period`].
     pub monitor: Duration,
+    /// The user has disabled monitoring, so a `monitor` of zero does not select the default.
+    pub unmonitored: bool,
     /// Tolerated share of failed instances, in thousandths of the service's instances.
     pub max_failure_permille: u16,
     pub failure_action: FailureAction,
@@ -31,7 +37,7 @@ pub struct UpdatePolicy {
     pub progress_deadline: Duration,
     /// Replace this many instances first, then wait for promotion; 0 = no canaries.
     pub canary: u32,
-    /// Promote automatically when the canaries have been Ready for `monitor`.
+    /// Promote automatically when the canaries have been Ready for the monitoring period.
     pub auto_promote: bool,
 }
 
@@ -72,13 +78,66 @@ impl DisruptionBudget {
     }
 }
 
+impl UpdatePolicy {
+    #[must_use]
+    pub const fn has_default_monitor(&self) -> bool {
+        self.monitor.is_zero() && !self.unmonitored
+    }
+
+    /// How long instances must have been Ready to count as monitored.
+    #[must_use]
+    pub const fn monitoring_period(&self) -> Duration {
+        if self.has_default_monitor() { DEFAULT_MONITOR } else { self.monitor }
+    }
+
+    /// Sets the period that a user has chosen. Zero disables monitoring.
+    pub const fn set_monitor(&mut self, period: Duration) {
+        (self.monitor, self.unmonitored) = (period, period.is_zero());
+    }
+
+    /// Reads the period as it is stored and sent. Up to version 0.4, the default was filled in as 5 s, so an explicit
+    /// 5 s needs a mark.
+    #[must_use]
+    pub fn with_recorded_monitor(mut self, period: Duration, is_explicit: bool) -> Self {
+        (self.monitor, self.unmonitored) = (Duration::ZERO, false);
+        if is_explicit || period != DEFAULT_MONITOR {
+            self.set_monitor(period);
+        }
+        self
+    }
+
+    /// Whether the recorded period needs the mark of [`Self::with_recorded_monitor`].
+    #[must_use]
+    pub fn has_monitor_mark(&self) -> bool {
+        self.monitor == DEFAULT_MONITOR
+    }
+}
+
+impl ServiceSpec {
+    /// Whether a user has chosen a value that masters before version 0.5 cannot distinguish from the default.
+    #[must_use]
+    pub fn has_explicit_defaults(&self) -> bool {
+        self.balance.timeouts.explicit_drain
+            || self.rollback.iter().chain([&self.update]).any(UpdatePolicy::has_monitor_mark)
+    }
+
+    /// Returns those values to the default, as these masters would.
+    pub fn clear_explicit_defaults(&mut self) {
+        self.balance.timeouts.explicit_drain = false;
+        for policy in self.rollback.iter_mut().chain([&mut self.update]) {
+            *policy = policy.with_recorded_monitor(policy.monitoring_period(), false);
+        }
+    }
+}
+
 impl Default for UpdatePolicy {
     fn default() -> Self {
         Self {
             parallelism: 1,
             order: UpdateOrder::StopFirst,
             delay: Duration::ZERO,
-            monitor: DEFAULT_MONITOR,
+            monitor: Duration::ZERO,
+            unmonitored: false,
             max_failure_permille: 0,
             failure_action: FailureAction::Pause,
             progress_deadline: DEFAULT_PROGRESS_DEADLINE,

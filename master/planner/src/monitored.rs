@@ -9,6 +9,7 @@ use skein_common::{ServiceId, Timestamp, instance::Instance};
 use skein_master_state::{
     ClusterState,
     command::{Plan, RolloutVerdict},
+    rollout_readiness,
     state::Service,
 };
 
@@ -45,8 +46,7 @@ pub fn withhold_unconfirmed(
 }
 
 fn period(service: &Service) -> Duration {
-    let is_rollback = service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback);
-    service.spec.rollback.filter(|_| is_rollback).unwrap_or(service.spec.update).monitor
+    rollout_readiness::policy(service).monitoring_period()
 }
 
 #[cfg(test)]

@@ -111,8 +111,14 @@ impl StackService for Api {
         &self,
         request: Request<v1::GetDeploymentRequest>,
     ) -> RpcResult<v1::GetDeploymentResponse> {
-        let v1::GetDeploymentRequest { stack, mut number, wait, include_definition, consistency } =
-            request.into_inner();
+        let v1::GetDeploymentRequest {
+            stack,
+            mut number,
+            wait,
+            include_definition,
+            consistency,
+            until_ready,
+        } = request.into_inner();
         let deadline = lifecycle::deadline(wait)?;
         let mut changed = self.store.changed();
         let mut state = read::state(&self.store, consistency).await?;
@@ -122,8 +128,10 @@ impl StackService for Api {
             number = deployment.number;
             let response =
                 blocking::run(move || view::details(&state, &deployment, now, include_definition)).await;
-            let is_open =
-                |one: &v1::Deployment| one.outcome() == v1::DeploymentOutcome::InProgress && !one.needs_user;
+            let is_open = |one: &v1::Deployment| {
+                let is_ready = until_ready && one.startup_period().is_some();
+                one.outcome() == v1::DeploymentOutcome::InProgress && !one.needs_user && !is_ready
+            };
             if !response.deployment.as_ref().is_some_and(is_open) || Instant::now() >= deadline {
                 return Ok(Response::new(response));
             }

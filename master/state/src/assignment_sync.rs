@@ -20,7 +20,7 @@ use skein_common::{
     service::{Protocol, ResourceRequirements, ServiceSpec},
 };
 
-use crate::{ClusterState, drain::ConnectionDrains, state::StateChange};
+use crate::{ClusterState, drain::ConnectionDrains, rollout_readiness, state::StateChange};
 
 /// The assignments that have been sent to one node.
 #[derive(Debug)]
@@ -215,9 +215,11 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
 }
 
 /// Without a check, an instance is ready as soon as its process runs. One that Skein starts under live traffic, for a
-/// move or for the autoscaler, must also listen.
+/// move or for the autoscaler, must also listen. So must the successor of a server in a rollout.
 fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> Option<Vec<u16>> {
-    let has_check = spec.container.has_readiness_check();
+    if spec.container.has_readiness_check() {
+        return None;
+    }
     let predecessor = instance.beside.and_then(|id| state.instance(id)).filter(|old| old.is_live());
     let is_move = predecessor
         .and_then(|old| state.node(old.node?))
@@ -225,7 +227,12 @@ fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) 
     let tcp = spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     let ports: Vec<u16> = tcp.map(|port| port.container_port).collect();
     let is_scaled = spec.autoscale.is_some() && !ports.is_empty();
-    (!has_check && (is_move || is_scaled)).then_some(ports)
+    if is_move || is_scaled {
+        return Some(ports);
+    }
+    let is_starting = instance.is_live() && instance.observed.progress.phase < InstancePhase::Ready;
+    let service = state.service(instance.service).filter(|_| is_starting && state.is_current(instance))?;
+    rollout_readiness::awaited_ports(state, service)
 }
 
 /// Routes change without replacing the instances.

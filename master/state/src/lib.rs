@@ -30,6 +30,7 @@ pub mod maintenance;
 pub mod networks;
 pub mod owners;
 pub mod recovery;
+pub mod rollout_readiness;
 pub mod scaling_decision;
 pub mod sizing;
 pub mod state;

@@ -4,8 +4,8 @@ use skein_common::{
     InstanceId, Timestamp,
     cause::recorded,
     instance::{
-        AttemptProgress, DesiredState, InstanceCause, InstancePhase, InstanceReport, ObservedState,
-        ObservedVolume, PortBinding, ReadinessCounter, ReportedRestarts, ReportedStatus,
+        AttemptProgress, DesiredState, InstanceCause, InstancePhase, InstanceReport, MAX_LISTENED_PORTS,
+        ObservedState, ObservedVolume, PortBinding, ReadinessCounter, ReportedRestarts, ReportedStatus,
     },
 };
 
@@ -56,9 +56,16 @@ mirror_checked! {
         attempt: observed.progress.attempt,
         phase: observed.progress.phase.number(),
         cause: observed.reported_cause.map_or(0, WireEnum::number),
+        listened: observed
+            .listened
+            .as_ref()
+            .map(|ports| v1::ListeningPorts { ports: ports.iter().copied().map(u32::from).collect() }),
     }
     from_wire(wire) {
         reported_cause: wire.cause().into(),
+        listened: wire.listened.as_ref().map(|listened| {
+            listened.ports.iter().filter_map(|port| u16::try_from(*port).ok()).take(MAX_LISTENED_PORTS).collect()
+        }),
         progress: AttemptProgress {
             attempt: required("attempt", Some(wire.attempt).filter(|attempt| *attempt > 0))?,
             phase: checked("phase", wire.phase)?,

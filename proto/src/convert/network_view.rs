@@ -98,6 +98,7 @@ fn entry_to_wire(entry: &NetworkEntry) -> Entry {
                     .collect(),
                 hostname: service.hostname.clone(),
                 in_project: service.in_project,
+                skips_idle_connections: service.skips_idle_connections,
                 proxied_tcp_ports: proxied(Protocol::Tcp).map(|port| port.1.into()).collect(),
                 proxied_udp_ports: proxied(Protocol::Udp).map(|port| port.1.into()).collect(),
             })
@@ -145,6 +146,7 @@ fn service(wire: v1::RoutedService) -> Result<NetworkService, InvalidMessage> {
         networks: wire.networks.into_iter().map(|one| (one.network, one.aliases)).collect(),
         hostname: wire.hostname,
         in_project: wire.in_project,
+        skips_idle_connections: wire.skips_idle_connections,
         proxied: proxied.collect::<Result<_, _>>()?,
     })
 }

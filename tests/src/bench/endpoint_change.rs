@@ -76,6 +76,7 @@ pub fn synthetic_view(nodes: u8, instances_per_node: u8) -> NetworkView {
                 networks: [(network(), Vec::new())].into(),
                 hostname: String::new(),
                 in_project: false,
+                skips_idle_connections: true,
                 proxied: [].into(),
             });
             let address = Ipv4Addr::new(10, 248, number, host);

@@ -1,6 +1,6 @@
 //! Relays a connection that was upgraded to another protocol, such as WebSocket.
 
-use std::{io::Cursor, rc::Rc};
+use std::{cell::Cell, io::Cursor, rc::Rc};
 
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -27,11 +27,14 @@ pub(super) async fn relay(
     let (from_endpoint, to_endpoint) = tokio::io::split(endpoint);
     let endpoint = tokio::io::join(Cursor::new(read_ahead).chain(from_endpoint), to_endpoint);
     let is_still = {
+        let is_asking = Cell::new(false);
         let received = |bytes: &[u8]| {
+            is_asking.set(true);
             held.load().received(bytes.len());
             record.iter().for_each(|record| record.received(bytes.len()));
         };
         let sent = |bytes: &[u8]| {
+            is_asking.set(false);
             held.load().sent(bytes.len());
             record.iter().for_each(|record| record.sent(bytes.len()));
         };
@@ -42,8 +45,11 @@ pub(super) async fn relay(
             connection.permit.agent_stops().await;
             until_timeout(&connection.activity, LAST_CALL).await;
         };
+        let is_waiting = || is_asking.get() || connection.activity.is_blocked();
         tokio::select! {
+            biased;
             _ = tokio::io::copy_bidirectional(&mut client, &mut endpoint) => false,
+            never = held.count_idleness(&connection.activity, is_waiting) => match never {},
             () = quiet_at_the_end => false,
             () = until_timeout(&connection.activity, held.policy().timeouts.idle) => true,
         }

@@ -84,6 +84,7 @@ async fn a_service_address_serves_only_clients_in_its_networks() {
             networks,
             hostname: String::new(),
             in_project: false,
+            skips_idle_connections: true,
             proxied: BTreeSet::new(),
         },
     );

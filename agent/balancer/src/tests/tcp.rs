@@ -109,6 +109,30 @@ async fn non_http_connection_stays_with_its_instance() {
     rig.stop().await;
 }
 
+#[tokio::test]
+async fn only_an_unanswered_request_delays_the_stop_of_the_last_instance() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let database = TestEndpoint::at(1, listener.local_addr().unwrap());
+    let mut rig = TestBalancer::start(tcp(), &[&database]).await;
+    let mut client = rig.connect().await;
+    client.write_u8(0).await.unwrap();
+    let (mut server, _) = listener.accept().await.unwrap();
+    server.read_u8().await.unwrap();
+    let mut applied = rig.handle.begin_session().await;
+    rig.serve(&[]).await;
+    for _ in 0..2 {
+        let released = timeout(Duration::from_millis(800), applied.wait_for(|now| now.busy.is_empty())).await;
+        assert!(released.map(drop).is_err());
+        server.write_u8(1).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 1);
+        timeout(SOON, applied.wait_for(|now| now.busy.is_empty())).await.unwrap().unwrap();
+        client.write_u8(0).await.unwrap();
+        timeout(SOON, applied.wait_for(|now| !now.busy.is_empty())).await.unwrap().unwrap();
+    }
+    drop((client, server));
+    rig.stop().await;
+}
+
 /// As in a rollout: each instance is removed, and killed as soon as no request uses it.
 #[tokio::test]
 async fn keep_alive_requests_are_not_lost_during_a_rollout() {

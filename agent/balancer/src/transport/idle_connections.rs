@@ -40,11 +40,11 @@ impl ConnectionActivity {
         }
     }
 
-    fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         self.0.is_blocked.load(Relaxed)
     }
 
-    fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.0.bytes.load(Relaxed)
     }
 }

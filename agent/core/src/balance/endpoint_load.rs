@@ -35,6 +35,8 @@ const HALVED_AFTER_MS: u64 = 5_000;
 pub struct EndpointLoad {
     /// The number of leases, and the bit [`CLOSED`].
     leases: AtomicU32,
+    /// The number of leases whose connections need not delay the stop of the removed endpoint.
+    idle: AtomicU32,
     pub(super) meter: EndpointCounters,
     pub(super) failures: EjectionState,
     latency_us: AtomicU64,
@@ -53,6 +55,22 @@ impl EndpointLoad {
     #[must_use]
     pub fn in_flight(&self) -> u32 {
         self.leases.load(Acquire) & !CLOSED
+    }
+
+    /// Whether a lease is held by a request, or by a connection that is not counted as idle.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        // An idle connection that closes between the two loads only makes the endpoint look busier.
+        self.in_flight() > self.idle.load(Acquire)
+    }
+
+    /// Counts one lease as idle until [`Self::end_idle`], which must precede its release.
+    pub fn begin_idle(&self) {
+        self.idle.fetch_add(1, AcqRel);
+    }
+
+    pub fn end_idle(&self) {
+        self.idle.fetch_sub(1, AcqRel);
     }
 
     /// Returns how often it was chosen.

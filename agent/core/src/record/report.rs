@@ -45,6 +45,7 @@ impl InstanceRecord {
             volumes: self.volumes.clone(),
             warns,
             has_closed_route: closed_route.is_some(),
+            listened: self.listened.clone().filter(|_| self.progress.phase == InstancePhase::Stopped),
             ..ObservedState::of(self.progress, self.at)
         }
     }

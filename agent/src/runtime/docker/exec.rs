@@ -37,7 +37,7 @@ const MAX_HEAD: usize = 16 * 1024;
 /// The header of a frame: stream, three zeros, length.
 const HEADER: usize = 8;
 /// The polling interval for the exit code, which the engine records shortly after the output closes.
-const EXIT_POLL: Duration = Duration::from_millis(20);
+pub(super) const EXIT_POLL: Duration = Duration::from_millis(20);
 /// How long to wait after each signal: SIGHUP first, then SIGKILL.
 const GRACE: Duration = Duration::from_secs(2);
 

@@ -4,19 +4,45 @@
 //!
 //! See `prober` for the timeout.
 
+use std::time::Duration;
+
 use bollard::{
     exec::{StartExecOptions, StartExecResults},
-    models::{ExecConfig, ExecInspectResponse},
+    models::{ContainerConfig, ExecConfig, ExecInspectResponse},
 };
 use futures_util::TryStreamExt;
 
 use super::{
-    super::{ExecCompletion, RuntimeError},
+    super::{ExecCompletion, HealthCommand, RuntimeError},
     connection::EngineConnection,
 };
 
 /// The maximum number of output bytes to keep.
 const KEPT_BYTES: usize = 1024;
+
+/// Docker's default for the interval and the timeout of a health check.
+const DEFAULT_CHECK_TIME: Duration = Duration::from_secs(30);
+/// Early checks would gain nothing over an interval that is this short.
+const SHORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The engine has merged the image's check into `config`.
+pub(super) fn slow_health_check(config: ContainerConfig) -> Option<HealthCommand> {
+    let check = config.healthcheck?;
+    let time =
+        |nanos: Option<i64>| u64::try_from(nanos?).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos);
+    if time(check.start_interval).is_some() || time(check.interval).is_some_and(|one| one <= SHORT_INTERVAL) {
+        return None;
+    }
+    let shell = config.shell.filter(|shell| !shell.is_empty());
+    let words = match check.test?.split_first()? {
+        (kind, words) if kind == "CMD" => words.to_vec(),
+        (kind, line) if kind == "CMD-SHELL" => {
+            [shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]), line.to_vec()].concat()
+        }
+        _ => return None,
+    };
+    Some(HealthCommand { words, timeout: time(check.timeout).unwrap_or(DEFAULT_CHECK_TIME) })
+}
 
 pub(super) async fn prepare(
     connection: &EngineConnection,
@@ -68,4 +94,29 @@ async fn inspect(connection: &EngineConnection, exec: &str) -> Result<ExecInspec
     let limit = connection.limits.read;
     let answer = connection.call(limit, |docker| async move { docker.inspect_exec(exec).await }).await;
     answer.map_err(|error| if error.is(404) { error.on_read(exec) } else { error.on_change(exec) })
+}
+
+#[cfg(test)]
+mod tests {
+    use bollard::models::HealthConfig;
+
+    use super::*;
+
+    #[test]
+    fn only_a_check_that_the_engine_starts_late_is_run_early() {
+        const SECOND: Option<i64> = Some(1_000_000_000);
+        for (test, interval, start_interval, expected) in [
+            ("CMD ready", None, None, Some("ready")),
+            ("CMD-SHELL ready", Some(0), Some(0), Some("/bin/sh -c ready")),
+            ("CMD ready", SECOND, None, None),
+            ("CMD ready", None, SECOND, None),
+            ("NONE", None, None, None),
+        ] {
+            let test = Some(test.split(' ').map(str::to_owned).collect());
+            let healthcheck =
+                Some(HealthConfig { test, interval, start_interval, ..HealthConfig::default() });
+            let found = slow_health_check(ContainerConfig { healthcheck, ..ContainerConfig::default() });
+            assert_eq!(found.map(|command| command.words.join(" ")).as_deref(), expected);
+        }
+    }
 }

@@ -33,6 +33,7 @@ use crate::{
     },
     failure::Failure,
     images::{self, spec_of},
+    progress::WaitArgs,
     transfer::{self, BuildWhen},
 };
 
@@ -91,6 +92,7 @@ impl DeployArgs {
             accept_storage_change: self.accept_storage_change,
             acme_agree: self.acme_agree,
             wait_monitor: Some(Duration::ZERO),
+            wait: WaitArgs { until_ready: true, ..WaitArgs::default() },
             ..DeploymentOptions::default()
         }
     }

@@ -72,7 +72,11 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
     transfer::files(app, &mut stack).await?;
     let started = request_start(app, &stack, &services).await?;
     let seconds = if args.wait_timeout == 0 { u32::MAX } else { args.wait_timeout };
-    let wait = WaitArgs { detach: false, wait_timeout: Duration::from_secs(seconds.into()) };
+    let wait = WaitArgs {
+        detach: false,
+        wait_timeout: Duration::from_secs(seconds.into()),
+        until_ready: !args.wait,
+    };
     warn_of_missing_replicas(app, &stack, &services, &started);
     follow(app, &started, "starting", &wait).await?;
     // An earlier command may have started the others, and been interrupted.
@@ -137,7 +141,8 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
         older_masters::start(app, &stack, &services, true).await?
     };
     warn_of_missing_replicas(app, &stack, &services, &restarted);
-    follow(app, &restarted, "restarting", &wait_for_stops(&services, args.timeout)).await
+    let wait = WaitArgs { until_ready: true, ..wait_for_stops(&services, args.timeout) };
+    follow(app, &restarted, "restarting", &wait).await
 }
 
 pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), Failure> {

@@ -59,7 +59,7 @@ pub struct UpArgs {
     /// Exit when the services are ready
     #[arg(long, short)]
     detach: bool,
-    /// Like --detach, but new services must also stay ready for their update_config.monitor
+    /// Like --detach, but the services must also stay ready for their update_config.monitor
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait for the services, in seconds; 0 means no limit [default: 300]
@@ -150,6 +150,7 @@ impl UpArgs {
             wait: WaitArgs {
                 detach: false,
                 wait_timeout: Duration::from_secs(self.wait_timeout.map_or(300, limit).into()),
+                until_ready: self.detach && !self.wait && !self.rollback_on_failure,
             },
             ..self.deploy.options()
         }

@@ -123,7 +123,7 @@ pub struct SpecChangeArgs {
     /// Delay between replacements
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub update_delay: Option<Duration>,
-    /// How long to monitor each new instance for failure; 0s disables monitoring
+    /// How long to monitor each batch for failures before the next one starts; 0s disables monitoring
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub update_monitor: Option<Duration>,
     /// Fraction of new instances that are allowed to fail, from 0 to 1
@@ -271,6 +271,7 @@ impl SpecChangeArgs {
         }
         update.delay = self.update_delay.map(duration_to_wire).or(update.delay);
         update.monitor = self.update_monitor.map(duration_to_wire).or(update.monitor);
+        update.explicit_monitor |= self.update_monitor.is_some();
         if let Some(permille) = self.update_max_failure_ratio {
             update.max_failure_permille = permille.into();
         }

@@ -4,17 +4,18 @@ use std::{collections::VecDeque, time::Duration};
 
 use skein_output::{OutputFormat, service::name, text::printable};
 use skein_proto::v1::{RemoveStackRequest, Service};
+use tokio::time::Instant;
 use tonic::Code;
 
 use crate::{
     app::App,
     command::apply,
     failure::{Failure, UnmetGoal, UnmetGoalReason},
-    poll::Poller,
     progress::{self, WaitArgs, WaitGoal},
 };
 
-const POLL: Duration = Duration::from_millis(200);
+/// The masters respond as soon as the removal has finished, unless other services of the stack are still changing.
+const LONGEST_CALL: Duration = Duration::from_millis(200);
 
 /// `services` are those that the request selects. They are removed one by one if the masters are older than 0.5.
 pub async fn remove_stack(
@@ -23,12 +24,12 @@ pub async fn remove_stack(
     services: &[Service],
     wait: &WaitArgs,
 ) -> Result<(), Failure> {
-    let poller = Poller::start(POLL, wait.wait_timeout);
+    let deadline = Instant::now() + wait.wait_timeout;
     let Some(removed) = app.api.remove_stack(request.clone()).await? else {
         return Box::pin(remove_with_older_masters(app, &request, services, wait)).await;
     };
     follow(app, &removed, wait).await?;
-    if wait.detach { Ok(()) } else { report_cleanup(app, &request.stack, &poller).await }
+    if wait.detach { Ok(()) } else { report_cleanup(app, &request.stack, deadline).await }
 }
 
 async fn follow(app: &App, removed: &[Service], wait: &WaitArgs) -> Result<(), Failure> {
@@ -40,13 +41,13 @@ async fn follow(app: &App, removed: &[Service], wait: &WaitArgs) -> Result<(), F
     progress::wait(app, removed.iter().map(goal).collect(), wait).await
 }
 
-async fn report_cleanup(app: &App, stack: &str, poller: &Poller) -> Result<(), Failure> {
+async fn report_cleanup(app: &App, stack: &str, deadline: Instant) -> Result<(), Failure> {
     let removal = loop {
-        match app.api.stack_removal(stack).await? {
+        match app.api.stack_removal(stack, LONGEST_CALL).await? {
             // The stack has been deployed again.
             None => return Ok(()),
             Some(removal) if removal.finished => break removal,
-            Some(_) if poller.again().await => {}
+            Some(_) if Instant::now() < deadline => {}
             Some(_) => {
                 let unmet = UnmetGoal {
                     name: stack.to_owned(),

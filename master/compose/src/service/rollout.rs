@@ -2,8 +2,6 @@
 //!
 //! Invariant: a missing key gets Swarm's default.
 
-use std::time::Duration;
-
 use skein_common::service::{FailureAction, UpdateOrder, UpdatePolicy};
 
 use crate::{diagnostic::DiagnosticReport, field::Field, keys};
@@ -37,10 +35,7 @@ pub fn read(field: &Field<'_>, is_rollback: bool, report: &mut DiagnosticReport)
     }
     policy.delay = section.get("delay").and_then(|field| field.duration(report)).unwrap_or_default();
     // As in Docker, 0 selects the default.
-    let monitor = section.get("monitor").and_then(|field| field.duration(report));
-    if let Some(monitor) = monitor.filter(|monitor| *monitor > Duration::ZERO) {
-        policy.monitor = monitor;
-    }
+    policy.monitor = section.get("monitor").and_then(|field| field.duration(report)).unwrap_or_default();
     if let Some(permille) = section.get("max_failure_ratio").and_then(|field| field.permille(report)) {
         policy.max_failure_permille = permille;
     }

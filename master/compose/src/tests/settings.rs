@@ -194,7 +194,7 @@ fn parses_rollout_and_placement_settings() {
     let spec = only(body);
     let update = spec.update;
     assert_eq!((update.parallelism, update.order), (0, UpdateOrder::StartFirst));
-    assert_eq!((update.delay, update.monitor), (Duration::from_secs(10), Duration::from_secs(5)));
+    assert_eq!((update.delay, update.monitoring_period()), (Duration::from_secs(10), Duration::from_secs(5)));
     assert_eq!((update.max_failure_permille, update.failure_action), (250, FailureAction::Rollback));
     assert_eq!(spec.rollback, Some(UpdatePolicy::default()));
     let placement = spec.placement;

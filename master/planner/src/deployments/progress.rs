@@ -50,6 +50,8 @@ pub struct ServiceProgress {
     pub message: String,
     /// See [`summary::summary`].
     pub summary: String,
+    /// See [`readiness::startup_period`].
+    pub startup_period: Option<Duration>,
 }
 
 /// The progress of the services that the deployment specifies, followed by those that it prunes.
@@ -71,6 +73,7 @@ impl ServiceProgress {
             cause: "",
             message: String::new(),
             summary,
+            startup_period: None,
         }
     }
 
@@ -129,6 +132,8 @@ fn of_declared(
             return done.because(ProgressState::Superseded, "Superseded", message);
         }
     }
+    let startup_period = readiness::startup_period(state, service, &readiness);
+    let done = ServiceProgress { startup_period, ..done };
     match readiness.obstacle {
         Some(obstacle) => of_obstacle(state, deployment, service, now, done, obstacle),
         None => of_ready(state, deployment, service, now, done),
@@ -200,7 +205,10 @@ fn has_missed_deadline(
     let advancing = live.filter(|one| one.failures == 0 && one.observed.failed_attempts() == 0);
     let changes = advancing.flat_map(|one| one.history.iter().map(|transition| transition.at));
     let deadline = service.spec.update.progress_deadline;
-    !deadline.is_zero() && now.since(changes.fold(deployment.created_at, Ord::max)) >= deadline
+    // A service whose wait has just ended has had no chance to start.
+    !service.waits
+        && !deadline.is_zero()
+        && now.since(changes.fold(deployment.created_at, Ord::max)) >= deadline
 }
 
 fn of_ready(
@@ -229,7 +237,7 @@ fn of_ready(
 
 /// How long the instances of a service must have been ready.
 pub(super) fn monitor(deployment: &Deployment, service: &Service) -> Duration {
-    let own = service.spec.update.monitor;
+    let own = service.spec.update.monitoring_period();
     match deployment.info.monitor {
         Some(period) if service.rollout.is_none() => period,
         period => period.map_or(own, |period| period.min(own)),

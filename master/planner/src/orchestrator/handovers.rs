@@ -15,7 +15,8 @@ pub(super) fn advance(draft: &mut PlanDraft<'_>, service: &Service) {
     {
         return;
     }
-    match readiness::ready_since(state, service).map(|since| since + service.spec.update.monitor) {
+    match readiness::ready_since(state, service).map(|since| since + service.spec.update.monitoring_period())
+    {
         Some(until) if until > draft.now => draft.wake(until),
         _ => draft.complete_handovers(HandoverStep { service: service.id, generation: service.generation }),
     }

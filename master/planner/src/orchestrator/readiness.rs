@@ -9,6 +9,8 @@
 
 pub mod summary;
 
+use std::time::Duration;
+
 use skein_common::{
     Timestamp,
     instance::{DesiredState, Instance, Slot},
@@ -19,6 +21,7 @@ use skein_common::{
 };
 
 use skein_master_state::{
+    rollout_readiness::STARTUP_PERIOD,
     state::{ClusterState, Service},
     status::{RunState, ServiceStatus},
 };
@@ -166,6 +169,40 @@ pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
 pub fn ready_since(state: &ClusterState, service: &Service) -> Option<Timestamp> {
     let serving = state.instances_of(service.id).filter(|one| service.job.is_none() && state.is_serving(one));
     serving.filter_map(|one| one.ready_since).max()
+}
+
+/// How much longer a client should watch for a crash at startup, if only the default monitoring of a rollout keeps the
+/// service from running as specified. A user who has chosen a `monitor` expects commands to wait for it.
+#[must_use]
+pub fn startup_period(
+    state: &ClusterState,
+    service: &Service,
+    readiness: &ServiceReadiness,
+) -> Option<Duration> {
+    let (rollout, policy) = (active_rollout(service)?, &service.spec.update);
+    let is_only_monitored = policy.has_default_monitor()
+        && !rollout.is_rollback
+        && !rollout.has_canaries(policy)
+        && rollout.reason.is_empty()
+        && readiness.obstacle == monitoring_obstacle(service)
+        && summary::stopping(state, service) == 0
+        && !state.is_held_for_handover(service.id)
+        && state.handovers_to(service.id).next().is_none();
+    let reachable = || state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
+    let is_settled = |one: &Instance| match state.is_current(one) {
+        true => one.failed_revision <= rollout.since,
+        false => !one.is_live(),
+    };
+    if !is_only_monitored || !reachable().all(|one| is_settled(one)) {
+        return None;
+    }
+    if service.spec.container.has_readiness_check() {
+        return Some(Duration::ZERO);
+    }
+    // An earlier batch may have run for long enough.
+    let times = || reachable().filter(|one| one.is_live()).filter_map(|one| one.ready_since);
+    let proven = times().max().zip(times().min()).map(|(last, first)| last.since(first));
+    Some(STARTUP_PERIOD.saturating_sub(proven.unwrap_or_default()))
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "every caller wants an option")]

@@ -73,6 +73,7 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
     let decided = rollout_outcome::conclude(draft, slots, &policy, &survey);
     let updates = if decided { 0 } else { rollout_outcome::updates_allowed(draft, slots, &policy, &survey) };
     survey.candidates.sort_by_key(|candidate| (candidate.ready, !candidate.misplaced, candidate.slot));
+    pulls::prefetch(draft, slots, &policy, &survey);
     let to_stop = replace(draft, slots, &policy, survey, updates);
     if let Some(reason) = pulls::replace_when_pulled(draft, slots, &to_stop).filter(|_| !decided) {
         rollout_outcome::fail(draft, slots, &policy, reason);
@@ -408,5 +409,7 @@ fn must_leave(
     misplaced(node, spec?).filter(|_| drain_ruling(draft, instance) < Some(Ruling::Stay))
 }
 
+#[cfg(test)]
+mod pace_tests;
 #[cfg(test)]
 mod tests;

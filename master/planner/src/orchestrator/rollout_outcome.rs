@@ -12,11 +12,14 @@ use skein_common::{
     Timestamp,
     instance::{Instance, InstancePhase},
     service::{
-        FailureAction, UpdatePolicy,
+        FailureAction, HealthTest, UpdatePolicy,
         rollout::{Rollout, RolloutPhase},
     },
 };
-use skein_master_state::command::{RolloutStep, RolloutVerdict};
+use skein_master_state::{
+    command::{RolloutStep, RolloutVerdict},
+    rollout_readiness,
+};
 
 use super::{draft::PlanDraft, rollout_survey::RolloutSurvey, slots::ServiceSlots};
 
@@ -41,8 +44,9 @@ pub(super) fn updates_allowed(
         return 0;
     }
     // The next batch starts when the previous one has been Ready for long enough.
-    let pause = policy.delay.max(policy.monitor);
-    if let Some(next) = newest_ready(draft, slots).map(|ready| ready + pause)
+    let delayed = newest_ready(draft, slots).map(|ready| ready + policy.delay);
+    let monitored = monitored_since(draft, slots, policy).map(|ready| ready + policy.monitoring_period());
+    if let Some(next) = delayed.max(monitored).max(rejoined_at(draft, slots, policy))
         && next > draft.now
     {
         draft.wake(next);
@@ -179,7 +183,7 @@ fn failure(instance: &Instance, rollout: &Rollout) -> Option<String> {
 
 /// Whether all instances of the new spec have been Ready for the monitoring time.
 fn has_passed_monitoring(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, policy: &UpdatePolicy) -> bool {
-    let until = newest_ready(draft, slots).map(|ready| ready + policy.monitor);
+    let until = newest_ready(draft, slots).map(|ready| ready + policy.monitoring_period());
     match until.filter(|until| *until > draft.now) {
         None => true,
         Some(until) => {
@@ -187,6 +191,35 @@ fn has_passed_monitoring(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, po
             false
         }
     }
+}
+
+/// When the batch became Ready that must be monitored before the next one starts. Failures of the others count all the
+/// same, until the rollout is complete.
+fn monitored_since(
+    draft: &PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    policy: &UpdatePolicy,
+) -> Option<Timestamp> {
+    if policy.parallelism == 0 || !rollout_readiness::continues_at_readiness(draft.state, slots.service) {
+        return newest_ready(draft, slots);
+    }
+    let current = slots.live().filter(|instance| draft.state.is_current(instance));
+    let mut times: Vec<_> = current.filter_map(|instance| instance.ready_since).collect();
+    times.sort_unstable();
+    times.into_iter().take(policy.parallelism as usize).next_back()
+}
+
+/// Agents pass a health check before its first interval. A replica with data still gets that time to rejoin its peers.
+fn rejoined_at(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, policy: &UpdatePolicy) -> Option<Timestamp> {
+    const DOCKER_INTERVAL: Duration = Duration::from_secs(30);
+    let spec = &slots.service.spec;
+    let check =
+        spec.container.healthcheck.as_ref().filter(|_| spec.has_local_volumes() && !policy.unmonitored)?;
+    let interval = if check.interval.is_zero() { DOCKER_INTERVAL } else { check.interval };
+    let is_early = check.test != HealthTest::Disabled && check.start_interval.is_zero();
+    let new = slots.live().filter(|one| is_early && draft.state.is_current(one) && one.is_ready());
+    // An interval of hours must not run into the progress deadline.
+    Some(new.map(|one| one.created_at).max()? + interval.min(DOCKER_INTERVAL) + policy.monitoring_period())
 }
 
 fn newest_ready(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> Option<Timestamp> {
@@ -204,7 +237,9 @@ fn missed_deadline(
     if policy.progress_deadline == Duration::ZERO || waits_for_user {
         return None;
     }
-    let last = newest_ready(draft, slots).unwrap_or_default().max(rollout.changed_at);
+    // The release in this plan restarts the deadline, however long the dependencies and steps have taken.
+    let since = if slots.service.waits { draft.now } else { rollout.changed_at };
+    let last = newest_ready(draft, slots).unwrap_or_default().max(since);
     let due = last + policy.progress_deadline;
     if due > draft.now {
         draft.wake(due);

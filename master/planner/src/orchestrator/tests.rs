@@ -292,7 +292,7 @@ fn global_service_tracks_eligible_nodes() {
 /// A service whose rollouts complete without a monitoring period.
 fn unwatched(name: &str, replicas: u32) -> ServiceSpec {
     let mut spec = replicated(name, replicas);
-    spec.update.monitor = Duration::ZERO;
+    spec.update.set_monitor(Duration::ZERO);
     spec
 }
 

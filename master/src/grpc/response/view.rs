@@ -177,9 +177,10 @@ fn readiness(state: &ClusterState, service: &Service) -> v1::Readiness {
         DeploymentStatus::AwaitingPromotion => v1::ReadinessState::AwaitingPromotion,
     };
     let summary = summary::summary(state, service, &readiness);
+    let startup_period = readiness::startup_period(state, service, &readiness).map(duration_to_wire);
     let (reason, message) =
         readiness.obstacle.map(|one| (one.cause.name().to_owned(), one.message)).unwrap_or_default();
-    v1::Readiness { state: standing.into(), reason, message, summary }
+    v1::Readiness { state: standing.into(), reason, message, summary, startup_period }
 }
 
 #[must_use]

@@ -11,7 +11,10 @@ use skein_master_state::{
         DeployedService, Deployment, DeploymentOutcome, ServiceChange, definition, is_same_definition,
     },
 };
-use skein_proto::{convert::timestamp_to_wire, v1};
+use skein_proto::{
+    convert::{duration_to_wire, timestamp_to_wire},
+    v1,
+};
 
 /// What the state records.
 pub(super) fn deployment(deployment: &Deployment) -> v1::Deployment {
@@ -157,6 +160,7 @@ fn readiness(progress: &ServiceProgress) -> v1::Readiness {
         reason: progress.cause.to_owned(),
         message: progress.message.clone(),
         summary: progress.summary.clone(),
+        startup_period: progress.startup_period.map(duration_to_wire),
     }
 }
 

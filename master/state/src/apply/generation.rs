@@ -11,6 +11,7 @@ use super::{ApplyContext, completions};
 use crate::{
     command_runs::PendingSteps,
     feature_level::FeatureLevel,
+    rollout_readiness::is_only_monitored,
     state::{GenerationOrigin, Service},
 };
 
@@ -23,7 +24,8 @@ pub(super) fn begin(
 ) -> Service {
     let (at, generation) = (step.state.time, Generation(service.generation.0 + 1));
     // An automatic rollback must not return to a generation whose rollout never completed.
-    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
+    let is_accepted = !is_rollback && is_only_monitored(step.state, service);
+    let unfinished = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress() && !is_accepted);
     let from = unfinished.map_or(service.generation, |rollout| rollout.from);
     let mut kept = service.kept.clone();
     kept.push(service.generation);
@@ -33,7 +35,7 @@ pub(super) fn begin(
     kept.retain(|old| !stale.contains(old));
     let mut failed = service.failed.clone();
     failed.extend(
-        (step.state.level >= FeatureLevel::FOURTH && service.has_failed(step.state))
+        (step.state.level >= FeatureLevel::FOURTH && !is_accepted && service.has_failed(step.state))
             .then_some(service.generation),
     );
     failed.retain(|old| kept.contains(old));

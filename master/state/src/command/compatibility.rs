@@ -12,6 +12,8 @@
 //!
 //! See `master/consensus/src/store/upgrade.rs` for where a command is rejected.
 
+use std::sync::Arc;
+
 use skein_common::{
     access::{Privilege, credential::HasCredentials as _},
     cluster::{ClusterConfig, NetworkingConfig},
@@ -36,7 +38,7 @@ impl Command {
         let strip = |observed: &mut ObservedState| {
             // The report still has the message.
             if level < FeatureLevel::FIFTH {
-                (observed.has_closed_route, observed.reported_cause) = (false, None);
+                (observed.has_closed_route, observed.reported_cause, observed.listened) = (false, None, None);
             }
             // Sessions report these again when the level has been raised.
             if level < FeatureLevel::FOURTH {
@@ -52,6 +54,9 @@ impl Command {
         }
         if let CommandKind::Recovery(RecoveryCommand::Finish { adopt, .. }) = &mut self.kind {
             adopt.iter_mut().for_each(|instance| strip(&mut instance.observed));
+        }
+        if level < FeatureLevel::FIFTH {
+            clear_explicit_defaults(&mut self.kind);
         }
         if level < FeatureLevel::FOURTH
             && let CommandKind::Autoscale { decisions } = &mut self.kind
@@ -88,6 +93,20 @@ impl Command {
             _ => {}
         }
         self
+    }
+}
+
+/// Rollouts below the fifth level monitor every batch in any case.
+fn clear_explicit_defaults(kind: &mut CommandKind) {
+    let specs = match kind {
+        CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } => {
+            std::slice::from_mut(spec)
+        }
+        CommandKind::DeployStack(deploy) => Arc::make_mut(deploy).services.as_mut_slice(),
+        _ => return,
+    };
+    for spec in specs.iter_mut().filter(|spec| spec.has_explicit_defaults()) {
+        Arc::make_mut(spec).clear_explicit_defaults();
     }
 }
 
@@ -310,7 +329,7 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
-    if container.has_tmpfs_flags() {
+    if container.has_tmpfs_flags() || spec.has_explicit_defaults() {
         return FeatureLevel::FIFTH;
     }
     if data.is_some() || sizing.is_some() || spec.has_project_settings() {
@@ -355,7 +374,9 @@ fn has_new_target(policy: &AutoscalePolicy) -> bool {
 fn level_of_report(news: &ReportedStatus) -> FeatureLevel {
     match news {
         ReportedStatus::Observed(observed)
-            if observed.has_closed_route || observed.reported_cause.is_some() =>
+            if observed.has_closed_route
+                || observed.reported_cause.is_some()
+                || observed.listened.is_some() =>
         {
             FeatureLevel::FIFTH
         }
@@ -367,10 +388,7 @@ fn level_of_report(news: &ReportedStatus) -> FeatureLevel {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        collections::{BTreeMap, BTreeSet},
-        sync::Arc,
-    };
+    use std::collections::{BTreeMap, BTreeSet};
 
     use skein_common::{
         ConfigId, InstanceId, NodeId, ServiceId,
@@ -388,6 +406,19 @@ mod tests {
 
     fn required(kind: CommandKind) -> FeatureLevel {
         required_level(&Command::by(Actor::User, kind))
+    }
+
+    #[test]
+    fn explicit_values_that_equal_the_default_are_stored_from_the_fifth_level() {
+        let explicit = creates(|spec| {
+            spec.update.set_monitor(skein_common::service::DEFAULT_MONITOR);
+            spec.balance.timeouts.set_drain(spec.balance.timeouts.drain);
+        });
+        let command = Command::by(Actor::User, explicit);
+        assert_eq!(required_level(&command), FeatureLevel::FIFTH);
+        let stored = rmp_serde::to_vec_named(&command).unwrap();
+        assert_eq!(rmp_serde::from_slice::<Command>(&stored).unwrap(), command);
+        assert_eq!(command.for_level(FeatureLevel::FOURTH).kind, creates(|_| {}));
     }
 
     #[test]

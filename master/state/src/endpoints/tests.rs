@@ -152,7 +152,7 @@ fn canaries_get_their_share_until_they_are_promoted() {
         cluster.create(publishing(replicated("web", 4), 80, PortPublishing::Ingress { port: Some(8080) }));
     cluster.settle();
     let mut spec = (*cluster.state.service(web).unwrap().spec).clone();
-    spec.update = UpdatePolicy { canary: 1, monitor: Duration::ZERO, ..UpdatePolicy::default() };
+    spec.update = UpdatePolicy { canary: 1, unmonitored: true, ..UpdatePolicy::default() };
     spec.balance.canary_permille = Some(50);
     spec.container.image = "web:2".to_owned();
     cluster.update(web, spec.clone());

@@ -76,6 +76,7 @@ impl ClusterState {
             networks,
             hostname: placeholder::pattern(spec, &spec.container.hostname),
             in_project: spec.is_in_project(),
+            skips_idle_connections: spec.balance.timeouts.skips_idle_connections(),
             proxied,
         })
     }

@@ -27,13 +27,19 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
         failures: wire.ejection_failures.unwrap_or(defaults.ejection.failures),
         time: duration("ejection_time", wire.ejection_time, defaults.ejection.time),
     };
-    let timeouts = BalanceTimeouts {
+    let mut timeouts = BalanceTimeouts {
         connect: duration("connect_timeout", wire.connect_timeout, defaults.timeouts.connect),
         request: duration("request_timeout", wire.request_timeout, defaults.timeouts.request),
         idle: duration("idle_timeout", wire.idle_timeout, defaults.timeouts.idle),
         drain: duration("drain_timeout", wire.drain_timeout, defaults.timeouts.drain),
+        explicit_drain: false,
         hold: wire.hold_timeout.map(|hold| duration("hold_timeout", Some(hold), MAX_HOLD)),
     };
+    // Responses and CLIs before version 0.5 fill in every default.
+    let is_filled_in = wire.connect_timeout.and(wire.request_timeout).and(wire.idle_timeout).is_some();
+    if wire.drain_timeout.is_some() && (wire.explicit_drain || !is_filled_in) {
+        timeouts.set_drain(timeouts.drain);
+    }
     let affinity = wire.affinity.map(|time| duration("affinity", Some(time), Duration::ZERO));
     let check = wire.check.map(|wire| check(&mut duration, wire));
     BalancePolicy {
@@ -188,6 +194,7 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
             request_timeout: Some(duration_to_wire(policy.timeouts.request)),
             idle_timeout: Some(duration_to_wire(policy.timeouts.idle)),
             drain_timeout: Some(duration_to_wire(policy.timeouts.drain)),
+            explicit_drain: policy.timeouts.explicit_drain,
             hold_timeout: policy.timeouts.hold.map(duration_to_wire),
             weights: policy.weights.iter().map(Into::into).collect(),
             canary_permille: policy.canary_permille.map(u32::from),

@@ -17,11 +17,14 @@ pub(super) fn update_policy(door: &mut FieldReader<'_>, name: &str, wire: v1::Up
     let failure_action =
         door.variant(&field("failure_action"), wire.failure_action).unwrap_or(FailureAction::Pause);
     let defaults = UpdatePolicy::default();
+    // Responses and CLIs before version 0.5 fill in every default.
+    let is_filled_in = wire.delay.is_some() && wire.progress_deadline.is_some();
+    let is_explicit = wire.monitor.is_some() && (wire.explicit_monitor || !is_filled_in);
+    let monitor = door.duration(&field("monitor"), wire.monitor).unwrap_or(DEFAULT_MONITOR);
     UpdatePolicy {
         parallelism: wire.parallelism.unwrap_or(defaults.parallelism),
         order,
         delay: door.duration(&field("delay"), wire.delay).unwrap_or_default(),
-        monitor: door.duration(&field("monitor"), wire.monitor).unwrap_or(DEFAULT_MONITOR),
         max_failure_permille: u16::try_from(wire.max_failure_permille).unwrap_or(u16::MAX),
         failure_action,
         progress_deadline: door
@@ -29,6 +32,7 @@ pub(super) fn update_policy(door: &mut FieldReader<'_>, name: &str, wire: v1::Up
             .unwrap_or(DEFAULT_PROGRESS_DEADLINE),
         canary: wire.canary,
         auto_promote: wire.auto_promote,
+        ..defaults.with_recorded_monitor(monitor, is_explicit)
     }
 }
 
@@ -38,7 +42,8 @@ impl From<&UpdatePolicy> for v1::UpdatePolicy {
             parallelism: Some(policy.parallelism),
             order: v1::UpdateOrder::from(policy.order).into(),
             delay: Some(duration_to_wire(policy.delay)),
-            monitor: Some(duration_to_wire(policy.monitor)),
+            monitor: Some(duration_to_wire(policy.monitoring_period())),
+            explicit_monitor: policy.has_monitor_mark(),
             max_failure_permille: policy.max_failure_permille.into(),
             failure_action: v1::FailureAction::from(policy.failure_action).into(),
             progress_deadline: Some(duration_to_wire(policy.progress_deadline)),

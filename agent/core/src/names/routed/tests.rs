@@ -46,6 +46,7 @@ fn view() -> NetworkView {
             networks: networks.iter().map(|(name, aliases)| ((*name).to_owned(), words(aliases))).collect(),
             hostname: String::new(),
             in_project: false,
+            skips_idle_connections: true,
             proxied: BTreeSet::new(),
         };
         for (last, &(slot, state)) in (number * 10..).zip(members) {

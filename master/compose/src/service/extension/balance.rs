@@ -56,7 +56,9 @@ pub fn read(field: &Field<'_>, path: &mut ServicePath, report: &mut DiagnosticRe
         duration(&timeouts, "connect", &mut policy.timeouts.connect, report);
         duration(&timeouts, "request", &mut policy.timeouts.request, report);
         duration(&timeouts, "idle", &mut policy.timeouts.idle, report);
-        duration(&timeouts, "drain", &mut policy.timeouts.drain, report);
+        if let Some(drain) = timeouts.get("drain").and_then(|field| field.duration(report)) {
+            policy.timeouts.set_drain(drain);
+        }
         policy.timeouts.hold = timeouts.get("hold").and_then(|field| field.duration(report));
     }
     policy

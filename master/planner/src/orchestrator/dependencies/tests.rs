@@ -99,7 +99,7 @@ fn each_generation_waits_for_dependencies_again() {
     cluster.update(migrate, with_image(job("migrate"), "skein-sample:2"));
     let waits = |name| {
         let mut spec = after(replicated("web", 2), &[(name, CompletedSuccessfully)]);
-        spec.update.monitor = Duration::ZERO;
+        spec.update.set_monitor(Duration::ZERO);
         spec
     };
     cluster.update(web, with_image(waits("migrate"), "skein-sample:2"));

@@ -130,7 +130,8 @@ fn with_fast_rollout(state: &ClusterState, known: Option<ServiceId>, spec: &Serv
     if spec.update.parallelism != 0 {
         spec.update.parallelism = spec.update.parallelism.max(batch);
     }
-    (spec.update.delay, spec.update.monitor) = (Duration::ZERO, Duration::ZERO);
+    spec.update.delay = Duration::ZERO;
+    spec.update.set_monitor(Duration::ZERO);
     // A limit that allows no disruption is left unchanged.
     let most = spec.disruption.map(|limit| limit.max_unavailable(live)).filter(|most| *most > 0);
     spec.disruption = most.map(|most| DisruptionBudget::MaxUnavailable(most.max(batch))).or(spec.disruption);

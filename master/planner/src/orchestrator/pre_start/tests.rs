@@ -23,7 +23,7 @@ use crate::{
 
 fn version(number: u32) -> ServiceSpec {
     let mut spec = with_image(replicated("web", 2), &format!("web:{number}"));
-    spec.update.monitor = Duration::ZERO;
+    spec.update.set_monitor(Duration::ZERO);
     let mut step = PreStartStep::default();
     step.process.command = vec!["migrate".to_owned()];
     spec.pre_start = vec![step];

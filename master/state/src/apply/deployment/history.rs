@@ -194,7 +194,8 @@ fn next(
 /// The other services of the stack, each with its latest generation that has run.
 fn omitted(state: &ClusterState, stack: &str, listed: &BTreeSet<ServiceId>) -> Vec<DeployedService> {
     let record = |service: &Arc<Service>| {
-        let has_failed = service.has_failed(state);
+        let has_failed =
+            service.has_failed(state) && !crate::rollout_readiness::is_only_monitored(state, service);
         let generation = if has_failed { service.last_good_generation()? } else { service.generation };
         let spec = state.declared_spec(service, generation);
         Some(DeployedService { id: service.id, generation, spec, change: ServiceChange::Omitted })

@@ -1,0 +1,90 @@
+//! Decides what the readiness of a rollout's instances proves.
+//!
+//! Without a check, an instance is ready as soon as its process runs. A rollout that continued immediately could then
+//! replace every replica of a server before the first one listens. Agents therefore report the ports on which a
+//! container listened when they stopped it, and its successors must listen too.
+//!
+//! Invariant: without such a report, nothing is assumed, and the rollout monitors each batch.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use skein_common::service::{Protocol, ServiceSpec, UpdatePolicy, rollout::RolloutPhase};
+
+use crate::{ClusterState, feature_level::FeatureLevel, state::Service};
+
+/// How long a process without a check must run to show that it does not crash at startup.
+pub const STARTUP_PERIOD: Duration = Duration::from_secs(1);
+/// Bounds the work for each new instance of a large service.
+const MOST_INSPECTED: usize = 1024;
+
+/// The policy that the service's rollout follows.
+#[must_use]
+pub fn policy(service: &Service) -> &UpdatePolicy {
+    let is_rollback = service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback);
+    service.spec.rollback.as_ref().filter(|_| is_rollback).unwrap_or(&service.spec.update)
+}
+
+/// Whether the rollout may continue as soon as a batch is ready, once it has monitored its first batch.
+#[must_use]
+pub fn continues_at_readiness(state: &ClusterState, service: &Service) -> bool {
+    let spec = &service.spec;
+    // Below this level, an explicit `monitor` can look like the default.
+    if state.level() < FeatureLevel::FIFTH || !policy(service).has_default_monitor() {
+        return false;
+    }
+    // A replica with data may listen, and pass its check, long before it has rejoined its peers.
+    !spec.has_local_volumes()
+        && (spec.container.has_readiness_check()
+            || listened(state, service).is_some_and(|ports| !ports.is_empty() || spec.ports.is_empty()))
+}
+
+/// Whether a command may already have reported the rollout as ready, because only its default monitoring remains. A
+/// later change must not treat that generation as failed, or a rollback would skip it.
+pub(crate) fn is_only_monitored(state: &ClusterState, service: &Service) -> bool {
+    let (spec, is_supported) = (&service.spec, state.level() >= FeatureLevel::FIFTH);
+    let Some(rollout) = service.rollout.as_ref().filter(|one| one.phase == RolloutPhase::Running) else {
+        return false;
+    };
+    let is_plain = !rollout.is_rollback && rollout.reason.is_empty() && !rollout.has_canaries(&spec.update);
+    if !(is_supported && is_plain && spec.update.has_default_monitor()) || service.waits {
+        return false;
+    }
+    let reachable = || state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
+    let live = || reachable().filter(|one| one.is_live());
+    let period = if spec.container.has_readiness_check() { Duration::ZERO } else { STARTUP_PERIOD };
+    live().all(|one| state.is_current(one) && one.is_ready())
+        && live().count() >= spec.replicas().unwrap_or_default() as usize
+        && live().filter_map(|one| one.ready_since).any(|since| since + period <= state.time())
+        && reachable().all(|one| !state.is_current(one) || one.failed_revision <= rollout.since)
+}
+
+/// The ports on one of which a new instance must listen to be ready; empty = any. `None` = it need not listen.
+pub(crate) fn awaited_ports(state: &ClusterState, service: &Service) -> Option<Vec<u16>> {
+    if !policy(service).has_default_monitor() {
+        return None;
+    }
+    let listened = listened(state, service).filter(|ports| !ports.is_empty())?;
+    let declared = service.spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+    Some(declared.map(|port| port.container_port).filter(|port| listened.contains(port)).collect())
+}
+
+/// The ports on which the instances that the rollout has stopped were listening; `None` = not known.
+fn listened(state: &ClusterState, service: &Service) -> Option<BTreeSet<u16>> {
+    let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress())?;
+    // In the node's network, the listeners of other processes are visible.
+    if service.spec.networking.uses_host() {
+        return None;
+    }
+    let reports = state.instances_of(service.id).take(MOST_INSPECTED).filter_map(|one| {
+        let ports = one.observed.listened.as_ref().filter(|_| one.generation >= rollout.from)?;
+        is_same_program(state.spec_of(one)?, &service.spec).then_some(ports)
+    });
+    let mut reports = reports.peekable();
+    reports.peek()?;
+    Some(reports.flatten().copied().collect())
+}
+
+fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    (&old.container.entrypoint, &old.container.command, &old.ports)
+        == (&new.container.entrypoint, &new.container.command, &new.ports)
+}
