@@ -59,7 +59,7 @@ impl DispatchDriver {
                     () = context.dispatch.source_changed.notified(), if !self.dispatcher.is_routing_due() => {
                         self.pass(Trigger::Routing);
                     }
-                    () = sleep(left), if timer.is_some() => {
+                    () = wait(left), if timer.is_some() => {
                         timer.into_iter().for_each(|trigger| self.pass(trigger));
                     }
                 }
@@ -127,5 +127,24 @@ impl DispatchDriver {
             }
             differs
         });
+    }
+}
+
+/// Even a sleep of no length is pending at first, so a flood of reports would starve an overdue timer.
+async fn wait(left: Duration) {
+    if !left.is_zero() {
+        sleep(left).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_overdue_timer_is_ready_at_its_first_poll() {
+        assert!(wait(Duration::ZERO).now_or_never().is_some());
     }
 }
