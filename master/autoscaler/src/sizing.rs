@@ -21,7 +21,13 @@ use skein_common::{
 use skein_master_state::{ClusterState, FeatureLevel, sizing::SizingChange, state::Service};
 
 pub use self::recommendation::Recommendation;
-use self::{bursts::BurstTracker, history::HistoryRecorder, load::LoadTracker, pressure::PressureWatch};
+use self::{
+    bursts::BurstTracker,
+    history::HistoryRecorder,
+    load::LoadTracker,
+    pressure::{PressureWatch, TransientCpu},
+};
+use crate::usage_window::{WARM_UP_WHILE_READY, first_ready};
 
 /// Interval between passes.
 pub const PERIOD: Duration = Duration::from_secs(5);
@@ -66,8 +72,7 @@ struct SizingPass<'a> {
     elapsed: Duration,
     /// What the instances of each node use together.
     used: BTreeMap<NodeId, Resources>,
-    /// The millicores of that which belong to bursts that are expected to pass.
-    passing: BTreeMap<NodeId, u64>,
+    transient: BTreeMap<NodeId, TransientCpu>,
     changes: Vec<SizingChange>,
 }
 
@@ -83,7 +88,7 @@ impl SizeLearner {
             samples,
             elapsed,
             used: BTreeMap::new(),
-            passing: BTreeMap::new(),
+            transient: BTreeMap::new(),
             changes: Vec::new(),
         };
         self.services.retain(|id, _| state.service(*id).is_some());
@@ -106,8 +111,8 @@ impl SizeLearner {
                 continue;
             };
             let watch = self.nodes.entry(node.id).or_default();
-            let passing = pass.passing.get(&node.id).copied().unwrap_or(0);
-            let mut pressure = watch.update(stored, node.allocatable(), used, passing, host, samples.now);
+            let transient = pass.transient.get(&node.id).copied().unwrap_or_default();
+            let mut pressure = watch.update(stored, node.allocatable(), used, transient, host, samples.now);
             pressure.shortage = pressure.shortage.filter(|_| state.settings().config.sizing.enabled());
             pass.changes
                 .extend((pressure != stored).then_some(SizingChange::Pressure { node: node.id, pressure }));
@@ -138,12 +143,15 @@ impl ServiceLearner {
             *slot = Some(slot.unwrap_or_default().max_each(used));
             let on_node = pass.used.entry(node).or_default();
             *on_node = on_node.saturating_add(used);
+            if first_ready(instance).is_some_and(|ready| now.since(ready) < WARM_UP_WHILE_READY) {
+                pass.transient.entry(node).or_default().warming += used.cpu_millis;
+            }
             cpu_by_node.push((node, used.cpu_millis));
             is_urgent |= state.pressure(node).shortage.is_some();
         }
         if let Some(usual) = self.level_bursts(&mut slots, now) {
             for (node, cpu_millis) in cpu_by_node {
-                *pass.passing.entry(node).or_default() += cpu_millis.saturating_sub(usual);
+                pass.transient.entry(node).or_default().passing += cpu_millis.saturating_sub(usual);
             }
         }
         let load = self.load.update(stored.map(|known| &known.load), &slots, pass.elapsed, is_urgent);

@@ -28,7 +28,7 @@ const SILENCE: Duration = Duration::from_secs(45);
 /// Maximum time from a measurement to the pass that uses it: a heartbeat (2 s) and the time between two passes (5 s).
 const TRANSIT: Duration = Duration::from_secs(7);
 /// How long a server may keep compiling or filling caches after it listens. Real load on a new service waits as long.
-const WARM_UP_WHILE_READY: Duration = Duration::from_secs(90);
+pub(crate) const WARM_UP_WHILE_READY: Duration = Duration::from_secs(90);
 
 /// Recent samples by instance.
 #[derive(Debug, Default)]
@@ -276,7 +276,7 @@ fn assigned(instance: &Instance) -> Timestamp {
 }
 
 /// When the current attempt became ready for the first time.
-fn first_ready(instance: &Instance) -> Option<Timestamp> {
+pub(crate) fn first_ready(instance: &Instance) -> Option<Timestamp> {
     let attempt = instance.observed.progress.attempt;
     let mut steps = instance.history.iter().filter(|step| step.progress.attempt == attempt);
     steps.find(|step| step.ready).map(|step| step.at).or(instance.ready_since)

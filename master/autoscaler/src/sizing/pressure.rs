@@ -5,6 +5,8 @@ use std::time::Duration;
 use skein_common::{Resources, Timestamp, metric::usage::HostUsage, resources::ResourceKind};
 use skein_master_state::sizing::NodePressure;
 
+use crate::usage_window::WARM_UP_WHILE_READY;
+
 /// With the delay of samples, relief starts within a minute.
 const OVERLOADED_AFTER: Duration = Duration::from_secs(40);
 /// A shortage lasts until usage is this many percentage points below its threshold.
@@ -22,31 +24,47 @@ pub(super) fn lacks_memory(host: &HostUsage) -> bool {
     host.memory_bytes > host.memory_total_bytes / 100 * threshold(ResourceKind::Memory)
 }
 
+/// The millicores of a node's instances that are expected to end soon.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct TransientCpu {
+    /// Of bursts that recur.
+    pub(super) passing: u64,
+    /// Of instances that may still be warming up.
+    pub(super) warming: u64,
+}
+
 /// The shortage of one node, before it has lasted long enough to be committed.
 #[derive(Debug, Default)]
 pub(super) struct PressureWatch(Option<(ResourceKind, Timestamp)>);
 
 impl PressureWatch {
-    /// `used`: by the node's instances. `passing`: the millicores of that which are expected to end soon.
+    /// `used`: by the node's instances.
     pub(super) fn update(
         &mut self,
         stored: NodePressure,
         allocatable: Resources,
         used: Resources,
-        passing: u64,
+        transient: TransientCpu,
         host: Option<&HostUsage>,
         now: Timestamp,
     ) -> NodePressure {
         let measured =
             host.map_or(stored.overhead, |host| overhead(stored.overhead, allocatable, used, host));
-        let lasting = Resources { cpu_millis: used.cpu_millis.saturating_sub(passing), ..used };
+        let lasting = Resources { cpu_millis: used.cpu_millis.saturating_sub(transient.passing), ..used };
         let (total, before) = (lasting.saturating_add(measured), stored.shortage.or(self.0));
         let scarce = ResourceKind::ALL.into_iter().find(|kind| {
             let slack = if before.is_some_and(|(known, _)| known == *kind) { HYSTERESIS } else { 0 };
             total.get(*kind) > allocatable.percent(threshold(*kind) - slack).get(*kind)
         });
         self.0 = scarce.map(|kind| (kind, before.map_or(now, |(_, since)| since)));
-        let shortage = self.0.filter(|(_, since)| now.since(*since) >= OVERLOADED_AFTER);
+        // A move would not end a warm-up, but repeat it on the next node.
+        let limit = allocatable.percent(threshold(ResourceKind::Cpu)).cpu_millis;
+        let is_warm_up = scarce == Some(ResourceKind::Cpu)
+            && stored.shortage.is_none()
+            && transient.warming > 0
+            && total.cpu_millis.saturating_sub(transient.warming) <= limit;
+        let patience = if is_warm_up { WARM_UP_WHILE_READY + OVERLOADED_AFTER } else { OVERLOADED_AFTER };
+        let shortage = self.0.filter(|(_, since)| now.since(*since) >= patience);
         let step = allocatable.percent(if shortage.is_some() { 2 } else { 5 });
         let overhead = Resources::from_fn(|kind| {
             let (old, new) = (stored.overhead.get(kind), measured.get(kind));

@@ -135,6 +135,7 @@ fn a_lasting_overload_moves_the_lowest_priority_once() {
             .map(|(name, usage)| world.add(name, 1, usage));
         world.change(api, |spec| spec.placement.priority = 100);
         world.cluster.add_node(node("n2"));
+        world.cluster.pass(WARM_UP_WHILE_READY);
         world.run(30);
         assert_eq!(world.nodes_of(batch), ["n1"], "a burst moves nothing");
         world.run(20);
@@ -142,6 +143,21 @@ fn a_lasting_overload_moves_the_lowest_priority_once() {
         world.run(1_800);
         assert_eq!(world.cluster.state.instances().count(), 4);
         assert_eq!(world.cluster.state.overloaded_nodes().count(), 0);
+    }
+}
+
+#[test]
+fn a_warm_up_overloads_a_node_only_if_its_cpu_usage_lasts() {
+    for (cpu_millis_afterward, expected) in [(100, ["n1", "n1"]), (2_000, ["n1", "n2"])] {
+        let mut world = SizedCluster::new();
+        let web = world.add("web", 2, (2_000, 10));
+        world.cluster.add_node(node("n2"));
+        world.run(80);
+        assert_eq!(world.cluster.state.overloaded_nodes().count(), 0);
+        assert_eq!(world.nodes_of(web), ["n1", "n1"]);
+        world.usage.insert("web", (cpu_millis_afterward, 10));
+        world.run(20);
+        assert_eq!(world.nodes_of(web), expected);
     }
 }
 
@@ -168,7 +184,7 @@ fn other_processes_overload_a_node_only_if_instances_compete_with_them() {
             ..HostUsage::default()
         };
         world.hosts.insert(world.cluster.node("n1"), host);
-        world.run(60);
+        world.run(100);
         assert_eq!(world.nodes_of(web), [expected]);
     }
 }
@@ -318,7 +334,7 @@ fn a_paused_rollout_does_not_block_relief() {
     let new = world.cluster.live(web).into_iter().find(|one| !one.is_ready()).unwrap();
     world.cluster.report_exit(new.id, InstancePhase::Failed, Some(1), "");
     world.cluster.add_node(node("n2"));
-    world.run(60);
+    world.run(100);
     assert_eq!(world.nodes_of(web), ["n1", "n2"]);
     assert!(world.cluster.live(web).iter().all(|one| one.generation != new.generation));
 }
