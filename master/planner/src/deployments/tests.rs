@@ -316,3 +316,19 @@ fn a_config_that_no_deployment_created_is_not_pruned() {
         [false, true]
     );
 }
+
+#[test]
+fn a_migration_may_take_longer_than_the_progress_deadline() {
+    for mut test in [Test::new(), Test::deployed(stack([service("web", "web:1")]))] {
+        test.deploy(stack([with_migration(service("web", "web:2"), "migrate")])).unwrap();
+        test.cluster.settle();
+        test.cluster.pass(Duration::from_mins(15));
+        test.end_containers();
+        for _ in 0..5 {
+            test.cluster.step();
+            assert!(test.judge.pass(&test.cluster.state, test.cluster.now, 1).is_empty());
+        }
+        test.run(60);
+        assert_eq!(test.latest().result.outcome, Succeeded);
+    }
+}

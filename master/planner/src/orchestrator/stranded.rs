@@ -36,6 +36,10 @@ pub(super) fn has_no_room(
     if !slots.service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
         return false;
     }
+    // It has waited for its dependencies, and has not been offered a node yet.
+    if slots.service.waits && pending.generation == slots.service.generation {
+        return false;
+    }
     let records = slots.records(pending.slot);
     let others = || records.iter().filter(|other| other.id != pending.id && Some(other.id) != pending.beside);
     if others().any(|other| other.occupies().is_some() && !draft.is_instance_lost(other)) {

@@ -6,7 +6,10 @@ use skein_common::{
     ServiceId,
     instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
     node::Availability,
-    service::{DisruptionBudget, FailureAction, RestartCondition, ServiceSpec, rollout::RolloutPhase},
+    service::{
+        Dependency, DependencyCondition, DisruptionBudget, FailureAction, RestartCondition, ServiceSpec,
+        rollout::RolloutPhase,
+    },
 };
 use skein_master_state::{CommandKind, command::AgentInstanceReport, invariant};
 
@@ -64,6 +67,23 @@ fn unschedulable_slot_does_not_block_an_update() {
         cluster.settle();
         assert_eq!(ready(&cluster, service), (had + 1, had + 1), "it follows");
     }
+}
+
+#[test]
+fn a_new_slot_that_has_waited_for_a_dependency_is_not_stranded() {
+    let mut cluster = Cluster::new(3);
+    let service = cluster.create(alone(1));
+    cluster.settle();
+    let depends_on = vec![Dependency { service: "db".to_owned(), condition: DependencyCondition::Started }];
+    cluster.update(service, ServiceSpec { depends_on, ..with_image(alone(2), "skein-sample:2") });
+    cluster.settle();
+    cluster.pass(Duration::from_secs(30));
+    cluster.create(replicated("db", 0));
+    cluster.plan_out();
+    assert!(!cluster.state.service(service).unwrap().waits);
+    assert_eq!(ready(&cluster, service), (1, 0), "the only replica serves until the new one does");
+    roll(&mut cluster, service, 60);
+    assert_eq!(ready(&cluster, service), (2, 2));
 }
 
 #[test]
