@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use skein_agent_core::balance;
 use skein_common::{
     instance::{DesiredState, assignment::Assignment},
@@ -221,7 +222,8 @@ impl ProjectFiles {
         let listed = directory.clone();
         let on_disk = task::spawn_blocking(move || list_versions(&listed)).await.unwrap_or_default();
         let names: BTreeSet<_> = self.copies.lock().keys().cloned().chain(on_disk).collect();
-        for name in names {
+        let (assignments, directory) = (&assignments, &directory);
+        let updates = names.into_iter().map(|name| async move {
             let mut last = self.lock(name.clone()).await;
             // Read with the lock, because a newer instance may have received its files in the meantime.
             let assignments = assignments();
@@ -247,7 +249,8 @@ impl ProjectFiles {
                     }
                 }
             }
-        }
+        });
+        join_all(updates).await;
         let is_empty = |lock: &Mutex<LastVersion>| lock.try_lock().is_ok_and(|last| last.is_none());
         self.copies.lock().retain(|_, lock| Arc::strong_count(lock) > 1 || !is_empty(lock));
     }
@@ -302,12 +305,15 @@ mod tests {
         let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(1) };
         let puller = ImagePuller::new(PulledImageTracker::default(), Some(data.path()), owner.node, leader);
         let files = ProjectFiles::new(Arc::new(FakeRuntime::new()), owner, puller);
-        let [version, written] =
-            ["version-a", "0-version-a"].map(|name| data.path().join(DIRECTORY).join(name));
+        let [version, unused, written] =
+            ["version-a", "version-c", "0-version-a"].map(|name| data.path().join(DIRECTORY).join(name));
         let busy = files.lock("version-a".to_owned()).await;
-        [&version, &written].into_iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
+        [&version, &unused, &written]
+            .into_iter()
+            .for_each(|directory| fs::create_dir_all(directory).unwrap());
         let mut follow = std::pin::pin!(files.follow(Vec::new));
-        assert!(timeout(Duration::from_secs(1), &mut follow).await.is_err() && version.exists());
+        assert!(timeout(Duration::from_secs(1), &mut follow).await.is_err());
+        assert!(version.exists() && !unused.exists());
         assert!(timeout(Duration::from_secs(1), files.lock("version-b".to_owned())).await.is_ok());
         drop(busy);
         follow.await;

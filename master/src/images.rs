@@ -11,7 +11,10 @@ mod maintenance;
 mod registry;
 mod transfer;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+};
 
 use parking_lot::Mutex;
 use skein_common::NodeId;
@@ -33,6 +36,8 @@ pub struct LeaderImages {
     chunks: Semaphore,
     /// The pulls in progress. Such a node may fetch the image before it has an instance.
     pulling: Mutex<Vec<(NodeId, String)>>,
+    /// Pulls that need the same files on the same node take turns, so that the files are copied once.
+    file_turns: Mutex<BTreeMap<(NodeId, String), Weak<Semaphore>>>,
     /// Nodes whose stores are due to be compared with the records.
     unswept: Mutex<BTreeSet<NodeId>>,
 }
@@ -46,6 +51,7 @@ impl LeaderImages {
             agents: ImageAgents::new(sessions),
             chunks: Semaphore::new(CHUNKS_IN_FLIGHT),
             pulling: Mutex::default(),
+            file_turns: Mutex::default(),
             unswept: Mutex::default(),
         })
     }

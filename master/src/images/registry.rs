@@ -1,6 +1,6 @@
 //! Resolves tags and pulls images through agents, which have the registries' certificates, mirrors and proxies.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use skein_common::{
@@ -13,7 +13,10 @@ use skein_common::{
 use skein_master_planner::orchestrator::PullKey;
 use skein_master_state::images::ImageCommand;
 use skein_proto::v1::{self, ImageOrigin, serve_image_tasks_response::Task};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
 
 use super::LeaderImages;
 use crate::status::ImageError;
@@ -30,6 +33,7 @@ const RESOLVE_CACHED_LIMIT: Duration = Duration::from_secs(3);
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 /// Few retries, so that a mistyped tag is reported soon. A failure costs nothing but a paused rollout.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
+const CHECK_ROLLOUT_EVERY: Duration = Duration::from_millis(250);
 
 impl LeaderImages {
     fn with_login(&self, image: &str) -> v1::RegistryImage {
@@ -103,7 +107,16 @@ impl LeaderImages {
         let entry = (node, image.clone());
         self.pulling.lock().push(entry.clone());
         let result = if key.is_prefetch {
-            self.pull_once(node, &spec.container).await
+            // A rollback must not wait for the image that it abandons.
+            let abandoned = async {
+                while key.is_for_running_rollout(&self.store.snapshot()) {
+                    sleep(CHECK_ROLLOUT_EVERY).await;
+                }
+            };
+            tokio::select! {
+                result = Box::pin(self.pull_once(node, &spec.container)) => result,
+                () = abandoned => Ok(()),
+            }
         } else {
             let mut pull = pin!(self.pull_with_retries(node, &spec.container));
             match timeout(REPORT_AFTER, &mut pull).await {
@@ -142,9 +155,20 @@ impl LeaderImages {
         self.pull_once(node, container).await
     }
 
+    fn turns_for_files(&self, node: NodeId, reference: &str) -> Arc<Semaphore> {
+        let mut all = self.file_turns.lock();
+        all.retain(|_, turns| turns.strong_count() > 0);
+        let known = all.entry((node, reference.to_owned())).or_default();
+        let turns = known.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(1)));
+        *known = Arc::downgrade(&turns);
+        turns
+    }
+
     async fn pull_once(&self, node: NodeId, container: &ContainerSpec) -> Result<(), ImageError> {
         let files = container.mounts.iter().filter_map(|mount| mount.options.files.as_deref());
         for reference in files.filter(|reference| is_pushed(reference)) {
+            let turns = self.turns_for_files(node, reference);
+            let _turn = turns.acquire().await;
             while self.fetch_step(node, reference).await?.is_none() {}
         }
         let image = &container.image;

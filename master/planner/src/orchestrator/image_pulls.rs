@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use skein_common::{NodeId, Revision, ServiceId, Timestamp, instance::Slot, service::Generation};
+use skein_common::{
+    NodeId, Revision, ServiceId, Timestamp,
+    instance::Slot,
+    service::{Generation, rollout::RolloutPhase},
+};
 use skein_master_state::state::{ClusterState, Service};
 
 /// A service's results expire this long after its last pull, because images get removed and registries recover.
@@ -31,6 +35,15 @@ impl PullKey {
         let since = service.rollout.as_ref().map(|rollout| rollout.since).unwrap_or_default();
         Self { service: service.id, generation, since, node, is_prefetch: false }
     }
+
+    /// Whether the rollout for which this pull was requested is still running.
+    #[must_use]
+    pub fn is_for_running_rollout(&self, state: &ClusterState) -> bool {
+        let rollout = state.service(self.service).and_then(|service| service.rollout.as_ref());
+        rollout.is_some_and(|one| {
+            one.phase == RolloutPhase::Running && (one.generation, one.since) == (self.generation, self.since)
+        })
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -38,6 +51,8 @@ pub struct ImagePulls {
     requested: Vec<PullKey>,
     running: BTreeSet<PullKey>,
     results: BTreeMap<PullKey, Result<(), String>>,
+    /// The prefetches that have been requested for running rollouts.
+    prefetched: BTreeSet<PullKey>,
     last_result: BTreeMap<ServiceId, Timestamp>,
     /// The node that has pulled the image for a slot's pending instance.
     pub(super) targets: BTreeMap<(ServiceId, Slot), NodeId>,
@@ -51,9 +66,10 @@ impl ImagePulls {
 
     /// `None` = the node was unreachable. The next pass requests the pull again if it is still needed.
     pub fn finish(&mut self, key: PullKey, result: Option<Result<(), String>>, now: Timestamp) {
+        if key.is_prefetch {
+            return;
+        }
         self.running.remove(&key);
-        // A prefetch is not retried.
-        let result = if key.is_prefetch { Some(Ok(())) } else { result };
         self.results.extend(result.map(|result| (key, result)));
         self.last_result.insert(key.service, now);
     }
@@ -65,6 +81,14 @@ impl ImagePulls {
             self.requested.push(key);
         }
         result.is_some_and(Result::is_ok)
+    }
+
+    /// Requests a prefetch, once per rollout.
+    pub(super) fn prefetch(&mut self, key: PullKey) {
+        let key = PullKey { is_prefetch: true, ..key };
+        if self.prefetched.insert(key) {
+            self.requested.push(key);
+        }
     }
 
     pub(super) fn failure(&self, key: PullKey) -> Option<&String> {
@@ -85,6 +109,7 @@ impl ImagePulls {
             now.since(*at) < RESULTS_VALID_FOR || self.running.iter().any(|key| key.service == *service)
         });
         self.results.retain(|key, _| self.last_result.contains_key(&key.service));
+        self.prefetched.retain(|key| key.is_for_running_rollout(state));
         self.targets.retain(|(service, slot), _| {
             state.instances_in(*service, *slot).any(|instance| instance.is_live() && instance.node.is_none())
         });

@@ -44,9 +44,7 @@ pub(super) fn prefetch(
             && state.spec(service.id, old.generation).map(|spec| content(spec))
                 != Some(content(&service.spec))
         {
-            let mut key = PullKey::new(service, service.generation, node.id);
-            key.is_prefetch = true;
-            pulls.require(key);
+            pulls.prefetch(PullKey::new(service, service.generation, node.id));
         }
     }
 }

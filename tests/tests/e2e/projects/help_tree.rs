@@ -14,7 +14,7 @@ use skein_tests::tools;
 
 /// Flags that only change how progress looks, or that request what Skein does anyway.
 const COSMETIC: &[(&str, &str)] = &[
-    ("", "--all-resources --ansi --compatibility --parallel --progress"),
+    ("", "--all-resources --ansi --compatibility --progress"),
     ("create", "--quiet-pull -y --yes"),
     ("down", "--remove-orphans"),
     ("kill", "--remove-orphans"),

@@ -131,7 +131,8 @@ fn later_batches_are_prefetched_and_do_not_depend_on_the_result() {
         assert_eq!((ahead.len(), required.len()), (MIN_PREFETCHED, 1));
         ahead.into_iter().for_each(|key| leader.pulls.finish(key, result.clone(), leader.cluster.now));
         assert_eq!((leader.settle(), leader.untouched()), (Vec::new(), 11));
-        assert_eq!(leader.rollout().phase, RolloutPhase::Running);
+        leader.cluster.pass(Duration::from_secs(61));
+        assert_eq!((leader.settle(), leader.rollout().phase), (Vec::new(), RolloutPhase::Running));
     }
 }
 
