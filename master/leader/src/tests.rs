@@ -7,17 +7,20 @@ use skein_common::{
     alert::{AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, ReceiverKind},
     instance::{Instance, ReportedStatus},
     metric::usage::InstanceUsage,
+    node::maintenance::{MachineStatus, RebootOptions, RebootStep},
 };
 use skein_master_metrics::alerting::RecordingSince;
-use skein_master_planner::testing::*;
-use skein_master_state::{CommandKind, command::AgentInstanceReport};
+use skein_master_planner::{reboots::MasterHealth, testing::*};
+use skein_master_state::{
+    CommandKind, FeatureLevel, command::AgentInstanceReport, maintenance::MaintenanceCommand,
+};
 
 use crate::{
     alerts,
     controller::{LeaderTime, Runner},
     effect::{DeliveryFailure, Effect, Event},
     inputs::{Inputs, Locked},
-    observer, planner, pools,
+    observer, planner, pools, reboots,
     report_queue::ReportQueue,
 };
 
@@ -156,4 +159,23 @@ fn a_slow_commit_does_not_shorten_the_pause_between_withdrawal_passes() {
     runner.pass(&cluster.state, time, &TestInputs::default());
     runner.finish(false, Duration::ZERO, 10 * second);
     assert_eq!(runner.next_pass(), Some(11 * second));
+}
+
+#[test]
+fn a_machine_reboots_only_when_all_masters_have_caught_up() {
+    let mut cluster = Cluster::new(1);
+    let node = cluster.node("n1");
+    cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
+    let status = MachineStatus { boot: "first".to_owned(), ..MachineStatus::default() };
+    cluster.accept(CommandKind::Maintenance(MaintenanceCommand::Report { node, incarnation: 1, status }));
+    let queue = MaintenanceCommand::Queue { nodes: vec![node], options: RebootOptions::default() };
+    cluster.accept(CommandKind::Maintenance(queue));
+    for (is_caught_up, step) in [(false, RebootStep::Queued), (true, RebootStep::Rebooting)] {
+        let master =
+            MasterHealth { name: "m1".to_owned(), host: "m1".to_owned(), is_leader: true, is_caught_up };
+        drive(&mut reboots::runner(), &mut cluster, (0, 300_000), |_, effect| {
+            matches!(effect, Effect::QueryMasters).then(|| Event::MastersQueried(vec![master.clone()]))
+        });
+        assert_eq!(cluster.state.node(node).unwrap().reboot().unwrap().step, step);
+    }
 }

@@ -3,6 +3,7 @@
 mod chaos;
 mod identity;
 mod kept;
+mod removals;
 mod routed;
 mod unattended;
 

@@ -3,6 +3,8 @@
 use skein_common::{
     ClusterId,
     cluster::ClusterConfig,
+    instance::InstancePhase,
+    node::Availability,
     service::{BackupMethod, Mount, MountKind, MountOptions, STACK_LABEL, ServiceSpec},
 };
 use skein_master_state::{
@@ -81,11 +83,27 @@ impl Leader {
         }
     }
 
-    fn complete(&mut self, step: TaskStep) -> Vec<String> {
+    /// Advances the active tasks while no container starts or exits, and returns their steps.
+    fn steps_without_agents(&mut self) -> Vec<TaskStep> {
+        loop {
+            self.0.plan_out();
+            let planner = self.planner();
+            let Some(next) = planner.next(VolumeTaskId::from_random(self.0.bits())) else {
+                return planner.tasks.active().map(|task| task.step).collect();
+            };
+            self.0.accept(CommandKind::VolumeTask(next.update));
+        }
+    }
+
+    fn respond(&mut self, step: TaskStep) {
         let planner = self.planner();
         let task = planner.tasks.active().find(|task| task.step == step).unwrap();
         let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new() };
         self.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
+    }
+
+    fn complete(&mut self, step: TaskStep) -> Vec<String> {
+        self.respond(step);
         self.settle()
     }
 
@@ -95,15 +113,23 @@ impl Leader {
         id
     }
 
-    fn submit(&mut self, work: VolumeWork, node: NodeId) -> Result<Vec<String>, String> {
+    fn queue(&mut self, work: VolumeWork, node: NodeId) -> Result<(), String> {
         let next = self.planner().submit(VolumeTaskId::from_random(self.0.bits()), work, node)?;
         self.0.accept(CommandKind::VolumeTask(next.update));
-        Ok(self.settle())
+        Ok(())
+    }
+
+    fn submit(&mut self, work: VolumeWork, node: NodeId) -> Result<Vec<String>, String> {
+        self.queue(work, node).map(|()| self.settle())
     }
 
     fn restore(&mut self, service: ServiceId, node: NodeId) -> Result<Vec<String>, String> {
+        self.queue_restore(service, node).map(|()| self.settle())
+    }
+
+    fn queue_restore(&mut self, service: ServiceId, node: NodeId) -> Result<(), String> {
         let (backup, volumes, path) = (Some(snapshot().source()), snapshot().volumes, String::new());
-        self.submit(
+        self.queue(
             VolumeWork::Restore(RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None }),
             node,
         )
@@ -211,19 +237,26 @@ fn a_restore_respects_placement_constraints() {
     assert!(refused.starts_with("the placement constraints of db.1 exclude n1"), "{refused}");
 }
 
+fn dumping() -> ServiceSpec {
+    let method = BackupMethod::Dump { dump: vec!["dump".to_owned()], load: vec!["load".to_owned()] };
+    let policy = BackupPolicy { method, ..BackupPolicy::default() };
+    ServiceSpec { backup: Some(Box::new(policy)), ..with_volumes("db", &["data"]) }
+}
+
+fn dump_restore(service: ServiceId) -> VolumeWork {
+    let backup = Some(Snapshot { volumes: Vec::new(), ..snapshot() }.source());
+    let (volumes, path) = (snapshot().volumes, String::new());
+    VolumeWork::Restore(RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None })
+}
+
 #[test]
 fn a_dump_is_not_left_waiting_for_a_stopped_service() {
-    let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data"]));
-    let method = BackupMethod::Dump { dump: vec!["dump".to_owned()], load: vec!["load".to_owned()] };
-    spec.backup = Some(Box::new(BackupPolicy { method, ..BackupPolicy::default() }));
+    let (mut leader, mut spec) = (Leader::new(), dumping());
     spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
     let service = leader.deploy(spec);
     let node = leader.runs_on(service).unwrap();
     leader.0.accept(CommandKind::ControlStack(Arc::new(StackCommand::new("shop", StackAction::Stop))));
-    let backup = Some(Snapshot { volumes: Vec::new(), ..snapshot() }.source());
-    let (volumes, path) = (snapshot().volumes, String::new());
-    let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: None };
-    let refused = leader.submit(VolumeWork::Restore(work), node).unwrap_err();
+    let refused = leader.submit(dump_restore(service), node).unwrap_err();
     assert!(refused.ends_with("start its service first"), "{refused}");
 }
 
@@ -334,4 +367,74 @@ fn an_older_instance_proves_nothing_after_a_wrong_clock_or_a_rollback() {
     let reset = skein_master_state::command::RecoveryCommand::ResetIncarnation { node, drawn_from };
     leader.0.accept(CommandKind::Recovery(reset));
     assert!(is_suspended(&leader, taken_at));
+}
+
+#[test]
+fn volumes_are_saved_or_replaced_only_after_every_writer_has_exited() {
+    for (is_restore, next_step) in [(false, TaskStep::Saving), (true, TaskStep::Writing)] {
+        let mut leader = Leader::new();
+        let services =
+            [nightly("db", "data"), with_volumes("web", &["data"])].map(|spec| leader.deploy(spec));
+        let writers = services.map(|service| leader.0.live(service)[0].id);
+        if is_restore {
+            leader.queue_restore(services[0], leader.runs_on(services[0]).unwrap()).unwrap();
+        } else {
+            leader.respond(TaskStep::Opening);
+        }
+        for writer in writers {
+            assert_eq!(leader.steps_without_agents(), [TaskStep::Stopping], "{next_step:?}");
+            leader.0.report(writer, InstancePhase::Stopped);
+        }
+        assert_eq!(leader.steps_without_agents(), [next_step]);
+    }
+}
+
+#[test]
+fn a_late_response_does_not_complete_the_next_step() {
+    let mut leader = Leader::new();
+    leader.deploy(nightly("db", "data"));
+    let opening = leader.planner().tasks.active().next().unwrap().clone();
+    assert_eq!(leader.complete(TaskStep::Opening), ["backup saving"]);
+    let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new() };
+    assert_eq!(leader.planner().report(opening.id, opening.version, done), None);
+}
+
+#[test]
+fn canceling_a_queued_backup_does_not_release_a_replica_that_is_being_restored() {
+    let mut leader = Leader::new();
+    let service = leader.deploy(with_volumes("db", &["data"]));
+    let home = leader.runs_on(service).unwrap();
+    leader.restore(service, home).unwrap();
+    leader.queue(VolumeWork::Backup { service, slot: SLOT, fresh_start: false }, home).unwrap();
+    let planner = leader.planner();
+    let backup = planner.tasks.active().find(|task| task.step == TaskStep::Queued).unwrap();
+    leader.0.accept(CommandKind::VolumeTask(planner.cancel(backup.id, "by a user").unwrap().update));
+    assert_eq!((leader.settle(), leader.runs_on(service)), (vec!["restore writing".to_owned()], None));
+}
+
+#[test]
+fn only_a_complete_restore_stops_a_replica_that_has_not_used_the_volume_yet() {
+    let mut leader = Leader::new();
+    let service = leader.deploy(with_volumes("db", &["data"]));
+    let home = leader.runs_on(service).unwrap();
+    leader.0.set_availability(home, Availability::Paused);
+    let pending = leader.deploy(with_volumes("web", &["data"]));
+    for (path, expected) in [("", vec![(pending, SLOT)]), ("data/file", vec![])] {
+        let (volumes, path) = (snapshot().volumes, path.to_owned());
+        let work = RestoreWork { service, slot: SLOT, backup: None, volumes, path, lost: None };
+        assert_eq!(sharers(&leader.0.state, &work, home), expected, "{work:?}");
+    }
+}
+
+#[test]
+fn a_replica_stops_for_a_dump_only_if_it_moves() {
+    for (target, step) in [("n1", TaskStep::Loading), ("n2", TaskStep::Stopping)] {
+        let mut leader = Leader::new();
+        let others = ["n2", "n3"].map(|name| leader.0.node(name));
+        others.into_iter().for_each(|node| leader.0.set_availability(node, Availability::Paused));
+        let service = leader.deploy(dumping());
+        others.into_iter().for_each(|node| leader.0.set_availability(node, Availability::Active));
+        leader.queue(dump_restore(service), leader.0.node(target)).unwrap();
+        assert!(leader.steps_without_agents().contains(&step), "{target}");
+    }
 }

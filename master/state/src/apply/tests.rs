@@ -1,6 +1,7 @@
 //! Table tests of what each command does: given, when, then.
 
 mod nodes;
+mod runs;
 
 use std::{sync::Arc, time::Duration};
 

@@ -140,6 +140,7 @@ fn job_fails_when_its_deadline_is_exceeded() {
     assert_eq!(run(&cluster, service).phase, JobPhase::Failed);
     assert_eq!(run(&cluster, service).reason, "did not complete within 60 s: 1 of 2 left");
     assert!(live(&cluster, service).is_empty());
+    assert_eq!(cluster.state.instances_of(service).count(), 2, "the stopped instance keeps its logs");
 }
 
 #[test]

@@ -564,3 +564,17 @@ fn a_cancelled_drain_leaves_no_successor() {
     cluster.plan_out();
     assert_eq!(cluster.live(service).len(), 2);
 }
+
+#[test]
+fn the_replacement_of_a_pending_instance_counts_toward_the_parallelism() {
+    let mut cluster = Cluster::new(1);
+    let (node, service) = (cluster.node("n1"), cluster.create(rolling(2, start_first(1))));
+    cluster.settle();
+    cluster.set_availability(node, Availability::Paused);
+    cluster.scale(service, 3);
+    cluster.settle();
+    cluster.set_availability(node, Availability::Active);
+    cluster.update(service, with_image(rolling(3, start_first(1)), "sample:2"));
+    cluster.plan_out();
+    assert_eq!((current(&cluster, service), cluster.live(service).len()), (1, 3));
+}

@@ -1,6 +1,9 @@
 //! Tests the registration, liveness and deletion of nodes.
 
+use skein_common::service::{Mount, MountKind};
+
 use super::*;
+use crate::{command::RecoveryCommand, state::volume};
 
 #[test]
 fn node_registration_checks_incarnation_and_name() {
@@ -134,4 +137,43 @@ fn a_successor_waits_when_the_node_comes_back_before_the_plan_is_applied() {
     cluster.settle();
     assert_eq!(cluster.live(service)[0].observed.progress.phase, InstancePhase::Ready);
     assert_invariants(&cluster);
+}
+
+#[test]
+fn a_node_is_rolled_back_only_if_it_has_lost_a_revision_that_it_had_saved() {
+    let mut cluster = Cluster::new(1);
+    cluster.state.level = FeatureLevel::NEWEST;
+    let node = cluster.node("n1");
+    assert!(!cluster.state.is_rolled_back(node, Revision(1)));
+    cluster.accept(CommandKind::Recovery(RecoveryCommand::MarkSaved { node, revision: Revision(5) }));
+    // Agents before version 0.5 report revision 0.
+    let verdicts = [0, 4, 5, 6].map(|seen| cluster.state.is_rolled_back(node, Revision(seen)));
+    assert_eq!(verdicts, [false, true, false, false]);
+}
+
+#[test]
+fn a_lost_instance_is_given_up_only_once_its_successor_is_placed() {
+    let mut cluster = Cluster::new(1);
+    cluster.state.level = FeatureLevel::NEWEST;
+    let service = cluster.create(spec("web"));
+    cluster.settle();
+    let lost = cluster.live(service)[0].id;
+    cluster.judge(cluster.node("n1"), Liveness::Down);
+    cluster.settle();
+    assert_eq!(instance(&cluster, lost).desired, DesiredState::Run);
+    cluster.add_node(node("n2"));
+    cluster.settle();
+    assert_eq!(instance(&cluster, lost).desired, DesiredState::Remove);
+}
+
+#[test]
+fn a_node_lists_only_its_own_volumes() {
+    let (mut cluster, mut db) = (Cluster::new(1), spec("db"));
+    let (kind, source, target) = (MountKind::Volume, "data".to_owned(), "/data".to_owned());
+    db.container.mounts.push(Mount { kind, source, target, read_only: false, options: Default::default() });
+    cluster.create(db);
+    cluster.settle();
+    let nodes = [cluster.node("n1"), cluster.add_node(node("n2"))];
+    let listed = nodes.map(|node| volume::list(&cluster.state.volumes_on(node)));
+    assert_eq!(listed, ["data of db.1", ""]);
 }
