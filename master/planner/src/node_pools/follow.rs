@@ -34,6 +34,9 @@ const MOOT_AFTER: Duration = Duration::from_secs(60);
 /// A node that is not marked as down must stay unresponsive for this long before its provider is believed. Otherwise a
 /// wrong list during a short network fault would remove it.
 const CONFIRM_AFTER: Duration = Duration::from_secs(10);
+/// A node is removed only after it has been both unresponsive and unlisted for this long, because it loses its key.
+/// Its instances and its machine are replaced sooner.
+const GONE_AFTER: Duration = Duration::from_secs(60);
 /// A node that sends heartbeats for this long after its provider reported it as gone has disproved the provider.
 const DISPROVED_AFTER: Duration = Duration::from_secs(60);
 
@@ -57,6 +60,10 @@ impl Delistings {
 
     pub(super) fn contains(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)
+    }
+
+    fn is_confirmed(&self, node: &Node, listing: &ProviderListing) -> bool {
+        self.0.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + GONE_AFTER)
     }
 
     pub(super) fn is_disproved(&self, node: &Node) -> bool {
@@ -99,7 +106,7 @@ pub(super) fn steps(
     steps
 }
 
-/// Follows a machine that the provider has lost, and whose node is kept. Otherwise a mass loss would hold its instances
+/// Follows a machine that the provider has lost, while its node is kept. Otherwise a mass loss would hold its instances
 /// forever, and the pool could not replace it.
 fn presence(
     state: &ClusterState,
@@ -199,8 +206,8 @@ fn next(
     let unlisted = later.is_some() && listed.is_none();
     if let Some((node, listing)) = node.zip(later).filter(|_| record.phase != PoolPhase::Deleting)
         && !keeper.delistings.is_disproved(node)
-        && let Some(step) =
-            reclamation(record, node, listing).filter(|(change, _)| change.level() <= state.level())
+        && let Some(step) = reclamation(record, node, listing, &keeper.delistings)
+            .filter(|(change, _)| change.level() <= state.level())
     {
         return Some(step);
     }
@@ -245,14 +252,19 @@ fn next(
 }
 
 /// Reacts to a provider that takes a machine back. Its confirmation also applies during a mass failure.
-fn reclamation(record: &PoolNode, node: &Node, listing: &ProviderListing) -> Option<(PoolChange, String)> {
+fn reclamation(
+    record: &PoolNode,
+    node: &Node,
+    listing: &ProviderListing,
+    delistings: &Delistings,
+) -> Option<(PoolChange, String)> {
     let is_dead = match node.liveness {
         Liveness::Ready => false,
         Liveness::Unknown => listing.at >= node.liveness_at + CONFIRM_AFTER,
         Liveness::Down => true,
     };
     let (change, reason) = match machine_of(listing, record).map(|machine| &machine.state) {
-        None if is_dead => (PoolChange::Gone, UNLISTED_AND_SILENT),
+        None if is_dead && delistings.is_confirmed(node, listing) => (PoolChange::Gone, UNLISTED_AND_SILENT),
         Some(MachineState::Deleting) if is_dead => (PoolChange::Discard, "the provider is deleting it"),
         Some(MachineState::Interrupted) if record.retirement != Some(Retirement::Interrupted) => {
             (PoolChange::Interrupt, "the provider is about to reclaim it")

@@ -139,6 +139,23 @@ fn a_list_outweighs_neither_data_nor_later_heartbeats() {
 }
 
 #[test]
+fn a_node_survives_a_wrong_list_during_a_short_outage() {
+    for minutes_down_before in [0, 5] {
+        let (mut test, id) = started(1);
+        let node = test.nodes(id)[0];
+        test.judge_all(id, Liveness::Down);
+        test.wait(minutes_down_before);
+        let machines = test.machines.remove(&id).unwrap();
+        (0..4).for_each(|_| test.pass(seconds(10)));
+        test.machines.entry(id).or_default().extend(machines);
+        assert!(test.cluster.state.node(node).is_some());
+        test.cluster.judge(node, Liveness::Ready);
+        test.run(3);
+        assert!(test.pool(id).nodes.values().all(|record| !record.unverified && !record.vanished));
+    }
+}
+
+#[test]
 fn a_mass_loss_holds_a_node_that_had_disproved_the_list_only_until_its_repair() {
     let (mut test, id) = started(3);
     test.machines.clear();

@@ -134,7 +134,7 @@ fn only_the_provider_ends_the_hold_on_unresponsive_nodes() {
     test.run(15);
     assert_eq!(test.created(), 3);
     test.machines.clear();
-    test.run(1);
+    test.run(2);
     assert_eq!((test.created(), test.cluster.state.node_count()), (6, 4));
 }
 
