@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::model::{TestNode, assignment};
-use skein_agent_core::{AgentCheckpoint, NodeState};
+use crate::model::{TestNode, assignment, instance};
+use skein_agent_core::{AgentCheckpoint, NodeState, shutdown::DrainNews};
 use skein_common::{
     instance::{
         DesiredState, InstancePhase, PortBinding, ReadinessCounter, ReportedRestarts,
@@ -351,4 +351,17 @@ fn a_closed_route_outlasts_a_restart_of_the_agent_but_not_the_route() {
     world.set(vec![Assignment { route_ports: Vec::new(), ..routed }]);
     world.settle();
     assert!(!world.observed(1).has_closed_route);
+}
+
+#[test]
+fn an_instance_that_a_shutdown_has_withdrawn_is_not_probed() {
+    let mut world = running(probed(&[ProbeKind::Liveness], |probe| probe.interval = seconds(1)), &[]);
+    world.state.shut_down(world.now);
+    world.settle();
+    world.probed.clear();
+    for _ in 0..3 {
+        world.state.note_drain(instance(1), DrainNews::InUse, world.now);
+        world.pass_time(seconds(1));
+    }
+    assert_eq!((world.progress(1), world.probed), ((1, InstancePhase::Draining), vec![]));
 }
