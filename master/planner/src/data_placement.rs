@@ -10,12 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     NodeId, Resources, ServiceId, Timestamp,
-    instance::Slot,
+    instance::{InstancePhase, Slot},
     node::{Availability, Liveness, Node},
     placement::PlacementPolicy,
-    service::{Generation, PortPublishing, ServiceSpec},
+    service::{Generation, PortPublishing, ServiceSpec, sources_overlap},
 };
-use skein_master_state::{ClusterState, state::Service};
+use skein_master_state::{
+    ClusterState,
+    state::{DataKind, DataNeed, Service},
+};
 
 const FIRST: Slot = Slot::Number(1);
 
@@ -100,7 +103,7 @@ impl<'a> Replica<'a> {
             .collect();
         let previous = state
             .instances_in(service.id, slot)
-            .filter(|one| one.node.is_some())
+            .filter(|one| one.node.is_some() && one.observed.progress.phase != InstancePhase::Rejected)
             .max_by_key(|one| one.created_revision);
         copies.extend(
             previous
@@ -113,10 +116,31 @@ impl<'a> Replica<'a> {
         let partners = self.partners().filter(|other| !conflict(&service.spec, &other.spec));
         others.extend(partners.map(|service| Self { state, service, slot: FIRST }));
         let stored = others.iter().filter_map(|one| one.stored_at(now));
-        stored.chain(others.iter().filter_map(|one| one.placed_at(planned))).find(|pin| {
+        let placed = others.iter().filter_map(|one| one.placed_at(planned));
+        stored.chain(placed).chain(self.paths_of_absent_writers(now)).find(|pin| {
             state.node(pin.node).is_some_and(|node| node.suits(&service.spec))
                 && !state.former_copies(service.id, slot).contains(&pin.node)
         })
+    }
+
+    /// The available nodes on which removed services of the project have written what the remaining ones only read.
+    fn paths_of_absent_writers(self, now: Timestamp) -> impl Iterator<Item = DataPin> {
+        let Self { state, service, .. } = self;
+        let only_reads = |one: &Service| one.spec.data_mounts().next().is_none();
+        let is_reader =
+            has_project_data(&service.spec) && only_reads(service) && self.partners().all(only_reads);
+        let nodes = is_reader.then(|| state.nodes()).into_iter().flatten();
+        let has_path = move |node: NodeId| {
+            state.data_on(node, now).iter().any(|data| {
+                (data.kind, data.need) == (DataKind::BindMount, DataNeed::Removed)
+                    && data.owner.strip_prefix(service.spec.stack()).is_some_and(|rest| rest.starts_with('_'))
+                    && service.spec.data_group().any(|source| sources_overlap(source, &data.source))
+            })
+        };
+        nodes
+            .filter(|node| node.liveness != Liveness::Down && node.availability != Availability::Drained)
+            .filter(move |node| has_path(node.id))
+            .map(|node| DataPin { node: node.id, until: None })
     }
 
     /// The other services of the project that have data, if this one has.

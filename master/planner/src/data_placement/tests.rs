@@ -257,6 +257,33 @@ fn the_data_of_a_project_stays_together() {
 }
 
 #[test]
+fn replicas_that_a_node_rejects_stay_together() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let web = cluster.create(ServiceSpec { mode: replicated("", 2).mode, ..project("web", &["uploads"]) });
+    cluster.plan_out();
+    cluster.live(web).iter().for_each(|one| cluster.report(one.id, InstancePhase::Rejected));
+    cluster.settle();
+    cluster.pass(Duration::from_mins(1));
+    cluster.settle();
+    let nodes: Vec<_> = cluster.live(web).iter().map(|one| one.node.unwrap()).collect();
+    assert_eq!(nodes, [nodes[0]; 2]);
+}
+
+#[test]
+fn a_reader_finds_the_host_path_of_a_writer_that_was_removed() {
+    for node in ["n1", "n2", "n3"] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        let worker = cluster.create(on(node, project("shop_worker", &["/srv"])));
+        cluster.settle();
+        remove(&mut cluster, worker);
+        let mut reader = project("proxy", &[]);
+        reader.labels.insert(DATA_GROUP_LABEL.to_owned(), "/srv".to_owned());
+        let reader = cluster.create(reader);
+        assert_eq!(node_of(&mut cluster, reader), Some(cluster.node(node)));
+    }
+}
+
+#[test]
 fn capacity_and_placement_rules_separate_what_a_project_does_not_share() {
     let large = |name| reserving(project(name, &[name]), 3_000, 0);
     let mut members = ServiceSpec { mode: replicated("", 2).mode, ..project("etcd", &["data"]) };
