@@ -11,31 +11,46 @@ mod backups;
 mod balancers;
 mod chaos;
 mod check;
+mod containers;
+mod convergence;
 mod data;
+mod dispatch;
 mod driver;
 mod engine;
 mod event;
 mod failures;
+mod hardship;
 mod interruptions;
 mod jobs;
 mod leader;
 mod lifecycle;
+mod liveness;
 mod masters;
 mod network;
 mod node;
 mod outages;
+mod pace;
+mod plans;
 mod play;
 mod pool;
+mod projects;
+mod quorum;
 mod raft;
+mod random_user;
 mod reboots;
 mod reload;
 mod restore;
 mod room;
 mod rules;
+mod session;
 mod sizing;
+mod snapshots;
 mod stacks;
+mod storage;
+mod trace;
 mod unattended;
 mod user;
+mod weeks;
 mod withdrawal;
 
 use std::{
@@ -56,7 +71,7 @@ use self::{
     data::DataLedger,
     engine::Rows,
     event::SimEvent,
-    failures::FailedVersions,
+    failures::RecentFailure,
     interruptions::InterruptionLedger,
     jobs::JobLedger,
     leader::SimLeader,
@@ -102,6 +117,8 @@ pub struct SimSettings {
     pub legacy: bool,
     /// All nodes are agents on one machine, so they share its ports. Requires `legacy`.
     pub one_machine: bool,
+    /// The first three nodes each have a master on their machine, or only the first if there are fewer.
+    pub shares_machines: bool,
     /// The user also creates jobs, with and without a schedule.
     pub jobs: bool,
     /// Nodes balance requests, services depend on others, some images are bad, and users control rollouts.
@@ -127,6 +144,7 @@ impl SimSettings {
             capacity: Resources { cpu_millis, memory_bytes: 8 << 30 },
             legacy,
             one_machine: legacy && dice.percent(60),
+            shares_machines: false,
             jobs: false,
             mixed: false,
             story: false,
@@ -144,6 +162,7 @@ impl SimSettings {
             capacity: Resources { cpu_millis: 8_000, memory_bytes: 8 << 30 },
             legacy: false,
             one_machine: false,
+            shares_machines: false,
             jobs: true,
             mixed: true,
             story: true,
@@ -163,17 +182,26 @@ pub struct SimOutcome {
     pub violations: BTreeMap<Promise, Violation>,
 }
 
+impl SimOutcome {
+    /// Whether an event of this name has happened, or a promise or an excuse of this name was counted.
+    #[must_use]
+    pub fn has_reached(&self, name: &str) -> bool {
+        self.happened.contains_key(name) || self.coverage.mentions(name)
+    }
+}
+
 /// The simulated cluster and its faults.
 #[derive(Debug)]
 pub struct SimCluster {
     settings: SimSettings,
     now: u64,
+    /// How far all wall clocks have jumped ahead of `now`.
+    skipped: u64,
     queue: BTreeMap<(u64, u64), SimEvent>,
     queued: u64,
     dice: SimRng,
     raft: SimRaft,
     masters: Vec<SimMaster>,
-    master_skew: Vec<u64>,
     nodes: Vec<SimNode>,
     network: SimNetwork,
     user: SimUser,
@@ -197,11 +225,15 @@ pub struct SimCluster {
     /// The state before each step of the story.
     state_backups: Vec<ClusterState>,
     data: DataLedger,
+    project: projects::ProjectLedger,
+    snapshot: Option<snapshots::MachineSnapshot>,
     interruptions: InterruptionLedger,
     symptoms: Symptoms,
     alerts: AlertModel,
     outages: OutageLedger,
-    failed_versions: FailedVersions,
+    failures: Vec<RecentFailure>,
+    /// For how many seconds in a row a leader could measure each service, until that was long enough.
+    measured: BTreeMap<ServiceId, u64>,
     /// How many replicas each service had when it lost one with a machine, limited by later scale-downs.
     replicas_before_loss: BTreeMap<ServiceId, usize>,
     coverage: Coverage,
@@ -214,22 +246,21 @@ impl SimCluster {
     #[must_use]
     pub fn new(seed: u64, settings: SimSettings) -> Self {
         let mut dice = SimRng::new(seed);
-        let nodes = (0..settings.nodes)
+        let mut nodes: Vec<_> = (0..settings.nodes)
             .map(|index| SimNode::new(format!("n{}", index + 1), index, &settings, &mut dice))
             .collect();
-        let masters = (0..3).map(|_| SimMaster { up: true, ..SimMaster::default() }).collect();
-        let master_skew = (0..3).map(|_| dice.range(0..SKEW)).collect();
+        let masters = quorum::place_masters(&mut nodes, settings.shares_machines, &mut dice);
         let latency = if dice.percent(70) { 5 } else { 300 };
         let network = SimNetwork::new(settings.hostile, latency);
         let mut world = Self {
             settings,
             now: 0,
+            skipped: 0,
             queue: BTreeMap::new(),
             queued: 0,
             dice,
             raft: SimRaft::default(),
             masters,
-            master_skew,
             nodes,
             network,
             user: SimUser::default(),
@@ -246,11 +277,14 @@ impl SimCluster {
             repository: Vec::new(),
             state_backups: Vec::new(),
             data: DataLedger::default(),
+            project: projects::ProjectLedger::default(),
+            snapshot: None,
             interruptions: InterruptionLedger::default(),
             symptoms: Symptoms::new(),
             alerts: AlertModel::default(),
             outages: OutageLedger::default(),
-            failed_versions: FailedVersions::new(),
+            failures: Vec::new(),
+            measured: BTreeMap::new(),
             replicas_before_loss: BTreeMap::new(),
             coverage: Coverage::default(),
             story: Vec::new(),
@@ -326,7 +360,7 @@ impl SimCluster {
             self.wait(1_000);
             self.give_up_hung_machines();
             // A rollout may have rolled back to a spec that cannot run.
-            let is_bad = self.repair_one() | self.repair_stack();
+            let is_bad = self.repair_one() | self.repair_stack() | self.repair_project();
             self.resume_rollouts();
             match self.convergence_blocker().or_else(|| self.upcoming_move()) {
                 None if !is_bad => return,
@@ -376,17 +410,20 @@ impl SimCluster {
     }
 
     fn wall(&self, skew: u64) -> Timestamp {
-        Timestamp::from_unix_ms(EPOCH + self.now + skew)
+        Timestamp::from_unix_ms(EPOCH + self.calendar() + skew)
     }
 
     fn send(&mut self, stream: StreamId, way: Direction, message: SimMessage) {
-        let Some(node) = self.network.streams.get(&stream).map(|known| known.node) else { return };
-        if !self.nodes[node].powered || self.nodes[node].cut[way as usize] {
+        let Some(known) = self.network.streams.get(&stream) else { return };
+        if self.is_link_down(known.node, known.master, way) {
             return self.network.break_lane(stream, way);
         }
         // A second Hello would close the stream, so even a hostile network does not duplicate it.
         let copies = if matches!(message, SimMessage::Hello { .. }) { 1 } else { 2 };
         let deliveries = self.network.deliveries(stream, way, self.now, &mut self.dice);
+        if let (SimMessage::Welcome { .. }, Some(at)) = (&message, deliveries.first()) {
+            self.network.hold_lane(stream, way, *at);
+        }
         for at in deliveries.into_iter().take(copies) {
             self.at(at, SimEvent::Deliver { stream, way, message: message.clone() });
         }
@@ -397,6 +434,10 @@ impl SimCluster {
             self.trace.pop_front();
         }
         self.trace.push_back(format!("{:>8} {text}", self.now));
+    }
+
+    fn count_event(&mut self, reason: &str) {
+        *self.happened.entry(reason.to_owned()).or_default() += 1;
     }
 
     /// Adds a line to the story that a failure prints.

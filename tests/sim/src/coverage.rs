@@ -23,7 +23,7 @@ pub enum Excuse {
     Replicated,
     /// The version has a bad image or a failing migration.
     Defect,
-    /// A container of this version has failed, or its engine has returned an error.
+    /// A container of this version has failed or met an engine error, and has not been working again for a minute.
     ContainerFailed,
     /// No node that may take an instance of the service has room for it.
     NoRoom,
@@ -33,6 +33,14 @@ pub enum Excuse {
     NewContainer,
     /// The disk with the data no longer exists.
     DiskDestroyed,
+    /// The machine has returned to a snapshot from before the data was written, or in which the container existed.
+    DiskReverted,
+    /// The machine has returned to a snapshot that is too recent to be noticed.
+    RecentSnapshot,
+    /// The user has deployed the directory with `--accept-storage-change`.
+    AcceptedChange,
+    /// The anonymous volume belongs to a service that was removed a week ago.
+    Expired,
     /// The replica had to leave unnamed storage behind, and the user was warned.
     WarnedDeparture,
     /// The machine has data or a master.
@@ -45,6 +53,20 @@ pub enum Excuse {
     Overload,
     /// The replica replaces one that was lost with its node.
     LostReplica,
+    /// The instance is outdated, or the other one in its slot takes over.
+    Replaced,
+    /// A pending instance of a higher priority fits only without this one.
+    Preempted,
+    /// The masters have no majority, or cannot reach the provider.
+    MastersOut,
+    /// The rollout, migration or restore waits for the user, after a failure that `FailuresHaveCauses` has judged.
+    GivenUp,
+    /// The service waits for a dependency, a migration or the receiver of its traffic, which is judged on its own.
+    Dependency,
+    /// An engine refuses to stop or remove a container of the service.
+    BrokenEngine,
+    /// Three machines have been lost within an hour, so the pool takes it for a common cause.
+    RepairLimit,
 }
 
 /// The counts of one run, or of many.
@@ -78,6 +100,14 @@ impl Coverage {
                 *total.excused.entry(excuse).or_default() += count;
             }
         }
+    }
+
+    /// Whether a promise of this name was checked, or an excuse of this name has applied.
+    pub(crate) fn mentions(&self, name: &str) -> bool {
+        self.0.borrow().iter().any(|(promise, counts)| {
+            format!("{promise:?}") == name
+                || counts.excused.keys().any(|excuse| format!("{excuse:?}") == name)
+        })
     }
 
     #[must_use]

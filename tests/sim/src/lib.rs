@@ -20,6 +20,6 @@ pub use self::{
     promise::{Promise, Violation},
     rng::SimRng,
     shrink::shrink,
-    story::{Action, Defect, Release, StackControl, Step, Story},
+    story::{Action, Conditions, Defect, Release, StackControl, Step, StoredStory, Story},
     workload::{Survey, Workload},
 };

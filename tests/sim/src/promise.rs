@@ -5,7 +5,7 @@
 pub enum Promise {
     /// The invariants of the state and the protocols hold, and the cluster converges. A violation ends the run.
     Invariants,
-    /// No machine is deleted with data on it.
+    /// No machine or volume is deleted with data on it.
     DataIsKept,
     /// No machine is deleted with a master on it.
     MastersAreKept,
@@ -19,6 +19,8 @@ pub enum Promise {
     VolumesAreShared,
     /// Nothing uses a volume while it is restored, or while it is saved with `stop`.
     BackupsAreConsistent,
+    /// Volumes that were lost or rolled back are not backed up over their earlier data.
+    BackupsAreNotSuperseded,
     /// A one-off command starts at most once, unless its node is lost. Only the user repeats a completed service.
     CommandsRunOnce,
     /// When a stack stops, a service keeps running until its dependents have exited.
@@ -37,6 +39,8 @@ pub enum Promise {
     TrafficMovesWithoutGap,
     /// Maintenance takes out at most one machine.
     OneRebootAtATime,
+    /// Maintenance reboots a master's machine only while the other masters are a majority.
+    RebootsKeepQuorum,
     /// A request reboots each machine at most once.
     NoMachineRebootsTwice,
     /// Every balancer reaches every healthy container.
@@ -59,6 +63,12 @@ pub enum Promise {
     OutagesRaiseAlerts,
     /// A cluster that has been healthy for an hour has no alert.
     HealthyClustersAreQuiet,
+    /// While some faults stay and no operator helps, whatever can run on the other machines runs in its latest version.
+    HealthyMachinesConverge,
+    /// A plan ends an instance only for a reason, such as an update, a lost node or a preemption that is needed.
+    StopsHaveReasons,
+    /// A provider's wrong list and a short outage do not remove a node.
+    LivingNodesStay,
     /// Under constant demand, instances and machines stop changing.
     Settles,
 }

@@ -1,9 +1,24 @@
 //! Reduces a failing story to one that a person can read.
 
-use crate::story::{Action, Story};
+use std::mem::discriminant;
+
+use crate::story::{Action, Checkout, Story};
 
 /// Removes steps, settings and machines for as long as the story still `fails`.
 pub fn shrink(mut story: Story, fails: impl Fn(&Story) -> bool) -> Story {
+    // Most faults involve only a few kinds of steps.
+    let mut kinds = Vec::new();
+    for kind in story.steps.clone().iter().map(|step| discriminant(&step.action)) {
+        if !kinds.contains(&kind) {
+            kinds.push(kind);
+            let found =
+                (0..story.steps.len()).rev().filter(|at| discriminant(&story.steps[*at].action) == kind);
+            let shorter = found.fold(story.clone(), |shorter, at| without(&shorter, at, 1));
+            if fails(&shorter) {
+                story = shorter;
+            }
+        }
+    }
     let mut length = story.steps.len();
     loop {
         length = length.div_ceil(2).max(1);
@@ -37,6 +52,7 @@ fn without(story: &Story, start: usize, length: usize) -> Story {
 
 fn simplified(story: &Story) -> Vec<Story> {
     let mut variants: Vec<_> = (1..story.nodes).map(|nodes| Story { nodes, ..story.clone() }).collect();
+    variants.extend(story.conditions.simplified().map(|conditions| Story { conditions, ..story.clone() }));
     for (index, step) in story.steps.iter().enumerate() {
         let Action::Deploy(app) = step.action else { continue };
         variants.extend(app.simplified().map(|app| {
@@ -44,6 +60,15 @@ fn simplified(story: &Story) -> Vec<Story> {
             variant.steps[index].action = Action::Deploy(app);
             variant
         }));
+    }
+    for simplify in Checkout::simplifications() {
+        let mut variant = story.clone();
+        for step in &mut variant.steps {
+            if let Action::Compose(files, _) = &mut step.action {
+                simplify(files);
+            }
+        }
+        variants.extend((variant != *story).then_some(variant));
     }
     variants
 }

@@ -4,10 +4,15 @@
 //! nothing, so any subset of the steps is also a story. That allows `shrink` to remove steps.
 
 mod app;
+mod hardship;
+mod lifetime;
+mod project;
 mod release;
+mod stored;
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
 use skein_common::service::ServiceSpec;
 
 pub use self::{
@@ -15,11 +20,17 @@ pub use self::{
         AUTOSCALED, App, CRASHING_IMAGE, FAILING_COMMAND, NETWORK_SHARE, PORT, VERSION, VOLUME_IMAGE,
         listen_on, migration, set_version,
     },
+    hardship::{Conditions, Fault, Hardship},
+    project::{Checkout, ComposeCommand, PROJECT, Part, SEED_COMMAND},
     release::{Release, STACK, STACK_HOST},
+    stored::StoredStory,
 };
 use crate::rng::SimRng;
 
-const NAMES: [&str; 5] = ["web", "worker", "db", "wiki", AUTOSCALED];
+/// One of [`NAMES`]. The alias keeps serde from borrowing it from the input.
+type Name = &'static str;
+
+const NAMES: [Name; 5] = ["web", "worker", "db", "wiki", AUTOSCALED];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Story {
@@ -27,6 +38,7 @@ pub struct Story {
     pub seed: u64,
     /// The number of machines outside the pool.
     pub nodes: usize,
+    pub conditions: Conditions,
     pub steps: Vec<Step>,
 }
 
@@ -37,10 +49,10 @@ pub struct Step {
     pub pause: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     Deploy(App),
-    Service(&'static str, ServiceAction),
+    Service(#[serde(deserialize_with = "stored::name")] Name, ServiceAction),
     /// The number selects one of the machines that exist at that time.
     Node(usize, NodeAction),
     /// Sets the minimum size of the pool, and creates the pool if necessary.
@@ -61,11 +73,28 @@ pub enum Action {
     DeployStack(Release),
     RollBackStack,
     ControlStack(StackControl),
+    Compose(Checkout, ComposeCommand),
+    /// Nobody touches the cluster for this long.
+    Idle {
+        days: u64,
+    },
+    /// The user backs up every service that has volumes.
+    BackUpAll,
+    /// The selected machine is destroyed, and the user removes its node by force.
+    RemoveMachine(usize),
+    Snapshot {
+        machine: usize,
+        /// The agent then restarts, as in an upgrade.
+        restarts_agent: bool,
+    },
+    /// The machine of the latest snapshot returns to it.
+    RevertMachine,
     /// An outage starts that nobody attends to. A story with this action evaluates alerts, and ends with a quiet hour.
     Leave(LastingOutage),
+    Hardship(Hardship),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StackControl {
     Stop,
     Start,
@@ -73,7 +102,7 @@ pub enum StackControl {
     Remove,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LastingOutage {
     /// A new service crashes after every start.
     CrashLoop { is_global: bool },
@@ -83,7 +112,7 @@ pub enum LastingOutage {
     PowerOff { machine: usize, seconds: u64 },
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceAction {
     Release {
         defect: Option<Defect>,
@@ -99,7 +128,7 @@ pub enum ServiceAction {
     Crash,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloudAction {
     /// A machine of the pool stops permanently, but stays listed.
     Hang,
@@ -117,13 +146,13 @@ pub enum CloudAction {
     RestoreState(usize),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Defect {
     Crashes,
     MigrationFails,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeAction {
     Drain,
     Activate,
@@ -196,7 +225,10 @@ impl Story {
                 steps.insert(rng.index(steps.len()), step);
             }
         }
-        Self { seed, nodes, steps }
+        lifetime::add_to(&mut steps, seed);
+        let mut story = Self { seed, nodes, conditions: Conditions::default(), steps };
+        hardship::add_to(&mut story);
+        story
     }
 }
 

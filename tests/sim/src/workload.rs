@@ -9,7 +9,7 @@ use crate::{
     coverage::Coverage,
     promise::Promise,
     shrink::shrink,
-    story::Story,
+    story::{StoredStory, Story},
 };
 
 /// What happens to the cluster in a run.
@@ -54,9 +54,19 @@ impl Workload {
     }
 
     pub fn survey(self, seeds: impl IntoIterator<Item = u64>) -> Survey {
+        self.survey_with(seeds, |_, _| {})
+    }
+
+    /// Calls `on_outcome` after each seed.
+    pub fn survey_with(
+        self,
+        seeds: impl IntoIterator<Item = u64>,
+        mut on_outcome: impl FnMut(u64, &SimOutcome),
+    ) -> Survey {
         let mut survey = Survey::default();
         for seed in seeds {
             let outcome = self.run(seed);
+            on_outcome(seed, &outcome);
             survey.coverage.add(outcome.coverage);
             for (promise, violation) in outcome.violations {
                 survey.violations.entry(promise).or_default().push((seed, violation.message));
@@ -72,22 +82,22 @@ impl Workload {
     #[must_use]
     pub fn explain(self, seed: u64, promise: Promise, with_trace: bool) -> String {
         let fails = |story: &Story| SimCluster::play(story).violations.contains_key(&promise);
-        let mut outcome = match self {
-            Self::Story => SimCluster::play(&shrink(Story::drawn(seed), fails)),
-            Self::Unattended => SimCluster::play(&shrink(Story::unattended(seed), fails)),
-            _ => self.run(seed),
+        let story = match self {
+            Self::Story => Some(shrink(Story::drawn(seed), fails)),
+            Self::Unattended => Some(shrink(Story::unattended(seed), fails)),
+            _ => None,
         };
+        let mut outcome = story.as_ref().map_or_else(|| self.run(seed), SimCluster::play);
         let Some(violation) = outcome.violations.remove(&promise) else { return String::new() };
-        let trace = violation
-            .trace
-            .into_iter()
-            .filter(|_| with_trace || !matches!(self, Self::Story | Self::Unattended));
+        let trace = violation.trace.into_iter().filter(|_| with_trace || story.is_none());
         let lines: Vec<_> = trace.chain(violation.story).collect();
+        let stored = story.map(|story| StoredStory { story, reaches: vec![format!("{promise:?}")] });
         format!(
-            "{}\nrepeat: cargo run -p skein-sim -- {seed} --workload {} --promise {}",
+            "{}\nrepeat: cargo run -p skein-sim -- {seed} --workload {} --promise {}{}",
             lines.join("\n"),
             flag_value(&self),
-            flag_value(&promise)
+            flag_value(&promise),
+            stored.map(|stored| format!("\nstore in tests/sim/stories:\n{stored}")).unwrap_or_default()
         )
     }
 }

@@ -18,7 +18,7 @@ use skein_master_metrics::{
 use skein_master_planner::disruption::relief_blockers;
 use skein_master_state::state::Service;
 
-use super::{SimCluster, SimEvent, sizing::memory_of, user::is_bad};
+use super::{SimCluster, SimEvent, engine::is_seed, sizing::memory_of, user::is_bad};
 use crate::{coverage::Excuse, promise::Promise};
 
 const PERIOD: u64 = RECORD_EVERY.as_secs() * 1_000;
@@ -75,7 +75,7 @@ impl SimCluster {
     fn containers(&self, service: &Service) -> (usize, usize) {
         let working = self.processes_of(service.id).filter(|one| !is_bad(&one.container.image)).count();
         let desired = match service.spec.mode {
-            _ if service.deleting || service.is_stopped() => 0,
+            _ if service.deleting || service.is_stopped() || is_seed(&service.spec.container) => 0,
             ServiceMode::Replicated { replicas } => replicas as usize,
             ServiceMode::Global => {
                 self.machines().filter(|node| !self.user.has_drained(self.nodes[*node].id)).count()

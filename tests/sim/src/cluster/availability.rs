@@ -32,8 +32,14 @@ impl SimCluster {
     pub(super) fn observe(&mut self) {
         self.after(PERIOD, PERIOD + 1, SimEvent::Observe);
         self.read_and_write();
+        self.delete_due_volumes();
         self.confirm_lost_machine();
+        let has_quorum = self.has_quorum();
+        if !has_quorum || self.now < self.outages.offline_until {
+            self.outages.masters_out_at = self.now;
+        }
         self.watch_dead_machines();
+        self.record_measurements();
         let before = std::mem::take(&mut self.symptoms);
         let services: Vec<_> =
             self.raft.state.services().filter(|one| one.owner.is_none()).cloned().collect();
@@ -44,6 +50,11 @@ impl SimCluster {
                 (Promise::InstancesArePlaced, PENDING_LIMIT, self.forgotten_instance(&service)),
             ] {
                 let Some(symptom) = symptom else { continue };
+                // Balancers need no master.
+                let is_stuck = !has_quorum && promise != Promise::HealthyServicesAreReachable;
+                if self.coverage.excuses(promise, is_stuck.then_some(Excuse::MastersOut)) {
+                    continue;
+                }
                 let since = before.get(&(promise, service.id)).copied().unwrap_or(self.now);
                 self.symptoms.insert((promise, service.id), since);
                 if self.now - since >= limit {
@@ -59,9 +70,10 @@ impl SimCluster {
 
     /// A machine that was destroyed long ago, but is still a node of the pool.
     fn forgotten_machine(&self) -> Option<usize> {
-        self.nodes.iter().position(|node| {
-            node.destroyed_at.is_some_and(|at| at + RECLAIMED_LIMIT <= self.now)
-                && self.raft.state.node(node.id).is_some()
+        let is_overdue = |at: u64| !self.is_within(at.max(self.outages.masters_out_at), RECLAIMED_LIMIT);
+        (self.settings.nodes..self.nodes.len()).find(|node| {
+            self.raft.state.node(self.nodes[*node].id).is_some()
+                && self.nodes[*node].destroyed_at.is_some_and(is_overdue)
         })
     }
 
@@ -71,6 +83,7 @@ impl SimCluster {
     }
 
     fn failed_request(&self, service: &Service) -> Option<String> {
+        service.spec.ports.first()?;
         let has_route =
             !service.spec.routes.is_empty() || self.raft.state.handovers_from(service.id).next().is_some();
         let is_healthy = |process: &Assignment| {
@@ -105,14 +118,14 @@ impl SimCluster {
     }
 
     /// Why the balancer of `entry` may not know a container on `host`.
-    fn excuse_for_gap(&self, entry: usize, host: usize, container: &str) -> Option<Excuse> {
+    pub(super) fn excuse_for_gap(&self, entry: usize, host: usize, container: &str) -> Option<Excuse> {
         if self.is_disturbed(entry) || self.is_disturbed(host) {
             return Some(Excuse::NodeOutage);
         }
         let status = &self.nodes[host].engine.containers.get(container)?.status;
         let ContainerStatus::Running { started_at, .. } = status else { return None };
         let age = self.node_time(host).unix_ms().saturating_sub(started_at.unix_ms());
-        self.is_within(self.now - age, STARTUP).then_some(Excuse::NewContainer)
+        self.is_within(self.now.saturating_sub(age), STARTUP).then_some(Excuse::NewContainer)
     }
 
     /// An instance that waits for nothing but a node, although one has room.
@@ -137,6 +150,7 @@ impl SimCluster {
     }
 
     fn false_status(&self, service: &Service) -> Option<String> {
+        (!engine::is_seed(&service.spec.container)).then_some(())?;
         let (running, wanted) = (self.processes_of(service.id).count(), service.spec.replicas()? as usize);
         if running < wanted {
             self.coverage.check(Promise::StatusIsTrue);

@@ -1,14 +1,15 @@
 //! Simulates volume backups and restores: the leader's loop, the work of agents, and the repository.
 //!
-//! Invariant: the real planner (`skein_master_planner::volume_tasks`) makes the decisions. Its own tests cover failures
+//! Invariant: the master's loop (`skein_master_leader::volumes`) makes the decisions. The planner's tests cover failures
 //! of the repository, dumps and retention.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{sync::Arc, time::Duration};
 
 use skein_common::access::Caller;
 use skein_common::{NodeId, VolumeTaskId, instance::Slot, service::BackupMethod};
+use skein_master_leader::volumes::VolumeLoop;
 use skein_master_planner::volume_tasks::{
-    StepResult, Transition, VolumePlanner,
+    StepResult, Transition,
     catalog::Snapshot,
     restore_request::{Replica, RestoreRequest, check_node},
 };
@@ -27,8 +28,7 @@ const FIRST: Slot = Slot::Number(1);
 #[derive(Debug, Default)]
 pub struct VolumeDriver {
     requests: Vec<(VolumeWork, NodeId)>,
-    /// The version of each task that an agent is working on, and the agent's response.
-    calls: BTreeMap<VolumeTaskId, (u32, Option<StepResult>)>,
+    tasks: VolumeLoop<()>,
     is_committing: bool,
 }
 
@@ -38,6 +38,13 @@ impl SimCluster {
         let service = state.service_by_name(name).filter(|service| service.spec.has_local_volumes())?.id;
         let node = state.data_node(service, FIRST)?;
         self.request_task(VolumeWork::Backup { service, slot: FIRST, fresh_start: false }, node)
+    }
+
+    pub(super) fn back_up_all(&mut self) -> Option<String> {
+        let services = self.raft.state.services().filter(|one| one.owner.is_none());
+        let mut names: Vec<_> = services.map(|one| one.spec.name.clone()).collect();
+        names.retain(|name| self.request_backup(name).is_some());
+        (!names.is_empty()).then(|| format!("back up {}", names.join(", ")))
     }
 
     pub(super) fn request_restore(&mut self, name: &str, to: Option<NodeId>) -> Option<()> {
@@ -63,6 +70,10 @@ impl SimCluster {
             return;
         }
         self.after(PERIOD, PERIOD + 1, SimEvent::DriveVolumes { master, term });
+        self.advance_volumes(master, term);
+    }
+
+    fn advance_volumes(&mut self, master: usize, term: u64) {
         if let Some(Transition { update, calls_agent }) = self.next_transition(master) {
             let origin = ProposalOrigin::Volumes { call: update.task.clone().filter(|_| calls_agent) };
             self.propose_as("volumes", master, term, CommandKind::VolumeTask(update), origin);
@@ -73,37 +84,37 @@ impl SimCluster {
         let (now, id) = (self.master_time(master), VolumeTaskId::from_random(self.dice.bits()));
         let leader =
             self.masters[master].leads.as_deref_mut().filter(|leader| !leader.volumes.is_committing)?;
-        let (driver, tasks) = (&mut leader.volumes, leader.state.volume_tasks().clone());
-        driver.calls.retain(|id, (version, _)| tasks.get(*id).is_some_and(|task| task.version == *version));
-        let planner = VolumePlanner {
-            state: Arc::new(leader.state.clone()),
-            tasks,
-            agents: leader.sessions.keys().map(|node| (self.nodes[*node].id, true)).collect(),
-            calls: driver.calls.keys().copied().collect(),
-            now,
-        };
+        let (driver, agents) =
+            (&mut leader.volumes, leader.sessions.keys().map(|node| (self.nodes[*node].id, true)));
+        driver.tasks.close_outdated_calls(&leader.state);
+        let planner = driver.tasks.planner(Arc::new(leader.state.clone()), agents.collect(), now);
         // Once the faults are over, the user accepts the data that a failed restore has left.
         let mut failed =
             planner.state.stopped_slots().filter(|(.., cause)| self.calm && !cause.is_under_way());
-        let reported = driver
-            .calls
-            .iter()
-            .find_map(|(id, (version, result))| planner.report(*id, *version, result.clone()?));
-        let next = reported
-            .or_else(|| planner.next(id))
+        let next = driver
+            .tasks
+            .next(&planner, Duration::from_millis(self.now), id)
             .or_else(|| driver.requests.pop().and_then(|(work, node)| planner.submit(id, work, node).ok()))
-            .or_else(|| failed.find_map(|(service, slot, _)| planner.accept_data((service, slot)).ok()))
-            .or_else(|| planner.next_due(id));
+            .or_else(|| failed.find_map(|(service, slot, _)| planner.accept_data((service, slot)).ok()));
         driver.is_committing = next.is_some();
         next
     }
 
-    pub(super) fn transition_committed(&mut self, master: usize, term: u64, call: Option<Arc<VolumeTask>>) {
+    pub(super) fn transition_committed(
+        &mut self,
+        master: usize,
+        term: u64,
+        call: Option<Arc<VolumeTask>>,
+        is_accepted: bool,
+    ) {
         let Some(leader) = self.leader(master, term) else { return };
         leader.volumes.is_committing = false;
-        if let Some(task) = call {
-            leader.volumes.calls.insert(task.id, (task.version, None));
+        if let Some(task) = call.filter(|_| is_accepted) {
+            leader.volumes.tasks.open_call(&task, ());
             self.after(200, 5_000, SimEvent::VolumeStep { master, term, task });
+        }
+        if is_accepted {
+            self.advance_volumes(master, term);
         }
     }
 
@@ -113,12 +124,8 @@ impl SimCluster {
         if leader.state.volume_tasks().get(task.id).is_none_or(|current| current.version != task.version) {
             return;
         }
-        leader.volumes.calls.remove(&task.id);
-        let Some(node) = self.nodes.iter().position(|node| node.id == task.node && node.is_connected())
-        else {
-            return;
-        };
-        let result = match self.perform_volume_step(node, task) {
+        let node = self.nodes.iter().position(|node| node.id == task.node && node.is_connected());
+        let result = node.map(|node| match self.perform_volume_step(node, task) {
             Some(()) => {
                 let snapshots = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
                 StepResult::Done { snapshots, warnings: Vec::new() }
@@ -126,9 +133,9 @@ impl SimCluster {
             None => {
                 StepResult::Failed { reason: "the volume is missing or in use".to_owned(), unchanged: true }
             }
-        };
+        });
         if let Some(leader) = self.leader(master, term) {
-            leader.volumes.calls.insert(task.id, (task.version, Some(result)));
+            leader.volumes.tasks.end_call(task, result);
         }
     }
 
@@ -148,6 +155,10 @@ impl SimCluster {
                         format!("{writer} uses {volume} during its backup"),
                     );
                 }
+                let is_own = |one: &Snapshot| one.service == spec.name && one.volumes.contains(volume);
+                let previous =
+                    self.repository.iter().rfind(|(one, _)| is_own(one)).map(|(_, rows)| rows.clone());
+                self.check_backup(node, (&spec.name, volume), previous.as_ref(), &rows);
                 let backup = Snapshot {
                     id: task.id.to_string(),
                     created_at: task.created_at,

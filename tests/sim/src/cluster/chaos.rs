@@ -11,6 +11,7 @@ use super::{
     network::{Direction, SimMessage},
     user::UserCommand,
 };
+use crate::story::Fault;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,9 +128,7 @@ impl SimCluster {
                 self.after(5_000, 60_000, SimEvent::EngineHeals { node });
             }
             SimFault::LoseCheckpoint => {
-                self.crash_agent(node);
-                self.nodes[node].checkpoint = Default::default();
-                self.nodes[node].obeyed = 0;
+                self.lose_checkpoint(node);
                 self.after(100, 5_000, SimEvent::AgentStarts { node });
             }
             SimFault::CrashEverything => {
@@ -140,6 +139,12 @@ impl SimCluster {
                 }
             }
         }
+    }
+
+    pub(super) fn lose_checkpoint(&mut self, node: usize) {
+        self.crash_agent(node);
+        self.nodes[node].checkpoint = Default::default();
+        self.nodes[node].obeyed = 0;
     }
 
     fn kill_container(&mut self, node: usize) {
@@ -162,11 +167,15 @@ impl SimCluster {
         self.nodes[node].engine.power_cut(now);
         self.nodes[node].silence = self.now..until;
         self.at(until, SimEvent::NodeBoots { node });
+        if let Some(master) = self.master_on(node) {
+            self.crash_master(master);
+        }
     }
 
     pub(super) fn boot(&mut self, node: usize) {
         let machine = &mut self.nodes[node];
-        if machine.destroyed_at.or(machine.hung_at).is_some() {
+        let stays_off = machine.fault.is_some_and(|fault| fault.kind == Fault::PowerLoss);
+        if machine.destroyed_at.or(machine.hung_at).is_some() || stays_off {
             return;
         }
         if !std::mem::replace(&mut machine.powered, true) {
@@ -175,6 +184,9 @@ impl SimCluster {
         }
         self.nodes[node].silence.end = self.nodes[node].silence.end.min(self.now);
         self.start_agent(node);
+        if let Some(master) = self.master_on(node) {
+            self.after(100, 3_000, SimEvent::MasterStarts { master });
+        }
     }
 
     fn cut(&mut self, node: usize, fault: SimFault) {
@@ -186,7 +198,12 @@ impl SimCluster {
         self.after(100, most, SimEvent::NodeHeals { node });
     }
 
-    pub(super) fn reset_stream(&mut self, node: usize) {
+    pub(super) fn reset_any_stream(&mut self) {
+        let node = self.dice.index(self.nodes.len());
+        self.reset_stream(node);
+    }
+
+    fn reset_stream(&mut self, node: usize) {
         let Some(stream) =
             self.nodes[node].agent.as_ref().and_then(|agent| agent.stream.as_ref()).map(|s| s.id)
         else {
@@ -233,6 +250,7 @@ impl SimCluster {
             self.heal_engine(node);
             self.boot(node);
         }
+        self.count_votes();
         self.after(0, 1, SimEvent::Activate);
     }
 

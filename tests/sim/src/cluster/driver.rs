@@ -24,7 +24,7 @@ use skein_master_planner::{
 };
 use skein_master_state::{CommandKind, StateChange};
 
-use super::{ProposalOrigin, SimCluster, SimEvent, SimLeader, check, leader::SimController, rules};
+use super::{ProposalOrigin, SimCluster, SimEvent, SimLeader, leader::SimController, plans, rules};
 use crate::rng::SimRng;
 
 /// Timers fire late, as on a busy master, because frequent idle passes would slow every run.
@@ -61,6 +61,17 @@ impl SimCluster {
             Signal::Changes => one.runner.get_mut().observe(changes),
             _ => one.runner.get_mut().wake(),
         });
+    }
+
+    /// Runs the passes that wait for a timer, which they then set anew.
+    pub(super) fn wake_controllers(&mut self, master: usize, term: u64) {
+        for index in 0..self.leader(master, term).map_or(0, |leader| leader.controllers.len()) {
+            self.update_controller(master, term, index, |one| {
+                if one.due_at.is_some() {
+                    one.runner.get_mut().wake();
+                }
+            });
+        }
     }
 
     /// Changes a controller, and schedules its next pass.
@@ -127,10 +138,11 @@ impl SimCluster {
         let (state, now) = (&self.masters[master].leads.as_ref()?.state, self.master_time(master));
         let violation = match kind {
             CommandKind::Plan(plan) => {
-                let baseless = check::unjustified_stops(state, plan)
-                    .or_else(|| check::disruption(state, plan, now))
+                let baseless = plans::disruption(state, plan, now)
                     .or_else(|| rules::released_too_early(state, plan))
-                    .or_else(|| rules::premature_rollout_step(state, plan, now));
+                    .or_else(|| rules::premature_rollout_step(state, plan, now))
+                    .or_else(|| super::pace::unmonitored_rollout(state, plan, now));
+                self.check_stops_have_reasons(master, plan);
                 self.check_extra_replicas(master, plan);
                 baseless
             }
@@ -167,6 +179,9 @@ impl SimCluster {
             Effect::Pull(key) => vec![Event::Pulled(key, self.pull_image(key))],
             Effect::AttachLogs(draft) => vec![Event::LogsAttached(Box::new(draft.verdict))],
             Effect::QueryMasters => vec![Event::MastersQueried(self.master_health(master))],
+            Effect::List(provider, at) if self.now < self.outages.offline_until => {
+                vec![Event::Listed(provider.pool, at, Err("the network is unreachable".to_owned()))]
+            }
             Effect::List(provider, at) => {
                 vec![Event::Listed(provider.pool, at, Ok(Box::new(self.listing(at))))]
             }
@@ -189,7 +204,9 @@ impl SimCluster {
         let (action, now) = (EngineAction::Pull { image }, self.node_time(node));
         let mut attempt = || self.nodes[node].engine.perform(&action, now, &mut self.dice);
         let result = attempt().or_else(|_| attempt()).or_else(|_| attempt());
-        self.failed_versions.extend(result.is_err().then_some((key.service, key.generation)));
+        if result.is_err() && !key.is_prefetch {
+            self.record_failure_of((key.service, key.generation), None);
+        }
         Some(result.map(drop).map_err(|error| error.to_string()))
     }
 

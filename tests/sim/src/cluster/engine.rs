@@ -22,7 +22,7 @@ use skein_common::{
 
 use crate::{
     rng::SimRng,
-    story::{CRASHING_IMAGE, NETWORK_SHARE, PORT, VOLUME_IMAGE},
+    story::{CRASHING_IMAGE, NETWORK_SHARE, PORT, SEED_COMMAND, VOLUME_IMAGE},
 };
 
 /// An image that must be pulled before its first use on a node, and that exposes a port.
@@ -36,10 +36,11 @@ pub const CHECKED_IMAGE: &str = "checked:1";
 pub type Rows = BTreeSet<usize>;
 
 /// The place on the node's disk to which a container writes.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Directory {
     pub kind: DirectoryKind,
     pub name: String,
+    pub is_read_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,10 +48,17 @@ pub enum DirectoryKind {
     Volume,
     BindMount,
     ImageVolume,
+    /// Project files that the agent stores apart from any volume.
+    Copy,
 }
 
 pub fn port(container: &ContainerSpec) -> u16 {
     container.environment.get(PORT).and_then(|port| port.parse().ok()).unwrap_or(80)
+}
+
+/// Whether the container exits when its work is done, although its service is no job.
+pub fn is_seed(container: &ContainerSpec) -> bool {
+    container.command == [SEED_COMMAND]
 }
 
 /// Names what a container stores on its node, across all versions of its service.
@@ -110,7 +118,13 @@ impl SimEngine {
             EngineAction::Start { container, .. } => self.start(container, now),
             EngineAction::Stop { container, .. } => {
                 self.exit(container, 143, now);
-                Ok(ActionOutput::Done)
+                // The sockets of even slots are invisible, and "job" is the service that does not listen.
+                let known = self.assignments.get(container).filter(|one| one.slot % 2 == 1);
+                Ok(known.map_or(ActionOutput::Done, |one| {
+                    ActionOutput::Stopped(Vec::from_iter(
+                        (one.service_name != "job").then(|| port(&one.container)),
+                    ))
+                }))
             }
             EngineAction::Remove { container, .. } => {
                 self.containers.remove(container);
@@ -163,6 +177,9 @@ impl SimEngine {
             volumes: [anonymous_volumes(assignment), project_volumes(assignment)].concat(),
         };
         self.containers.insert(id.clone(), container);
+        if let Some(directory) = self.directory(&id) {
+            self.disk.entry(directory.name).or_default();
+        }
         Ok(ActionOutput::Created(id))
     }
 
@@ -248,10 +265,12 @@ impl SimEngine {
         let (kind, name) = match assignment.container.mounts.first() {
             Some(mount) if mount.source == NETWORK_SHARE => return None,
             Some(mount) if mount.kind == MountKind::Bind => (DirectoryKind::BindMount, mount.source.clone()),
+            Some(mount) if mount.kind == MountKind::Files => (DirectoryKind::Copy, mount.source.clone()),
             Some(mount) => (DirectoryKind::Volume, mount.source.clone()),
             None => (DirectoryKind::ImageVolume, self.containers.get(id)?.volumes.first()?.name.clone()),
         };
-        Some(Directory { kind, name })
+        let is_read_only = assignment.container.mounts.first().is_some_and(|mount| mount.read_only);
+        Some(Directory { kind, name, is_read_only })
     }
 
     /// The name of a running replica that mounts the volume.
@@ -273,7 +292,8 @@ impl SimEngine {
 
 /// A container writes to a directory of its project as soon as it starts.
 fn project_volumes(assignment: &Assignment) -> Vec<ObservedVolume> {
-    let mounts = assignment.container.mounts.iter().filter(|mount| mount.options.files.is_some());
+    let mounts =
+        assignment.container.mounts.iter().filter(|mount| mount.options.files.is_some() && !mount.read_only);
     let observe = |mount: &Mount| ObservedVolume {
         name: mount.source.clone(),
         target: mount.target.clone(),
@@ -290,6 +310,7 @@ fn anonymous_volumes(assignment: &Assignment) -> Vec<ObservedVolume> {
         return Vec::new();
     }
     let Assignment { service, ref service_name, slot, generation, .. } = *assignment;
+    let generation = assignment.container.volume_generation(generation);
     // Each simulated node has its own engine, so the names need not differ.
     let name =
         VolumeScope { node: NodeId::from_random(1), service, service_name, slot, generation }.name("/data");

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use skein_agent_core::{
-    ActionOutput, ContainerCheck, ContainerList, EngineAction, FinishedAction, ProbeResult, RuntimeError,
+    ActionOutput, ContainerCheck, ContainerList, EarlyResult, EngineAction, FinishedAction, ProbeResult,
+    RuntimeError,
 };
 use skein_common::InstanceId;
 use skein_master_leader::effect::Effect;
@@ -22,6 +23,7 @@ pub enum SimEvent {
     Beat { node: usize, life: u64 },
     Wake { node: usize, life: u64 },
     Probed { node: usize, life: u64, result: ProbeResult },
+    CheckedEarly { node: usize, life: u64, result: EarlyResult },
     Store { node: usize, life: u64 },
     Effect { node: usize, life: u64, action: EngineAction },
     Answer { node: usize, life: u64, action: EngineAction, outcome: Result<ActionOutput, RuntimeError> },
@@ -38,6 +40,8 @@ pub enum SimEvent {
     ShutDown { node: usize },
     NodeHeals { node: usize },
     EngineHeals { node: usize },
+    HardshipEnds { node: usize },
+    AgeFailures,
     StreamResets,
     Commit { id: u64 },
     Elect { term: u64 },
@@ -47,10 +51,9 @@ pub enum SimEvent {
     Tick { master: usize, term: u64 },
     RunController { master: usize, term: u64, index: usize },
     LeaderEffect { master: usize, term: u64, index: usize, effect: Box<Effect> },
-    Inbox { master: usize, term: u64, node: usize, instance: InstanceId },
     Tell { master: usize, term: u64, node: usize },
     Feed { master: usize, term: u64 },
-    Release { master: usize, term: u64 },
+    Dispatch { master: usize, term: u64 },
     MachineReclaimed { node: usize },
     DriveVolumes { master: usize, term: u64 },
     VolumeStep { master: usize, term: u64, task: Arc<VolumeTask> },
@@ -82,6 +85,7 @@ impl SimCluster {
             SimEvent::Beat { node, life } => self.beat(node, life),
             SimEvent::Wake { node, life } => self.wake(node, life),
             SimEvent::Probed { node, life, result } => self.probed(node, life, result),
+            SimEvent::CheckedEarly { node, life, result } => self.checked_early(node, life, result),
             SimEvent::Store { node, life } => self.store(node, life),
             SimEvent::Effect { node, life, action } => self.take_effect(node, life, action),
             SimEvent::Answer { node, life, action, outcome } => self.answered(node, life, action, outcome),
@@ -98,26 +102,24 @@ impl SimCluster {
             SimEvent::AgentStarts { node } => self.start_agent(node),
             SimEvent::NodeBoots { node } => self.boot(node),
             SimEvent::ShutDown { node } => self.continue_shutdown(node),
-            SimEvent::NodeHeals { node } => self.nodes[node].cut = [false; 2],
+            SimEvent::NodeHeals { node } => self.reconnect(node),
+            SimEvent::HardshipEnds { node } => self.end_hardship(node),
+            SimEvent::AgeFailures => self.age_failures(),
             SimEvent::EngineHeals { node } => self.heal_engine(node),
-            SimEvent::StreamResets => {
-                let node = self.dice.index(self.nodes.len());
-                self.reset_stream(node);
-            }
+            SimEvent::StreamResets => self.reset_any_stream(),
             SimEvent::Commit { id } => self.commit(id),
             SimEvent::Elect { term } => self.elect(term),
             SimEvent::StepDown { master, term } => self.step_down(master, term),
-            SimEvent::MasterStarts { master } => self.masters[master].up = true,
-            SimEvent::MasterHeals { master } => self.masters[master].cut = false,
+            SimEvent::MasterStarts { master } => self.start_master(master),
+            SimEvent::MasterHeals { master } => self.reconnect_master(master),
             SimEvent::Tick { master, term } => self.tick(master, term),
             SimEvent::RunController { master, term, index } => self.run_controller(master, term, index),
             SimEvent::LeaderEffect { master, term, index, effect } => {
                 self.finish_effect(master, term, index, *effect);
             }
-            SimEvent::Inbox { master, term, node, instance } => self.inbox(master, term, node, instance),
-            SimEvent::Tell { master, term, node } => self.send_session_updates(master, term, node),
+            SimEvent::Tell { master, term, node } => _ = self.send_session_updates(master, term, node, false),
             SimEvent::Feed { master, term } => self.fed(master, term),
-            SimEvent::Release { master, term } => self.release(master, term),
+            SimEvent::Dispatch { master, term } => _ = self.dispatch_when_due(master, term),
             SimEvent::MachineReclaimed { node } => self.destroy(node),
             SimEvent::DriveVolumes { master, term } => self.drive_volumes(master, term),
             SimEvent::VolumeStep { master, term, task } => self.finish_volume_step(master, term, &task),

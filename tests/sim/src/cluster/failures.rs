@@ -3,21 +3,35 @@
 //! Invariant: the simulated user resumes, repeats or accepts only what has passed this check, so that this help cannot
 //! hide a fault.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use skein_common::{
     InstanceId, ServiceId,
+    instance::{DesiredState, Instance, Slot},
     service::{Generation, JobPhase, rollout::RolloutPhase},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind, command_runs::RunPurpose, state::Service, volume_backups::StopCause,
 };
 
-use super::{SimCluster, engine::storage_of, user::is_bad};
+use super::{SimCluster, SimEvent, engine::storage_of, user::is_bad};
 use crate::{coverage::Excuse, promise::Promise, story::FAILING_COMMAND};
 
-/// The versions of which the model has made a container or a migration fail.
-pub type FailedVersions = BTreeSet<(ServiceId, Generation)>;
+/// How long a failure can affect a decision after its slot works again: a periodic list of the containers, the
+/// monitoring time, and a few slow commits.
+const AFTERMATH: u64 = 60_000;
+const AGING_PERIOD: u64 = 5_000;
+
+/// A failure that the model has caused.
+#[derive(Debug)]
+pub struct RecentFailure {
+    /// The version that it counts against. That of a migration counts against the version that waits for it.
+    version: (ServiceId, Generation),
+    /// What must run again to end it. `None` for a pull.
+    slot: Option<(ServiceId, Generation, Slot)>,
+    /// The latest time at which it had not ended.
+    open_at: u64,
+}
 
 impl SimCluster {
     /// Records that a container of the instance has crashed, failed a probe, or met an error of its engine.
@@ -28,22 +42,84 @@ impl SimCluster {
             RunPurpose::PreStart { generation, .. } => Some((run.owner?, generation)),
             RunPurpose::OneOff => None,
         });
-        self.failed_versions.insert(step.unwrap_or((instance.service, instance.generation)));
+        let version = step.unwrap_or((instance.service, instance.generation));
+        self.record_failure_of(version, Some((instance.service, instance.generation, instance.slot)));
+    }
+
+    /// A container that does not stop holds up the version that replaces it.
+    pub(super) fn record_failed_stop(&mut self, instance: InstanceId) {
+        let service = self.raft.state.instance(instance).and_then(|one| self.raft.state.service(one.service));
+        if let Some(version) = service.map(|service| (service.id, service.generation)) {
+            self.record_failure_of(version, None);
+        }
+    }
+
+    pub(super) fn record_failure_of(
+        &mut self,
+        version: (ServiceId, Generation),
+        slot: Option<(ServiceId, Generation, Slot)>,
+    ) {
+        if self.failures.is_empty() {
+            self.at(self.now + AGING_PERIOD, SimEvent::AgeFailures);
+        }
+        self.failures.retain(|known| (known.version, known.slot) != (version, slot));
+        self.failures.push(RecentFailure { version, slot, open_at: self.now });
+    }
+
+    pub(super) fn age_failures(&mut self) {
+        let mut failures = std::mem::take(&mut self.failures);
+        for failure in
+            failures.iter_mut().filter(|one| one.slot.is_some_and(|slot| self.is_still_failing(slot)))
+        {
+            failure.open_at = self.now;
+        }
+        failures.retain(|failure| self.is_within(failure.open_at, AFTERMATH));
+        if !failures.is_empty() {
+            self.at(self.now + AGING_PERIOD, SimEvent::AgeFailures);
+        }
+        self.failures = failures;
+    }
+
+    /// Whether the slot is wanted in this version, and has no container that an agent could report as running.
+    fn is_still_failing(&self, (service, generation, slot): (ServiceId, Generation, Slot)) -> bool {
+        let mut wanted = self.raft.state.instances_in(service, slot);
+        wanted.any(|one| {
+            let host = self.host_of(one).map(|host| &self.nodes[host]);
+            let host = host.filter(|host| host.is_connected() && !host.engine.unavailable);
+            one.generation == generation
+                && one.desired == DesiredState::Run
+                && !one.lost
+                && !host
+                    .is_some_and(|host| host.engine.running().any(|container| container.instance == one.id))
+        })
+    }
+
+    pub(super) fn has_defect(&self, service: ServiceId, generation: Generation) -> bool {
+        self.raft.state.spec(service, generation).is_some_and(|spec| {
+            is_bad(&spec.container.image)
+                || spec.container.command == [FAILING_COMMAND]
+                || spec.pre_start.iter().any(|step| step.process.command == [FAILING_COMMAND])
+        })
+    }
+
+    /// Whether the instance is pending until the user restores or accepts its data. A run uses that of its service.
+    pub(super) fn awaits_data(&self, instance: &Instance) -> bool {
+        let state = &self.raft.state;
+        let owner = state.service(instance.service).and_then(|run| run.owner).unwrap_or(instance.service);
+        instance.node.is_none()
+            && state.stopped_for(owner, instance.slot).is_some_and(|cause| !cause.is_under_way())
     }
 
     /// Why this version of the service may have failed.
     pub(super) fn cause_of_failure(&self, service: ServiceId, generation: Generation) -> Option<Excuse> {
-        let state = &self.raft.state;
-        let has_defect = state.spec(service, generation).is_some_and(|spec| {
-            is_bad(&spec.container.image)
-                || spec.pre_start.iter().any(|step| step.process.command == [FAILING_COMMAND])
-        });
-        if has_defect {
+        if self.has_defect(service, generation) {
             Some(Excuse::Defect)
-        } else if self.failed_versions.contains(&(service, generation)) {
+        } else if self.failures.iter().any(|failure| failure.version == (service, generation)) {
             Some(Excuse::ContainerFailed)
+        } else if self.raft.state.instances_of(service).any(|one| self.awaits_data(one)) {
+            Some(Excuse::GivenUp)
         } else {
-            state.instances_of(service).any(|one| self.lacks_room(one)).then_some(Excuse::NoRoom)
+            self.raft.state.instances_of(service).any(|one| self.lacks_room(one)).then_some(Excuse::NoRoom)
         }
     }
 

@@ -125,7 +125,10 @@ impl SimCluster {
             || spec.replicas().is_some_and(|replicas| slots.len() > replicas as usize)
             || state.stopped_for(service.id, instance.slot).is_some()
             || self.user.has_drained(machine.id);
-        let is_alone = || live().all(|other| other.slot == instance.slot || self.lacks_room(other));
+        let is_alone = || {
+            live()
+                .all(|other| other.slot == instance.slot || self.lacks_room(other) || self.awaits_data(other))
+        };
         let is_drained =
             state.node(machine.id).is_some_and(|node| node.availability == Availability::Drained);
         let is_due = machine.system.is_in_maintenance() || machine.is_outdated;
@@ -184,6 +187,7 @@ impl SimCluster {
                     && (replicated.contains(&twin.instance)
                         || self.interruptions.coexisting.contains(&twin.instance));
                 let outage = (is_lost(host, twin) || is_lost(node, process)).then_some(Excuse::NodeOutage);
+                let outage = outage.or_else(|| self.revival((node, process), (host, twin.instance)));
                 !self.coverage.excuses(promise, outage.or(is_surplus.then_some(Excuse::Replicated)))
             })
         });
@@ -249,7 +253,8 @@ impl SimCluster {
     /// Why the containers that should have taken over from this instance may be gone.
     fn loss_of_others(&self, instance: &Instance) -> Option<Excuse> {
         let others = self.raft.state.instances_of(instance.service).filter(|one| one.id != instance.id);
-        let restarting = others.filter(|one| one.is_live() && one.node.is_some());
+        let restarting =
+            others.filter(|one| one.is_live() && one.node.is_some() || one.beside == Some(instance.id));
         let mut failed = restarting.filter(|one| self.interruptions.started.contains(&one.id));
         let cause = failed.find_map(|one| self.cause_of_failure(one.service, one.generation));
         cause.or_else(|| self.is_hit_by_outage(instance.service).then_some(Excuse::NodeOutage))

@@ -22,6 +22,7 @@ use skein_master_state::{AppliedCommand, ClusterState, Command, CommandKind, sta
 
 use super::{
     SimCluster, SimEvent,
+    engine::is_seed,
     user::{LONG_COMMAND, UserCommand},
 };
 use crate::story::FAILING_COMMAND;
@@ -111,7 +112,7 @@ impl SimCluster {
     pub(super) fn begin_job(&mut self, node: usize, instance: InstanceId, container: String) {
         let known = self.jobs.as_ref().and_then(|_| self.raft.state.instance(instance));
         let spec = known.and_then(|instance| self.raft.state.spec_of(instance));
-        if spec.is_some_and(|spec| spec.mode.is_job()) {
+        if spec.is_some_and(|spec| spec.mode.is_job() || is_seed(&spec.container)) {
             let is_long = spec.is_some_and(|spec| spec.container.command == [LONG_COMMAND]);
             self.after(200, if is_long { 90_000 } else { 9_000 }, SimEvent::JobEnds { node, container });
         }

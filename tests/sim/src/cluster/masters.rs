@@ -1,27 +1,21 @@
 //! Simulates a leader's term and its sessions with agents.
 //!
-//! See `leader` for its memory, `driver` for its controllers and `raft` for the log.
+//! See `leader` for its memory, `driver` for its controllers, `dispatch` for its messages and `raft` for the log.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use skein_common::{
-    InstanceId, NodeId, Timestamp,
-    endpoint::EndpointsUpdate,
-    instance::{InstanceReport, assignment::AssignmentUpdate},
-    node::Liveness,
+use skein_common::{NodeId, Timestamp, instance::InstanceReport, node::Liveness};
+use skein_master_leader::{
+    LeaderSettings,
+    controller::Signal,
+    dispatch::Trigger,
+    session::{PendingNews, SessionSync},
 };
-use skein_master_leader::{LeaderSettings, controller::Signal};
 use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{
     AppliedCommand, Command, CommandKind, FeatureLevel,
     access::AccessCommand,
-    assignment_sync::{SentAssignments, affected_instances},
     command::{Actor, AgentInstanceReport},
-    endpoints::SentEndpoints,
-    state::StateChange,
 };
 
 use super::{
@@ -40,7 +34,7 @@ const MOVES_EVERY: u64 = 10_000;
 
 impl SimCluster {
     pub(super) fn master_time(&self, master: usize) -> Timestamp {
-        self.wall(self.master_skew[master])
+        self.wall(self.masters[master].skew)
     }
 
     fn command(&self, master: usize, actor: Actor, kind: CommandKind) -> Command {
@@ -98,7 +92,7 @@ impl SimCluster {
             self.drive_volumes(master, term);
         }
         self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
-        self.look_at_all_endpoints(master, term);
+        self.dispatch(master, term, Trigger::NewTerm(None));
         self.start_controllers(master, term, runners);
     }
 
@@ -115,7 +109,7 @@ impl SimCluster {
             ProposalOrigin::Nobody => {}
             ProposalOrigin::Controller { index } => self.controller_committed(master, term, index),
             ProposalOrigin::Volumes { call } => {
-                self.transition_committed(master, term, call.filter(|_| applied.outcome.is_ok()));
+                self.transition_committed(master, term, call, applied.outcome.is_ok());
             }
             ProposalOrigin::Registration { stream } => {
                 self.registered(master, term, stream, applied.outcome.is_ok());
@@ -193,6 +187,7 @@ impl SimCluster {
                 if self.in_session(master, node, stream) {
                     self.record_node_contact(master, node, true);
                     self.record_tunnel(master, term, node);
+                    self.exchange_revisions(master, term, node);
                     let orders = self.exchange_status(master, term, node, status);
                     self.send(stream, Direction::ToAgent, SimMessage::HeartbeatAnswer(orders));
                 }
@@ -203,7 +198,7 @@ impl SimCluster {
                     self.collect(master, term, node, reports);
                 }
             }
-            SimMessage::Resync => self.resync(master, term, node, stream),
+            SimMessage::Resync => _ = self.resync(master, term, node, stream),
             SimMessage::EndpointsApplied { generation, busy } => {
                 if self.in_session(master, node, stream) {
                     self.record_node_contact(master, node, true);
@@ -213,7 +208,7 @@ impl SimCluster {
             SimMessage::Welcome { .. }
             | SimMessage::Redirect { .. }
             | SimMessage::HeartbeatAnswer(_)
-            | SimMessage::Endpoints(_)
+            | SimMessage::Endpoints(..)
             | SimMessage::Assign(_) => {}
         }
     }
@@ -229,7 +224,8 @@ impl SimCluster {
     /// `is_current`: the node has nothing more to report now.
     fn record_node_contact(&mut self, master: usize, node: usize, is_current: bool) {
         let (id, now, time) = (self.nodes[node].id, self.now, self.master_time(master));
-        if let Some(leader) = &mut self.masters[master].leads {
+        let counts = !self.has_silent_engine(node);
+        if let Some(leader) = self.masters[master].leads.as_mut().filter(|_| counts) {
             leader.heard.insert(id, now);
             leader.contacts.get_mut().heartbeats.insert(id, Duration::from_millis(now));
             leader.reports.get_mut().reported_until.extend(is_current.then_some((id, time)));
@@ -253,7 +249,7 @@ impl SimCluster {
                 && node.liveness == Liveness::Ready
                 && node.description == *description
         });
-        if known {
+        if !self.reset_restored_node(master, term, node, incarnation) && known {
             return self.registered(master, term, stream, true);
         }
         let kind = CommandKind::RegisterNode { id, description, incarnation, replaces: None };
@@ -265,6 +261,7 @@ impl SimCluster {
         let now = self.now;
         let Some(node) = self.network.streams.get(&stream).map(|known| known.node) else { return };
         let (id, balances) = (self.nodes[node].id, self.nodes[node].description.balances);
+        let digest = self.routing_digest(node);
         let Some(leader) = self.leader(master, term) else { return };
         let Some(held) = leader.hellos.remove(&stream) else { return };
         if !accepted {
@@ -272,21 +269,10 @@ impl SimCluster {
         }
         self.record_node_contact(master, node, false);
         let Some(leader) = self.leader(master, term) else { return };
-        let mut told = SentAssignments::new(id, term);
-        let update = told.full_update(&leader.state, &leader.drains);
-        let mut told_endpoints = SentEndpoints::new(term);
-        let endpoints = balances.then(|| told_endpoints.full_update(&leader.book, BTreeMap::new()));
-        let session = SimSession {
-            stream,
-            balances,
-            told_endpoints,
-            heard_number: 0,
-            busy: BTreeSet::new(),
-            endpoints: false,
-            heard: now,
-            told,
-            inbox: BTreeSet::new(),
-        };
+        let sync = SessionSync::new(id, term, balances, digest);
+        let held = sync.with_removals(&leader.state, held);
+        let session =
+            SimSession { stream, sync, news: PendingNews::default(), busy: BTreeSet::new(), heard: now };
         let before = leader.sessions.insert(node, session);
         if let Some(before) = before.filter(|before| before.stream != stream) {
             self.send(before.stream, Direction::ToAgent, SimMessage::Closed);
@@ -294,35 +280,13 @@ impl SimCluster {
         self.record_tunnel(master, term, node);
         self.collect(master, term, node, held);
         self.send(stream, Direction::ToAgent, SimMessage::Welcome { term });
-        self.send_told(master, stream, Some(update), endpoints);
+        self.send_session_updates(master, term, node, true);
     }
 
-    fn resync(&mut self, master: usize, term: u64, node: usize, stream: StreamId) {
-        if !self.in_session(master, node, stream) {
-            return;
-        }
-        let Some(leader) = self.leader(master, term) else { return };
-        let Some(session) = leader.sessions.get_mut(&node) else { return };
-        let update = session.told.full_update(&leader.state, &leader.drains);
-        let endpoints =
-            session.balances.then(|| session.told_endpoints.full_update(&leader.book, BTreeMap::new()));
-        self.send_told(master, stream, Some(update), endpoints);
-    }
-
-    fn send_told(
-        &mut self,
-        master: usize,
-        stream: StreamId,
-        update: Option<AssignmentUpdate>,
-        endpoints: Option<EndpointsUpdate>,
-    ) {
-        if let Some(update) = update {
-            self.check_stops(master, &update);
-            self.send(stream, Direction::ToAgent, SimMessage::Assign(update));
-        }
-        if let Some(update) = endpoints {
-            self.send(stream, Direction::ToAgent, SimMessage::Endpoints(update));
-        }
+    fn resync(&mut self, master: usize, term: u64, node: usize, stream: StreamId) -> Option<()> {
+        self.in_session(master, node, stream).then_some(())?;
+        self.leader(master, term)?.sessions.get_mut(&node)?.sync.restart_routing();
+        self.send_session_updates(master, term, node, true)
     }
 
     fn collect(&mut self, master: usize, term: u64, node: usize, reports: Vec<InstanceReport>) {
@@ -332,69 +296,6 @@ impl SimCluster {
             reports.into_iter().map(|r| AgentInstanceReport { node: id, instance: r.instance, news: r.news });
         reports.for_each(|report| leader.reports.get_mut().push(&leader.state, report));
         self.signal(master, term, Signal::Reports, None);
-    }
-
-    /// Passes applied changes to the dispatcher after a short delay, as the real feed does. Without balancers, stops do
-    /// not wait.
-    fn feed(&mut self, master: usize, term: u64, changes: &[StateChange]) {
-        if !self.settings.mixed {
-            self.dispatch_endpoints(master, term, changes);
-            return self.dispatch(master, term, changes);
-        }
-        let Some(leader) = self.leader(master, term) else { return };
-        let is_first = leader.feed.is_empty();
-        leader.feed.extend_from_slice(changes);
-        if is_first && !changes.is_empty() {
-            self.after(0, 20, SimEvent::Feed { master, term });
-        }
-    }
-
-    pub(super) fn fed(&mut self, master: usize, term: u64) {
-        let Some(leader) = self.leader(master, term) else { return };
-        let changes = std::mem::take(&mut leader.feed);
-        let affected = affected_instances(&leader.state, changes.iter());
-        self.dispatch_endpoints(master, term, &changes);
-        for (node, instance) in affected {
-            if let Some(node) = self.nodes.iter().position(|known| known.id == node) {
-                self.after(0, 8, SimEvent::Inbox { master, term, node, instance });
-            }
-        }
-    }
-
-    /// Passes changes to the affected sessions. Each session gets them after its own short delay, as from the real
-    /// feed.
-    fn dispatch(&mut self, master: usize, term: u64, changes: &[StateChange]) {
-        for change in changes {
-            let StateChange::Instance { instance, .. } = change else { continue };
-            let node = instance.node.and_then(|id| self.nodes.iter().position(|node| node.id == id));
-            if let Some(node) = node {
-                let instance = instance.id;
-                self.after(0, 8, SimEvent::Inbox { master, term, node, instance });
-            }
-        }
-    }
-
-    pub(super) fn inbox(&mut self, master: usize, term: u64, node: usize, instance: InstanceId) {
-        let session = self.leader(master, term).and_then(|leader| leader.sessions.get_mut(&node));
-        if let Some(session) = session
-            && session.inbox.insert(instance)
-            && session.inbox.len() == 1
-        {
-            self.after(0, 4, SimEvent::Tell { master, term, node });
-        }
-    }
-
-    /// The session reads the current state, which may be newer than the changes in its inbox.
-    pub(super) fn send_session_updates(&mut self, master: usize, term: u64, node: usize) {
-        let Some(leader) = self.leader(master, term) else { return };
-        let Some(session) = leader.sessions.get_mut(&node) else { return };
-        let inbox = std::mem::take(&mut session.inbox);
-        let update = session.told.difference(&leader.state, &leader.drains, inbox);
-        let is_new = std::mem::take(&mut session.endpoints);
-        let endpoints =
-            is_new.then(|| session.told_endpoints.difference(&leader.book, BTreeMap::new())).flatten();
-        let stream = session.stream;
-        self.send_told(master, stream, update, endpoints);
     }
 
     /// Closes the sessions of nodes that were removed by force. Such a node must register again.
@@ -415,7 +316,7 @@ impl SimCluster {
     fn forget_session(&mut self, master: usize, stream: StreamId) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         if let Some(leader) = self.masters[master].leads.as_deref_mut() {
-            let (sessions, drains) = (&mut leader.sessions, &mut leader.drains);
+            let (sessions, drains) = (&mut leader.sessions, leader.books.drains.get_mut());
             sessions.retain(|node, session| {
                 if session.stream == stream {
                     drains.balancer_disconnected(ids[*node]);

@@ -11,6 +11,7 @@ use skein_common::{
     endpoint::EndpointsUpdate,
     instance::{InstanceReport, assignment::AssignmentUpdate},
     node::maintenance::{MachineOrders, MachineStatus},
+    routed::NetworkUpdate,
 };
 
 use crate::rng::SimRng;
@@ -46,7 +47,8 @@ pub enum SimMessage {
     },
     HeartbeatAnswer(Option<MachineOrders>),
     Assign(AssignmentUpdate),
-    Endpoints(EndpointsUpdate),
+    /// An update from the routing log also has the network view's changes, and a digest.
+    Endpoints(EndpointsUpdate, Option<(NetworkUpdate, [u8; 16])>),
     /// The other side has closed the stream.
     Closed,
 }
@@ -94,6 +96,14 @@ impl SimNetwork {
         }
     }
 
+    /// No later message overtakes the one that arrives at this time. Otherwise a hostile network would rarely let a
+    /// session begin.
+    pub fn hold_lane(&mut self, stream: StreamId, way: Direction, at: u64) {
+        if let Some(stream) = self.streams.get_mut(&stream) {
+            stream.lanes[way as usize].last = at;
+        }
+    }
+
     /// Returns the delivery times of a message that is sent now: none, one or two.
     pub fn deliveries(&mut self, stream: StreamId, way: Direction, now: u64, dice: &mut SimRng) -> Vec<u64> {
         let (hostile, latency) = (self.hostile, self.latency);
@@ -102,12 +112,12 @@ impl SimNetwork {
         if lane.broken {
             return Vec::new();
         }
-        let at = now + dice.range(0..latency.max(1));
+        let at = lane.last.max(now + dice.range(0..latency.max(1)));
         if hostile {
             let again = dice.percent(5).then(|| at + dice.range(0..500));
             return std::iter::once(at).chain(again).collect();
         }
-        lane.last = lane.last.max(at);
-        vec![lane.last]
+        lane.last = at;
+        vec![at]
     }
 }

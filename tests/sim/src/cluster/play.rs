@@ -11,8 +11,8 @@ use super::{SimCluster, SimEvent, SimOutcome, SimSettings, autoscale, engine, po
 use crate::{
     promise::Promise,
     story::{
-        AUTOSCALED, Action, Defect, NodeAction, STACK, ServiceAction, Story, listen_on, migration,
-        set_version,
+        AUTOSCALED, Action, Conditions, Defect, NodeAction, STACK, ServiceAction, Story, listen_on,
+        migration, set_version,
     },
 };
 
@@ -24,8 +24,10 @@ const SETTLING_INTERVALS: usize = 10;
 impl SimCluster {
     #[must_use]
     pub fn play(story: &Story) -> SimOutcome {
-        let mut cluster = Self::new(story.seed, SimSettings::of_story(story.nodes));
-        cluster.narrate(&format!("create a cluster of size {}", story.nodes));
+        let Conditions { shares_machines, hostile_network: hostile } = story.conditions;
+        let settings = SimSettings { shares_machines, hostile, ..SimSettings::of_story(story.nodes) };
+        let mut cluster = Self::new(story.seed, settings);
+        cluster.narrate(&format!("create a cluster of size {}{}", story.nodes, story.conditions));
         cluster.wait(10_000);
         cluster.ask(UserCommand::ConfigureCluster);
         cluster.observe();
@@ -42,6 +44,8 @@ impl SimCluster {
             cluster.wait(step.pause * 1_000);
         }
         cluster.wait(cluster.outages.end.saturating_sub(cluster.now) + QUIET);
+        cluster.check_convergence_without_help();
+        cluster.end_permanent_faults();
         cluster.narrate("the user activates all nodes, and repairs failed deployments");
         cluster.restart_exited_server();
         cluster.heal();
@@ -111,6 +115,7 @@ impl SimCluster {
                 format!("the load on {AUTOSCALED} needs {replicas} replicas")
             }
             Action::Leave(outage) => self.leave(outage)?,
+            Action::Hardship(hardship) => self.begin_hardship(hardship)?,
             Action::Rebalance => {
                 self.ask(UserCommand::Rebalance { consolidate: false });
                 "rebalance".to_owned()
@@ -128,6 +133,12 @@ impl SimCluster {
                 format!("deploy version {} of {release}", self.start_stack_client(Some(release)))
             }
             Action::ControlStack(control) => self.control_stack(control)?,
+            Action::Compose(files, command) => self.compose(files, command)?,
+            Action::Idle { days } => self.idle(days)?,
+            Action::BackUpAll => self.back_up_all()?,
+            Action::RemoveMachine(number) => self.remove_machine(number)?,
+            Action::Snapshot { machine, restarts_agent } => self.take_snapshot(machine, restarts_agent)?,
+            Action::RevertMachine => self.revert_machine()?,
             Action::RollBackStack => {
                 self.start_stack_client(None);
                 format!("roll back {STACK}")
@@ -211,9 +222,7 @@ impl SimCluster {
             }
             _ if !self.nodes[node].is_connected() => return None,
             NodeAction::Unplug { seconds } => {
-                let end = self.disturb(node, seconds);
-                (self.nodes[node].cut, self.nodes[node].silence) = ([true; 2], self.now..end);
-                self.at(end, SimEvent::NodeHeals { node });
+                self.unplug(node, self.now + seconds * 1_000);
                 format!("{name} loses its network for {seconds} s")
             }
             NodeAction::PowerOff { seconds } => {
@@ -237,7 +246,6 @@ impl SimCluster {
     pub(super) fn crash_leader(&mut self) {
         let Some(leader) = self.raft.leader.filter(|_| !self.calm) else { return };
         self.crash_master(leader);
-        self.record_leader_crash();
         self.narrate("the leader crashes");
         *self.happened.entry("LeaderCrashed".to_owned()).or_default() += 1;
     }

@@ -15,7 +15,7 @@ use skein_common::{
     service::{ContainerSpec, ServiceSpec},
 };
 use skein_master_planner::node_pools::{Machine, MachineState, ProviderListing, log_keepers};
-use skein_master_state::{CommandKind, command::PoolControl};
+use skein_master_state::{ClusterState, CommandKind, command::PoolControl};
 
 use super::{
     ProposalOrigin, SimCluster, SimEvent,
@@ -34,8 +34,10 @@ const PRICE: HourlyCost = HourlyCost(5_600);
 const INTERRUPTION_NOTICE: u64 = 120_000;
 /// After this time, a hung machine must be gone, or an alert must ask for an operator.
 const HUNG_LIMIT: u64 = 240_000;
-/// The leader takes more silent machines than this for a partition.
-const PLAUSIBLE_FAILURES: usize = 2;
+const HOUR: u64 = 60 * 60_000;
+const REPAIRS_PER_HOUR: usize = 3;
+/// A shorter outage of an unlisted machine must not remove its node.
+const SHORT_OUTAGE: u64 = 60_000;
 
 fn is_precious(machine: &SimNode) -> bool {
     machine.system.has_master || !machine.stored.is_empty()
@@ -107,13 +109,14 @@ impl SimCluster {
             }
             CloudAction::AddMaster => self.add_master(victim?)?,
             CloudAction::Omit => {
-                self.nodes[victim?].omitted_until = self.now + 60_000;
+                let seconds = if self.dice.percent(50) { 25 } else { 90 };
+                self.nodes[victim?].omitted_until = self.now + (seconds + 35) * 1_000;
                 // If the pool removes the machine, it joins again after the next list that contains it.
-                self.disturb(victim?, 80);
+                self.disturb(victim?, seconds + 55);
                 *self.happened.entry("MachineOmitted".to_owned()).or_default() += 1;
                 format!(
                     "{}, and the provider omits it",
-                    self.perform_on_node(victim?, NodeAction::Unplug { seconds: 25 })?
+                    self.perform_on_node(victim?, NodeAction::Unplug { seconds })?
                 )
             }
             CloudAction::RestoreState(age) => self.restore_state(age).and(None)?,
@@ -151,8 +154,10 @@ impl SimCluster {
     pub(super) fn confirm_lost_machine(&mut self) -> Option<()> {
         let state = &self.raft.state;
         state.pool_by_name(NAME)?.obstacles.get(&PoolObstacle::Repair)?;
-        let mut destroyed =
-            self.nodes.iter().filter(|node| node.destroyed_at.is_some_and(|at| at + 30_000 <= self.now));
+        let mut destroyed = self.nodes[self.settings.nodes..]
+            .iter()
+            .filter(|node| node.destroyed_at.is_some_and(|at| at + 30_000 <= self.now));
+        let leader = self.raft.leader?;
         let lost = destroyed.find(|node| {
             state.node(node.id).is_some()
                 && is_precious(node)
@@ -160,13 +165,13 @@ impl SimCluster {
         })?;
         let removal = CommandKind::DeleteNode { id: lost.id, expected: None, force: true };
         self.narrate(&format!("the user removes {}", lost.name));
-        self.propose_as("operator", self.raft.leader?, self.raft.term, removal, ProposalOrigin::Nobody);
+        self.propose_as("operator", leader, self.raft.term, removal, ProposalOrigin::Nobody);
         Some(())
     }
 
     /// Restarts the count toward [`HUNG_LIMIT`] while the pool has a reason to keep a hung machine, and shows it.
     pub(super) fn watch_dead_machines(&mut self) {
-        for node in 0..self.nodes.len() {
+        for node in self.settings.nodes..self.nodes.len() {
             let machine = &self.nodes[node];
             if machine.destroyed_at.or(machine.hung_at).is_none()
                 || self.raft.state.node(machine.id).is_none()
@@ -174,7 +179,8 @@ impl SimCluster {
                 continue;
             }
             self.coverage.check(Promise::LostMachinesAreReplaced);
-            if self.coverage.excuses(Promise::LostMachinesAreReplaced, self.needs_operator(node)) {
+            let outage = (self.outages.masters_out_at == self.now).then_some(Excuse::MastersOut);
+            if self.coverage.excuses(Promise::LostMachinesAreReplaced, outage.or(self.needs_operator(node))) {
                 self.nodes[node].repairable_since = self.nodes[node].repairable_since.max(self.now);
             }
         }
@@ -198,10 +204,12 @@ impl SimCluster {
         if is_blocked && machine.omitted_until > 0 {
             return Some(Excuse::Unlisted);
         }
-        let members = self.nodes.iter().filter(|other| state.node(other.id).is_some());
-        let silent = members.filter(|other| !other.powered || other.cut != [false; 2]).count();
+        let recent = self.outages.lost_machines.iter().filter(|at| self.calendar() < *at + HOUR);
+        if is_blocked && recent.count() >= REPAIRS_PER_HOUR {
+            return Some(Excuse::RepairLimit);
+        }
         let is_held = state.node(machine.id)?.liveness == Liveness::Unknown;
-        (is_held && silent > PLAUSIBLE_FAILURES).then_some(Excuse::MassOutage)
+        (is_held && self.is_mass_outage()).then_some(Excuse::MassOutage)
     }
 
     /// An operator who is alerted deletes the machines at the provider.
@@ -210,6 +218,26 @@ impl SimCluster {
             if self.needs_operator(node).is_some() {
                 self.narrate(&format!("the user deletes {}", self.nodes[node].name));
                 self.destroy(node);
+            }
+        }
+    }
+
+    /// Checks the nodes whose machines exist, but are missing from the provider's list.
+    pub(super) fn check_removed_nodes(&mut self, before: &ClusterState) {
+        for node in self.pool_machines() {
+            let machine = &self.nodes[node];
+            let is_staying = before.pool_record(machine.id).is_some_and(|record| record.phase.is_staying());
+            if machine.omitted_until <= self.now || before.node(machine.id).is_none() || !is_staying {
+                continue;
+            }
+            self.coverage.check(Promise::LivingNodesStay);
+            let is_long = machine.silence.start + SHORT_OUTAGE <= self.now.min(machine.silence.end);
+            if self.raft.state.node(machine.id).is_none()
+                && !self.coverage.excuses(Promise::LivingNodesStay, is_long.then_some(Excuse::Unlisted))
+            {
+                let message =
+                    format!("{} is removed after {} ms", machine.name, self.now - machine.silence.start);
+                self.violate(Promise::LivingNodesStay, message);
             }
         }
     }
@@ -288,7 +316,11 @@ impl SimCluster {
     pub(super) fn delete_machine(&mut self, name: &str) {
         if let Some(node) = self.check_deletion(name) {
             self.check_logs_move(node);
+            let has_worked = self.nodes[node].is_connected() && !self.has_silent_engine(node);
             self.destroy(node);
+            if has_worked {
+                self.outages.lost_machines.pop();
+            }
         }
     }
 
@@ -317,6 +349,9 @@ impl SimCluster {
     pub(super) fn destroy(&mut self, node: usize) {
         self.disturb(node, 0);
         self.power_off(node, u64::MAX);
+        let is_new = node >= self.settings.nodes && self.nodes[node].destroyed_at.is_none();
+        let at = self.calendar();
+        self.outages.lost_machines.extend(is_new.then_some(at));
         self.nodes[node].destroyed_at.get_or_insert(self.now);
         self.nodes[node].engine = Default::default();
     }

@@ -11,7 +11,7 @@ use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, command::DesiredChange, state::StateChange,
 };
 
-use super::{ProposalOrigin, SimCluster, SimEvent, check, leader::SimLeader, reload};
+use super::{ProposalOrigin, SimCluster, SimEvent, leader::SimLeader, reload, trace};
 
 #[derive(Debug)]
 pub struct Proposal {
@@ -48,7 +48,15 @@ impl SimRaft {
 /// One master process.
 #[derive(Debug, Default)]
 pub struct SimMaster {
+    /// The node whose machine it shares.
+    pub host: Option<usize>,
+    /// How far its clock is ahead of real time, in milliseconds.
+    pub skew: u64,
     pub up: bool,
+    /// It does not start before this time.
+    pub down_until: u64,
+    /// Since when it cannot vote.
+    pub out_since: Option<u64>,
     /// Whether it is cut off from the other masters. Agents and users may still reach it.
     pub cut: bool,
     /// Set while the master is the leader, or has not learned yet that it was replaced.
@@ -97,13 +105,16 @@ impl SimCluster {
         let revision = Revision(self.raft.state.revision().0 + 1);
         let before = self.raft.state.clone();
         let applied = self.raft.state.apply(revision, &command);
-        self.note(format!("{revision} {}", check::format_applied_command(&command, &applied)));
+        self.note(format!("{revision} {}", trace::format_applied_command(&command, &applied)));
         self.count(&command, &applied);
         if self.settings.story {
             self.record_interruptions(&before, &applied);
             self.record_unavailable_nodes(&before);
             self.record_lost_replicas(&before);
+            self.check_removed_nodes(&before);
+            self.record_removals(&command, &applied);
             self.check_stack(&before, &command);
+            self.check_project(&before, &command, &applied);
         }
         self.check_commit(&before, &command, &applied);
         self.raft.log.push(command);
@@ -133,6 +144,7 @@ impl SimCluster {
     /// Removes the leader. Some of its proposals in flight have reached a majority and are committed.
     pub(super) fn depose(&mut self) {
         let Some(master) = self.raft.leader.take() else { return };
+        self.record_lost_leader();
         let survive = self.dice.index(self.raft.in_flight.len() + 1);
         let lost = self.raft.in_flight.split_off(survive);
         self.note(format!("m{master} deposed: {survive} proposals survive, {} do not", lost.len()));
@@ -143,8 +155,7 @@ impl SimCluster {
         if self.raft.leader.is_some() || self.raft.term != term {
             return;
         }
-        let able: Vec<_> =
-            (0..self.masters.len()).filter(|m| self.masters[*m].up && !self.masters[*m].cut).collect();
+        let able: Vec<_> = (0..self.masters.len()).filter(|master| self.can_vote(*master)).collect();
         let winner = self.dice.pick(&able).filter(|_| able.len() * 2 > self.masters.len());
         let Some(winner) = winner else {
             return self.after(300, 900, SimEvent::Elect { term });
@@ -161,6 +172,7 @@ impl SimCluster {
         self.check_digest(&loaded);
         self.raft.state = loaded;
         self.raft.leader = Some(winner);
+        self.record_election();
         self.note(format!("m{winner} leads in term {}", self.raft.term));
         self.lead(winner);
     }
@@ -170,23 +182,22 @@ impl SimCluster {
         if !self.masters[master].up {
             return;
         }
-        self.masters[master] = SimMaster { up: false, cut: self.masters[master].cut, leads: None };
-        if self.raft.leader == Some(master) {
-            self.depose();
-        }
+        (self.masters[master].up, self.masters[master].leads) = (false, None);
+        self.count_votes();
         self.close_streams_of(master);
         self.after(500, 8_000, SimEvent::MasterStarts { master });
     }
 
-    /// Cuts a master off from the other masters. It may continue to act as the leader for a while, without being able
-    /// to commit.
+    /// Cuts a master off from the other masters.
     pub(super) fn cut_master(&mut self, master: usize) {
         self.masters[master].cut = true;
-        if self.raft.leader == Some(master) {
-            self.depose();
-            self.after(800, 8_000, SimEvent::StepDown { master, term: self.raft.term });
-        }
+        self.count_votes();
         self.after(1_000, 12_000, SimEvent::MasterHeals { master });
+    }
+
+    pub(super) fn reconnect_master(&mut self, master: usize) {
+        self.masters[master].cut = false;
+        self.count_votes();
     }
 
     pub(super) fn step_down(&mut self, master: usize, term: u64) {

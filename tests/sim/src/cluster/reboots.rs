@@ -19,6 +19,8 @@ const PERIOD: u64 = 1_000;
 pub struct SimSystem {
     boots: u64,
     pub has_master: bool,
+    /// The user has accepted that the cluster has no master during the reboot.
+    pub is_forced: bool,
     shutdown_since: Option<u64>,
     /// The user has requested a reboot that has not happened yet.
     owes_reboot: bool,
@@ -56,9 +58,13 @@ impl SimSystem {
 impl SimCluster {
     pub(super) fn request_reboots(&mut self, allow_interruption: bool) -> Option<String> {
         let leader = self.raft.leader?;
-        self.nodes.iter_mut().for_each(|node| node.system.owes_reboot = true);
+        let force = allow_interruption && self.masters.len() == 1;
+        for node in &mut self.nodes {
+            node.system.is_forced = force || node.system.is_forced && node.system.owes_reboot;
+            node.system.owes_reboot = true;
+        }
         let nodes = self.nodes.iter().map(|node| node.id).collect();
-        let options = RebootOptions { allow_interruption, ..RebootOptions::default() };
+        let options = RebootOptions { allow_interruption, force, ..RebootOptions::default() };
         self.propose_maintenance(leader, self.raft.term, MaintenanceCommand::Queue { nodes, options });
         Some(format!("reboot all nodes{}", if allow_interruption { ", allowing interruptions" } else { "" }))
     }
@@ -66,9 +72,9 @@ impl SimCluster {
     pub(super) fn master_health(&self, master: usize) -> Vec<MasterHealth> {
         let health = self.masters.iter().enumerate().map(|(index, one)| MasterHealth {
             name: format!("m{index}"),
-            host: String::new(),
+            host: one.host.map(|host| self.nodes[host].description.address.clone()).unwrap_or_default(),
             is_leader: index == master,
-            is_caught_up: one.up && !one.cut,
+            is_caught_up: self.can_vote(index),
         });
         health.collect()
     }
@@ -105,6 +111,7 @@ impl SimCluster {
         self.narrate(&format!("  maintenance reboots {name}"));
         self.coverage.check(Promise::OneRebootAtATime);
         self.coverage.check(Promise::NoMachineRebootsTwice);
+        self.check_quorum_survives(node);
         let other = self.machines().find(|other| self.nodes[*other].system.is_out);
         if let Some(other) = other {
             self.violate(Promise::OneRebootAtATime, format!("{} has not returned", self.nodes[other].name));
@@ -130,8 +137,10 @@ impl SimCluster {
             agent.core.shut_down(now);
         }
         let (life, is_empty) = (machine.life, machine.engine.running().next().is_none());
+        // The system kills the containers that a faulty engine does not stop.
+        let is_killed = machine.fault.is_some() && u128::from(self.now - since) > ORDER_LIMIT.as_millis();
         self.turn(node, life);
-        if is_empty {
+        if is_empty || is_killed {
             self.store(node, life);
             // Some boots take longer than the steps of the next node would.
             let seconds = self.dice.range(1..120);

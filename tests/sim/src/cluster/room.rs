@@ -8,7 +8,7 @@ use skein_common::{
     NodeId,
     instance::{DesiredState, Instance, Slot},
     node::{Availability, Node},
-    service::{PortPublishing, ServiceSpec},
+    service::{MountKind, PortPublishing, ServiceSpec},
 };
 use skein_master_state::{ClusterState, command::Plan};
 
@@ -20,6 +20,10 @@ const PREEMPTION_GAP: u8 = 10;
 const DEVICE_MILLIS: u64 = 1_000;
 /// The share of its measured memory that is set aside for an instance.
 const MARGIN_PERCENT: u64 = 115;
+/// How long a replica waits for unnamed storage on a dead machine, including the time to notice its death.
+const DATA_WAIT: u64 = 120_000;
+/// The same during a rolling reboot.
+const REBOOT_WAIT: u64 = 17 * 60_000;
 
 fn occupants(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Arc<Instance>> {
     state.instances_on(node).filter(|one| one.occupies().is_some())
@@ -96,9 +100,21 @@ impl SimCluster {
         }
         let is_full = |node: usize| !self.takes(node, instance, spec, 1);
         let storage = storage_of(&spec.name, &spec.container);
-        let has_data = |node: usize| storage.is_some_and(|name| self.nodes[node].stored.contains(name));
+        let has_data = |node: usize| {
+            storage.is_some_and(|name| self.nodes[node].stored.contains(name))
+                && !self.may_leave_data(node, spec)
+        };
         let mut members = (0..self.nodes.len()).filter(|node| state.node(self.nodes[*node].id).is_some());
         self.machines().all(is_full) || members.any(|node| has_data(node) && is_full(node))
+    }
+
+    /// Whether the machine has been out for so long that replicas no longer wait for their unnamed storage on it.
+    fn may_leave_data(&self, node: usize, spec: &ServiceSpec) -> bool {
+        let machine = &self.nodes[node];
+        let is_named = spec.container.mounts.iter().any(|mount| mount.kind == MountKind::Volume);
+        let limit = if machine.system.is_in_maintenance() { REBOOT_WAIT } else { DATA_WAIT };
+        let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
+        !is_named && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
     }
 
     fn takes(&self, index: usize, instance: &Instance, spec: &ServiceSpec, count: usize) -> bool {

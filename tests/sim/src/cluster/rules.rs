@@ -18,12 +18,17 @@ use skein_common::{
 use skein_master_state::{ClusterState, command::Plan, state::Service};
 
 /// Returns the first invariant that this commit violates.
-pub fn broken(before: &ClusterState, after: &ClusterState) -> Option<String> {
+pub fn broken(
+    before: &ClusterState,
+    after: &ClusterState,
+    may_forget: impl Fn(&Instance) -> bool,
+) -> Option<String> {
     after
         .instances()
         .find_map(|new| {
             let old = before.instance(new.id);
             forgotten_restarts(old.map(AsRef::as_ref), new)
+                .filter(|_| !may_forget(new))
                 .or_else(|| of_another_generation(before, after, old.is_none().then_some(new)))
                 .or_else(|| placed_while_waiting(after, old.is_none_or(|old| old.node.is_none()), new))
                 .or_else(|| overlaps_replaced_run(after, old.is_none_or(|old| old.node.is_none()), new))
@@ -91,7 +96,9 @@ pub fn is_out_of_restarts(instance: &Instance, spec: &ServiceSpec) -> bool {
 pub fn stranded(state: &ClusterState, service: &Service, now: Timestamp) -> u32 {
     let long = Duration::from_secs(10);
     let stranded = state.instances_of(service.id).filter(|i| {
-        let waits = i.is_live() && i.node.is_none() && i.created_at.max(i.not_before) + long <= now;
+        let is_due =
+            i.is_live() && i.node.is_none() && !(service.waits && i.generation == service.generation);
+        let waits = is_due && i.created_at.max(i.not_before) + long <= now.max(state.time());
         waits
             || state
                 .spec_of(i)

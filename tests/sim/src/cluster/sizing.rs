@@ -11,11 +11,13 @@ use skein_common::{
 use skein_master_planner::{PlanScope, plan};
 use skein_master_state::{ClusterState, command::Plan};
 
-use super::{SimCluster, SimLeader};
+use super::{SimCluster, SimLeader, engine::storage_of, user::is_bad};
 use crate::{coverage::Excuse, promise::Promise, story::AUTOSCALED};
 
 /// At its target, a replica uses over a third of a machine.
 const CPU_PER_DEMAND: u64 = 300;
+/// After this many seconds, the masters know a container's usage: a report, a pass and their commits.
+const MEASURED_AFTER: u64 = 10;
 
 /// Whether a full pass at this time would move an instance, or place one that waits for measured memory.
 pub(super) fn has_moves(state: &ClusterState, at: Timestamp) -> bool {
@@ -30,18 +32,46 @@ pub(super) fn memory_of(service: ServiceId) -> u64 {
     if service.get().is_multiple_of(4) { 3 << 30 } else { service.get() % (1 << 30) }
 }
 
-/// The memory usage on the node, of the services that the masters have had a sample of.
-fn known_memory(state: &ClusterState, node: NodeId) -> u64 {
-    let known = state.instances_on(node).filter(|one| one.is_live() && state.sizing(one.service).is_some());
-    known.map(|one| memory_of(one.service)).sum()
-}
-
 fn placed_replicas(state: &ClusterState, service: ServiceId) -> usize {
     let placed = state.instances_of(service).filter(|one| one.is_live() && one.node.is_some());
     placed.map(|one| one.slot).collect::<BTreeSet<_>>().len()
 }
 
 impl SimCluster {
+    /// Call this once per second.
+    pub(super) fn record_measurements(&mut self) {
+        let sources =
+            self.machines().filter(|node| self.nodes[*node].is_connected() && !self.is_disturbed(*node));
+        let processes = sources.flat_map(|node| self.nodes[node].engine.processes()).map(|(_, one)| one);
+        let wanted = processes.filter(|one| {
+            !is_bad(&one.container.image)
+                && self.raft.state.instance(one.instance).is_some_and(|own| own.is_live())
+        });
+        let visible: BTreeSet<_> =
+            wanted.filter(|_| self.raft.leader.is_some()).map(|one| one.service).collect();
+        self.measured.retain(|service, seconds| *seconds >= MEASURED_AFTER || visible.contains(service));
+        visible.into_iter().for_each(|service| *self.measured.entry(service).or_default() += 1);
+    }
+
+    fn is_measured(&self, service: ServiceId) -> bool {
+        self.measured.get(&service).is_some_and(|seconds| *seconds >= MEASURED_AFTER)
+    }
+
+    /// The memory usage on the node, of the services that the masters must have measured.
+    fn known_memory(&self, state: &ClusterState, node: NodeId) -> u64 {
+        let known = state.instances_on(node).filter(|one| one.is_live() && self.is_measured(one.service));
+        known.map(|one| memory_of(one.service)).sum()
+    }
+
+    /// Whether a wanted container of the service has been working for a while on a machine without an outage.
+    fn has_settled_container(&self, state: &ClusterState, service: ServiceId) -> bool {
+        let hosts = state.instances_of(service).filter(|one| one.is_live());
+        hosts.filter_map(|one| Some((one.id, self.host_of(one)?))).any(|(instance, host)| {
+            let own = self.nodes[host].engine.running().find(|container| container.instance == instance);
+            own.is_some_and(|own| self.excuse_for_gap(host, host, &own.id).is_none())
+        })
+    }
+
     /// Remembers the size of each service that has a replica on a machine with an outage.
     pub(super) fn record_lost_replicas(&mut self, before: &ClusterState) {
         let disturbed = (0..self.nodes.len()).filter(|node| self.is_disturbed(*node));
@@ -72,17 +102,16 @@ impl SimCluster {
         let (mut used, mut lost) = (BTreeMap::new(), BTreeMap::new());
         let (service, node) = plan.create.iter().find_map(|new| {
             let (service, node) = (state.service(new.service)?, new.placed.as_ref()?.0);
-            state.sizing(service.id)?;
-            let total = used.entry(node).or_insert_with(|| known_memory(state, node));
+            self.is_measured(service.id).then_some(())?;
+            let total = used.entry(node).or_insert_with(|| self.known_memory(state, node));
             let is_new = state.instances_in(service.id, new.slot).next().is_none();
             let lost = lost.entry(service.id).or_insert_with(|| self.missing_replicas(state, service.id));
             let replaces = (*lost > 0).then_some(Excuse::LostReplica);
             *lost = lost.saturating_sub(usize::from(new.beside.is_none()));
             let is_extra = is_new
-                && state.serving_replicas(service.id, None) > 0
+                && self.has_settled_container(state, service.id)
                 && service.spec.replicas().is_some()
-                && !service.spec.has_local_volumes()
-                && state.data_records(service, new.slot).is_empty();
+                && storage_of(&service.spec.name, &service.spec.container).is_none();
             *total += is_extra.then(|| memory_of(service.id))?;
             self.coverage.check(Promise::ExtraReplicasFit);
             let overfills = *total > self.settings.capacity.memory_bytes;

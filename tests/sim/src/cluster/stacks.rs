@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use skein_common::service::ServiceSpec;
+use skein_common::service::{ServiceSpec, rollout::RolloutPhase};
 use skein_master_planner::deployments::rollback;
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, Rejection,
@@ -111,7 +111,9 @@ impl SimCluster {
         }
         let has_gap = is_at_risk && !has_target(after, false);
         let gap = has_gap.then(|| format!("{STACK_HOST} has lost its last target"));
-        let is_new = |one: &&Arc<Deployment>| before.deployment(STACK, one.number) != Some(*one);
+        let is_new = |one: &&Arc<Deployment>| {
+            before.deployment(STACK, one.number).is_none_or(|old| old.result.outcome != one.result.outcome)
+        };
         let outcome = after.deployments(STACK).iter().filter(is_new).find_map(|one| self.false_outcome(one));
         for (promise, violation) in [
             (Promise::DeploymentsAreAtomic, self.mixed_versions()),
@@ -170,10 +172,24 @@ impl SimCluster {
     }
 
     /// The cause must be in a service that the result names.
-    fn cause_of_failed_deployment(&self, deployment: &Deployment) -> Option<Excuse> {
+    pub(super) fn cause_of_failed_deployment(&self, deployment: &Deployment) -> Option<Excuse> {
         let is_named = |name: &str| deployment.result.failures.iter().any(|one| one.service == name);
         let named = deployment.services.iter().filter(|one| is_named(&one.spec.name));
-        named.filter_map(|one| self.cause_of_failure(one.id, one.generation)).min()
+        // A deployment that leaves a service unchanged does not resume its rollout.
+        let was_paused = |id| {
+            let rollout = self.raft.state.service(id).and_then(|service| service.rollout.as_ref());
+            rollout.is_some_and(|one| {
+                one.phase == RolloutPhase::Paused && one.changed_at < deployment.created_at
+            })
+        };
+        let causes = named.filter_map(|one| {
+            let restarted = self.raft.state.service(one.id).filter(|now| now.spec.is_restart_of(&one.spec));
+            let of_restart = restarted.and_then(|now| self.cause_of_failure(one.id, now.generation));
+            self.cause_of_failure(one.id, one.generation)
+                .or(of_restart)
+                .or(was_paused(one.id).then_some(Excuse::GivenUp))
+        });
+        causes.min()
     }
 }
 

@@ -69,7 +69,7 @@ impl SimCluster {
         }
     }
 
-    fn ask_and_wait(&mut self, command: UserCommand) {
+    pub(super) fn ask_and_wait(&mut self, command: UserCommand) {
         self.await_user();
         self.ask(command);
         self.await_user();

@@ -2,12 +2,14 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
 use skein_common::service::{
     BackupMethod, BackupPolicy, ContainerSpec, DataPolicy, Mount, MountKind, MountOptions, PortPublishing,
     PortSpec, PreStartStep, Probe, ProbeTest, ProcessOverrides, Protocol, Route, ServiceMode, ServiceSpec,
     UpdateOrder,
 };
 
+use super::Name;
 use crate::rng::SimRng;
 
 /// The service whose number of instances the autoscaler sets.
@@ -24,9 +26,11 @@ pub const CRASHING_IMAGE: &str = "crashing:1";
 pub const VERSION: &str = "VERSION";
 pub const PORT: &str = "PORT";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct App {
-    pub name: &'static str,
+    #[serde(deserialize_with = "super::stored::name")]
+    pub name: Name,
     replicas: u32,
     storage: Option<Storage>,
     route: bool,
@@ -38,7 +42,7 @@ pub struct App {
 }
 
 /// Where a service keeps its data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Storage {
     OwnVolume,
     SharedVolume,
@@ -70,6 +74,11 @@ impl App {
             probe: rng.percent(20),
             stops_for_backups: has_volume && rng.percent(40),
         }
+    }
+
+    /// The variant of this service that mounts the volume of the others, and stops for its backups.
+    pub(super) const fn sharing(self) -> Self {
+        Self { storage: Some(Storage::SharedVolume), stops_for_backups: true, ..self }
     }
 
     /// The variants of this service that have one setting less.

@@ -2,6 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
+use serde::{Deserialize, Serialize};
 use skein_common::service::{
     Dependency, DependencyCondition, PortPublishing, Route, STACK_LABEL, ServiceMode, ServiceSpec,
 };
@@ -14,7 +15,8 @@ pub const STACK_HOST: &str = "shop.example";
 const API: &str = "shop_api";
 const FRONTS: [&str; 2] = ["shop_blue", "shop_green"];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Release {
     /// Selects the service that receives the traffic.
     pub is_green: bool,

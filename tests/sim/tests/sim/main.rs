@@ -5,62 +5,16 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
 
 mod isolation;
+mod stored;
 mod visibility;
 
 use skein_sim::{
-    Action, CONTROL_PLANE, Defect, Promise, Release, SimCluster, SimOutcome, SimSettings, StackControl, Step,
-    Story, Survey, Workload,
+    Action, CONTROL_PLANE, Conditions, Defect, Promise, Release, SimCluster, SimOutcome, SimSettings,
+    StackControl, Step, Story, Survey, Workload,
 };
 
 /// Number of short runs. They are split, so that two cores share them.
 const SEEDS: u64 = 160;
-
-/// Seeds that failed once, and the bug that each of them found. Each bug also has a table test or a unit test, because
-/// a seed produces another run as soon as the simulator draws an additional random number.
-const FOUND: &[(u64, &str)] = &[
-    (1799, "an agent without its checkpoint ran an instance that had ended"),
-    (3797, "the same, of an instance that had completed"),
-    (1266, "attempt 3 was told and lost in a crash; the running attempt 2 was ended"),
-    (1796, "the same, by a restart of the agent"),
-    (3195, "the same, when everything crashed"),
-    (2130, "a word arrived while the verdict on its node was being committed: no fault"),
-    (2250, "the same, 4 ms before the commit"),
-    (3327, "the same, of a Hello after a new leader's grace"),
-    (3997, "the same, of a node that was back when all was healed"),
-    (3998, "the same, with two nodes"),
-    (2740, "a start took effect after its instance was told as Stopped"),
-    (305, "a node that registered and lost its stream was given up at once"),
-    (786, "the same, of a node that the brake had held"),
-    (4518, "a successor was placed although its predecessor's node was back"),
-    (7339, "the same, in an update"),
-    (16436, "a start failed because an earlier life's start was first"),
-    (20631, "a stopped container was started once more by an earlier life's start"),
-    (22968, "the same, of one that was killed: its next attempt ran beside it"),
-    (27685, "a stopped container was started once more, while its successor ran"),
-    (8660, "only words to a pending instance were out of date: no fault"),
-    (9595, "an update waited for a back-off that names a port, and peace was declared too early: no fault"),
-    (711, "a late start of a container that had been removed: no fault"),
-    (287, "nobody was asked again to give way when the disruption limit allowed it"),
-    (8259, "the same"),
-    (4644, "peace was declared during a back-off beside a crowded service: no fault"),
-    (2, "an agent that lost its data began to count restarts anew"),
-    (6, "who served was scaled down, and who did not serve stayed"),
-    (131, "a plan replaced what failed and went back to an earlier generation: no fault"),
-];
-
-/// The same for runs with jobs.
-const FOUND_WITH_JOBS: &[(u64, &str)] = &[
-    (8161, "a slot that was done gave way to somebody more important, and was done again"),
-    (4046, "peace was declared while a job waited for the end of another: no fault"),
-    (5, "a plan that lost instances with their node let another one of their service give way"),
-];
-
-/// The same for runs with all features.
-const FOUND_IN_THE_MIXTURE: &[(u64, &str)] = &[
-    (2, "a plan that lost instances with their node let another one of their service give way"),
-    (82, "who served was scaled down, and who did not serve stayed"),
-    (190, "an agent that lost its data began to count restarts anew"),
-];
 
 /// `make test` runs every tenth seed or step. CI and `make test-all` run all of them.
 fn stride() -> usize {
@@ -95,6 +49,10 @@ fn passed(outcome: SimOutcome) {
 fn stories_keep_the_promises() {
     let survey = run_all(Workload::Story, 0..SEEDS / 4);
     let events = [
+        "ComposeRefused",
+        "DaysPassed",
+        "MachineRemoved",
+        "MachineReverted",
         "MachineOmitted",
         "MasterAdded",
         "StateRestored",
@@ -131,8 +89,9 @@ fn rolling_reboots_survive_the_loss_of_the_leader_at_any_step() {
             (Action::RebootAll { allow_interruption: true }, 2),
             (Action::CrashLeaderAfter(proposals), 700),
         ];
+        let conditions = Conditions { shares_machines: proposals % 2 == 1, ..Conditions::default() };
         let steps = steps.map(|(action, pause)| Step { action, pause }).to_vec();
-        let outcome = SimCluster::play(&Story { seed: proposals, nodes: 3, steps });
+        let outcome = SimCluster::play(&Story { seed: proposals, nodes: 3, conditions, steps });
         let happened = outcome.happened.clone();
         passed(outcome);
         assert_eq!(happened.get("NodeRebooted"), Some(&3), "{proposals}: {happened:?}");
@@ -152,7 +111,8 @@ fn stops_and_removals_survive_the_loss_of_the_leader_at_every_step() {
                 .map(|one| (Action::ControlStack(one), 60)),
         );
         let steps = steps.into_iter().map(|(action, pause)| Step { action, pause }).collect();
-        let outcome = SimCluster::play(&Story { seed: proposals, nodes: 2, steps });
+        let outcome =
+            SimCluster::play(&Story { seed: proposals, nodes: 2, conditions: Conditions::default(), steps });
         let happened = outcome.happened.clone();
         passed(outcome);
         if !happened.contains_key("LeaderCrashed") {
@@ -178,7 +138,8 @@ fn deployments_survive_the_loss_of_the_leader_at_every_step() {
             (Action::DeployStack(faulty), 90),
         ];
         let steps = steps.map(|(action, pause)| Step { action, pause }).to_vec();
-        let outcome = SimCluster::play(&Story { seed: proposals, nodes: 2, steps });
+        let outcome =
+            SimCluster::play(&Story { seed: proposals, nodes: 2, conditions: Conditions::default(), steps });
         let happened = outcome.happened.clone();
         passed(outcome);
         assert_eq!(happened.get("StackRolledBack"), Some(&1), "{proposals}: {happened:?}");
@@ -207,20 +168,6 @@ fn jobs_converge() {
 #[test]
 fn mixed_storms_converge() {
     run_all(Workload::MixedStorm, 0..SEEDS / 2);
-}
-
-#[test]
-fn regression_seeds_converge() {
-    for (found, workload) in [
-        (FOUND, Workload::Storm),
-        (FOUND_WITH_JOBS, Workload::StormWithJobs),
-        (FOUND_IN_THE_MIXTURE, Workload::MixedStorm),
-    ] {
-        // One at a time, so that the stride skips none.
-        for (seed, _) in found {
-            run_all(workload, std::iter::once(*seed));
-        }
-    }
 }
 
 /// When masters and agents die and streams break, the same containers must keep running.
