@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     instance::{Instance, InstancePhase, ObservedState, ObservedVolume, ReportedStatus},
+    placement::{Affinity, AffinityKind, TopologyKey},
     service::{
         ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, Mount, MountKind, MountOptions, OneOff,
         STACK_LABEL,
@@ -19,7 +20,7 @@ use skein_master_state::{
 use super::*;
 use crate::{
     data_warnings::{data_warnings, split_volumes},
-    testing::{Cluster, Planning as _, replicated, reserving, with_image},
+    testing::{Cluster, Planning as _, publishing, replicated, reserving, with_image},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -353,5 +354,25 @@ fn a_disposable_volume_expires_unless_the_mark_is_withdrawn() {
         let policy = DataPolicy { disposable: [path.to_owned()].into(), ..DataPolicy::default() };
         cluster.update(db.service, ServiceSpec { data: Some(Box::new(policy)), ..replicated("db", 0) });
         assert_eq!(cluster.state.expired_volumes(cluster.now + ANONYMOUS_RETENTION * 2).len(), expired);
+    }
+}
+
+#[test]
+fn a_required_anti_affinity_of_either_service_or_a_common_host_port_is_a_conflict() {
+    let avoiding = |weight| {
+        let (service, key, direction) = ("db".to_owned(), TopologyKey::Node, AffinityKind::Away);
+        let mut spec = replicated("web", 1);
+        spec.placement.affinities.push(Affinity { service, key, direction, weight });
+        spec
+    };
+    let on_port = |name, port| publishing(replicated(name, 1), 80, PortPublishing::Host { port });
+    for (case, web, expected) in [
+        ("a required anti-affinity", avoiding(None), true),
+        ("a preferred anti-affinity", avoiding(Some(100)), false),
+        ("the same host port", on_port("web", 80), true),
+        ("another host port", on_port("web", 81), false),
+    ] {
+        let db = on_port("db", 80);
+        assert_eq!([conflict(&web, &db), conflict(&db, &web)], [expected; 2], "{case}");
     }
 }
