@@ -5,7 +5,7 @@
 
 use skein_common::{
     InstanceId, ServiceId,
-    instance::{DesiredState, assignment::Assignment},
+    instance::{DesiredState, ObservedVolume, assignment::Assignment},
 };
 
 use crate::{
@@ -15,11 +15,11 @@ use crate::{
 };
 
 /// An instance that is no longer wanted, and that runs or is being started.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct Leftover {
     /// `None` = it is not assigned, so it may be any replica.
     replica: Option<(ServiceId, u32)>,
-    has_volumes: bool,
+    volumes: Vec<ObservedVolume>,
 }
 
 impl Leftover {
@@ -37,13 +37,23 @@ impl Leftover {
             };
             let container = is_unwanted.then(|| containers.iter().find(may_run))??;
             let replica = assignment.map(|one| (one.service, one.slot));
-            Some(Self { replica, has_volumes: !container.volumes.is_empty() })
+            Some(Self { replica, volumes: container.volumes.clone() })
         };
         seen.instances().filter_map(leftover).collect()
     }
 
-    pub(crate) fn may_share_data_with(self, new: &Assignment) -> bool {
-        self.replica.is_none_or(|replica| replica == (new.service, new.slot))
-            && (self.has_volumes || new.container.mounts.iter().any(|mount| !mount.read_only))
+    pub(crate) fn may_share_data_with(&self, new: &Assignment) -> bool {
+        let mounts_data =
+            || new.container.mounts.iter().any(|mount| mount.is_node_local() && !mount.read_only);
+        match self.replica {
+            Some(replica) => {
+                replica == (new.service, new.slot) && (mounts_data() || !self.volumes.is_empty())
+            }
+            // The name of an anonymous volume starts with that of its replica.
+            None => {
+                let replica = format!("{}.{}.", new.service_name, new.slot);
+                mounts_data() || self.volumes.iter().any(|volume| volume.name.starts_with(&replica))
+            }
+        }
     }
 }

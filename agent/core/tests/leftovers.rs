@@ -12,7 +12,7 @@ fn a_replica_with_data_starts_only_after_its_revived_predecessor_has_stopped() {
     let (source, target, options) = ("rows".to_owned(), "/data".to_owned(), MountOptions::default());
     let mount = Mount { kind: MountKind::Volume, source, target, read_only: false, options };
     for (is_still_assigned, slot, has_data, waits) in
-        [(true, 1, true, true), (false, 1, true, true), (true, 2, true, false), (false, 1, false, false)]
+        [(true, 1, true, true), (false, 1, true, true), (true, 2, true, false), (false, 2, false, false)]
     {
         let mut node = TestNode::running(RestartPolicy::default());
         let old = is_still_assigned.then(|| assignment(1, DesiredState::Stop, RestartPolicy::default()));
