@@ -90,7 +90,7 @@ pub fn of_running(name: &str, generation: u64, service: &Service) -> GoalStatus 
             status.stuck = Some(unmet_goal(name, &readiness.reason, &readiness.message));
         }
         ReadinessState::Converging | ReadinessState::Unspecified => {
-            status.startup_period = readiness.remaining_startup()
+            status.startup_period = readiness.remaining_startup();
         }
     }
     status

@@ -194,6 +194,7 @@ pub struct InstanceReport {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "nearly every report has the large variant")]
 pub enum ReportedStatus {
     Observed(ObservedState),
     /// Nothing of the instance is left on the node.

@@ -320,16 +320,11 @@ impl BoundMaster {
         self.spawn_membership(&store, &security, others, &tracker, &stop_servers);
         self.spawn_upkeep(&store, &security, &leader, &tracker, &stop_servers);
         let watches = self.watch_spawner(&store, &tracker, &stop_servers);
-        let api = Api::new(ApiParts::new(
-            store.clone(),
-            leader.clone(),
-            watches,
-            security.clone(),
-            backups,
-            credentials,
-        ));
+        let parts =
+            ApiParts::new(store.clone(), leader.clone(), watches, security.clone(), backups, credentials);
+        let api = Arc::new(Api::new(parts));
         let (health, health_service) = tonic_health::server::health_reporter();
-        let routes = api_routes(&Arc::new(api), self.config.limits.request_bytes, health_service);
+        let routes = api_routes(&api, self.config.limits.request_bytes, health_service);
         tracker.spawn(health::report(health, SERVICES, store.leadership(), stop_servers.clone()).boxed());
         let serving = ServerContext {
             leader,

@@ -32,7 +32,7 @@ impl RoutingCodec for WireRouting {
             RoutingChange::Removal(RoutingKey::Network(key)) => network.removals = vec![key],
             RoutingChange::Endpoints(service) => wire.services = vec![(&service).into()],
             RoutingChange::Removal(RoutingKey::Endpoints(service)) => {
-                wire.removals = vec![service.to_string()]
+                wire.removals = vec![service.to_string()];
             }
         }
         wire.entries = v1::NetworkUpdate::from(&network).entries;
