@@ -227,6 +227,8 @@ async fn wiped_member_does_not_elect_a_stale_leader() {
     cluster.write(0..5).await;
     let leader = cluster.leader().await;
     let (wiped, away) = cluster.two_others(leader);
+    // The writes needed only a majority, and a master without a log would not campaign.
+    cluster.acknowledged(leader, away).await;
     cluster.kill(away).await;
     cluster.write(5..20).await;
     cluster.kill(leader).await;
