@@ -182,7 +182,7 @@ impl SimCluster {
             return Some(format!("job {name} still runs"));
         }
         let is_due = service.spec.schedule.as_ref().is_some_and(|schedule| !schedule.suspend);
-        is_due.then(|| format!("job {name} goes on for ever"))
+        is_due.then(|| format!("job {name} never finishes"))
     }
 
     /// Counts the instances that the converged cluster has not placed.

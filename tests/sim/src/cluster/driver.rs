@@ -63,7 +63,7 @@ impl SimCluster {
         });
     }
 
-    /// Runs the passes that wait for a timer, which they then set anew.
+    /// Runs the passes that wait for a timer, which they then reset.
     pub(super) fn wake_controllers(&mut self, master: usize, term: u64) {
         for index in 0..self.leader(master, term).map_or(0, |leader| leader.controllers.len()) {
             self.update_controller(master, term, index, |one| {

@@ -19,7 +19,7 @@ pub struct MachineFault {
 }
 
 impl MachineFault {
-    /// Whether nobody can reach the machine.
+    /// Whether the machine is unreachable.
     pub const fn takes_machine(self) -> bool {
         matches!(self.kind, Fault::PowerLoss | Fault::LostDisk | Fault::Partition)
     }

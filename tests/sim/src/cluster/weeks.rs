@@ -1,6 +1,6 @@
 //! Lets days pass cheaply: whenever the cluster is quiet, all wall clocks jump together.
 //!
-//! Invariant: monotonic time does not jump, so nobody misses a heartbeat. No jump happens while the model owes Skein a
+//! Invariant: monotonic time does not jump, so no heartbeat is missed. No jump happens while the model owes Skein a
 //! response, so a deadline expires only if it would have without the jump.
 
 use skein_master_leader::controller::Signal;
@@ -90,7 +90,7 @@ impl SimCluster {
             || self.queue.range(..(self.now + PATIENCE, 0)).any(|(_, event)| is_owed(event))
     }
 
-    /// Timers count monotonic time, so whoever has one must look at the clock again.
+    /// Timers count monotonic time, so their owners must reread the clock.
     fn jump(&mut self, length: u64) {
         self.skipped += length;
         self.write_routine_rows();
