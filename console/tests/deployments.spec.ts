@@ -39,7 +39,7 @@ test('a Compose file is checked by line, planned, applied and pruned', async ({ 
       cluster.write('blog.key', 'secret'),
     ]);
   await expect(region(page, 'Placement')).toContainText(/blog_web.1\s*Created\s*n\d/);
-  await expect(region(page, 'Plan')).toContainText('TAG=v1 skein apply -f blog.yaml --name blog');
+  await expect(region(page, 'Plan')).toContainText('TAG=v1 skein stack deploy -c blog.yaml blog');
   await expect(region(page, 'Plan')).toContainText(/config blog_motd-\w+\s*Created.*secret blog_key\s*Created/s);
   await button(page, 'Apply').click();
   await expect(heading(page)).toHaveText('blog');

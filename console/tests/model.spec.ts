@@ -4,11 +4,11 @@ import { create } from '@bufbuild/protobuf';
 import { expect, test } from '@playwright/test';
 import { ChangeType } from '$proto/api_pb';
 import { AutoscaleDecisionSchema } from '$proto/autoscale_pb';
-import { ServiceSpecSchema } from '$proto/service_pb';
-import { DeploymentSchema } from '$proto/stack_pb';
+import { type ServiceSpec, ServiceSpecSchema } from '$proto/service_pb';
+import { DeploymentSchema, GetDeploymentResponseSchema } from '$proto/stack_pb';
 import { Mirror } from '../src/api/mirror';
 import { type Span, plainText, spansOf } from '../src/model/ansi';
-import { finding, imagesOf, warning } from '../src/model/deployment';
+import { finding, imagesOf, projectPaths, warning } from '../src/model/deployment';
 import { difference } from '../src/model/difference';
 import { quote, sortedBy } from '../src/model/format';
 import { encodePeriod, parsePeriod } from '../src/model/period';
@@ -48,6 +48,22 @@ test('a difference lists changed, added and removed fields', () => {
     { path: 'container.image', before: 'a', after: 'b' },
     { path: 'resources.pids', after: '0' },
   ]);
+});
+
+test('a difference names the project paths whose files have changed', () => {
+  const reference = (version: string): string => `skein.internal/shop/project-files/shop-project-site:${version}`;
+  const spec = (version: string): ServiceSpec =>
+    create(ServiceSpecSchema, {
+      container: { mounts: [{ source: 'shop_project.site', target: '/srv', options: { files: reference(version) } }] },
+    });
+  const named = (composeFile: string): unknown => {
+    const deployment = { composeFile, services: [{ spec: spec('a1') }] };
+    return difference(spec('a1'), spec('b2'), projectPaths(create(GetDeploymentResponseSchema, { deployment })));
+  };
+  const versions = { before: 'version a1', after: 'version b2' };
+  const stored = JSON.stringify({ 'x-skein-project': { './site': { reference: reference('a1') } } });
+  expect(named(stored)).toEqual([{ path: 'project files ./site', ...versions }]);
+  expect(named('services: {}')).toEqual([{ path: 'project files at /srv', ...versions }]);
 });
 
 test('a finding is located in its file', () => {

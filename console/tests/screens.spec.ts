@@ -10,6 +10,7 @@ test.beforeEach(async ({ page }) => logIn(page, await cluster.link()));
 /** A path, one of its regions, and what that region shows. */
 const SCREENS: [string, string, RegExp][] = [
   ['', 'Needs attention', /shop_checkout.*Rollout paused.*analytics_trainer.*insufficient memory/s],
+  ['stacks', 'Stacks', /analytics.*shop.*Rollout paused.*Swarm stack.*shop.example/s],
   ['services', 'Services', /shop_db.*Healthy/s],
   ['services/shop_web', 'Details', /shop.example/],
   ['services/shop_web?tab=autoscaling', 'Demand and decisions', /Demand\s*\d.*Forecast.*Min\s*2.*Max\s*8/s],

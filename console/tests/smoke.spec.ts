@@ -17,7 +17,7 @@ test('a user finds a reason, scales a service, reads its logs and opens a termin
   console.log(`first load: ${transferred} bytes`);
   expect(transferred).toBeGreaterThan(10_000);
   expect(transferred).toBeLessThanOrEqual(140_000);
-  await expect(region(page, 'Stacks')).toContainText('skein stack deploy');
+  await expect(region(page, 'Stacks')).toContainText('skein compose up');
 
   const misplaced = { ...SAMPLE, deploy: { placement: { constraints: ['node.labels.zone == z'] } } };
   await cluster.deploy('shop', { services: { web: SAMPLE, misplaced } }, '--detach');

@@ -13,6 +13,8 @@ import {
   effectOfRollback,
   finding,
   hasSucceeded,
+  isProject,
+  projectPaths,
   warning,
 } from '../model/deployment';
 import { type FieldChange, difference } from '../model/difference';
@@ -32,6 +34,7 @@ export interface Upload {
 
 export interface StackPlan {
   stack: string;
+  isProject: boolean;
   /** The number that the deployment would get. */
   number: bigint;
   objects: (ObjectChange & { changes: FieldChange[] })[];
@@ -57,16 +60,21 @@ export async function planDeployment(compose: Upload, prune: boolean): Promise<R
     const { planEtag, instances } = response;
     const planned = required(response);
     const specs = new Map(response.services.map((service) => [serviceName(service), service.spec]));
+    // A project that has no history yet is shown without the names of its paths.
+    const latest = isProject(planned)
+      ? await call(rpc.getDeployment, { stack: planned.stack, includeDefinition: true }).catch(() => undefined)
+      : undefined;
+    const paths = projectPaths(latest);
     const objects = changesOf(planned).map(({ name, result }) => ({
       name,
       result,
-      changes: result === 'Updated' ? difference(cluster.service(name)?.spec, specs.get(name)) : [],
+      changes: result === 'Updated' ? difference(cluster.service(name)?.spec, specs.get(name), paths) : [],
     }));
     const apply: StackPlan['apply'] = async (options) =>
       required(await call(rpc.deployStack, { compose, prune, planEtag, ...options, requestId: newRequestId() }));
     return {
       findings: response.warnings.map(warning),
-      plan: { stack: planned.stack, number: planned.number, objects, instances, apply },
+      plan: { stack: planned.stack, isProject: isProject(planned), number: planned.number, objects, instances, apply },
     };
   } catch (error) {
     const findings = violationsOf(error).map(([position, message]) => finding(true, position, message));
@@ -77,7 +85,7 @@ export async function planDeployment(compose: Upload, prune: boolean): Promise<R
 
 export function describePlanError(error: unknown): string {
   return preconditionOf(error) === 'UPGRADE_INCOMPLETE'
-    ? 'The upgrade of the masters has to finish before the console can deploy. In the meantime, use “skein stack deploy”.'
+    ? 'The upgrade of the masters has to finish before the console can deploy. In the meantime, use “skein compose up” for a project, or “skein stack deploy”.'
     : messageOf(error);
 }
 
@@ -106,7 +114,11 @@ async function planRollback(stack: string, to: bigint): Promise<Plan> {
   let isSent = false;
   return {
     summary: `Returns all services to deployment ${to}. ${changes.length > 0 ? 'Volumes are kept.' : 'None of them changes.'}`,
-    command: skein('stack', 'rollback', stack, '--to', String(to)),
+    command: skein(
+      ...(isProject(planned) ? ['compose', '-p', stack, 'rollback'] : ['stack', 'rollback', stack]),
+      '--to',
+      String(to),
+    ),
     details: changes.map(({ name, result }) => `${name} is ${result.toLowerCase()}`),
     changes: effect.changes,
     warnings: [...planned.warnings, ...effect.warnings],

@@ -8,7 +8,7 @@ import { cluster } from '../api/cluster.svelte';
 import { preconditionOf } from '../api/errors';
 import { call, codeOf, delay, messageOf, newRequestId } from '../api/rpc.svelte';
 import { count, skein } from '../model/format';
-import { STACK_LABEL, entrancesOf, serviceName, stackOf, volumesOf } from '../model/objects';
+import { STACK_LABEL, entrancesOf, isInProject, serviceName, stackOf, volumesOf } from '../model/objects';
 import { link, route } from '../shell/route.svelte';
 import type { Action, Plan } from './action';
 
@@ -105,7 +105,7 @@ async function plan(stack: string): Promise<Plan> {
       ...[...services.map(serviceName), ...files.map(({ name }) => name)].map((name) => `${name} is removed`),
       ...[...new Set(services.flatMap(volumesOf))].map((name) => `volume ${name} is kept`),
     ],
-    command: skein('stack', 'rm', stack),
+    command: services.some(isInProject) ? skein('compose', '-p', stack, 'down') : skein('stack', 'rm', stack),
     confirm: stack,
     async apply(requestId, progress, show) {
       if (!servicesOf(stack).every(isPlanned)) throw new ConnectError(`stack ${stack} has changed`, Code.Aborted);

@@ -1,4 +1,5 @@
 // Describes the deployments of a stack. Outcomes come from the masters and are never derived here.
+import { ComposeDialect } from '$proto/console_pb';
 import { ReadinessState, type ServiceSpec } from '$proto/service_pb';
 import {
   DeployedChange,
@@ -7,7 +8,7 @@ import {
   DeploymentOutcome,
   type GetDeploymentResponse,
 } from '$proto/stack_pb';
-import { type FieldChange, difference } from './difference';
+import { type FieldChange, type ProjectPaths, difference } from './difference';
 import { count, millis, moment, words } from './format';
 import { type State, stateOf } from './state';
 
@@ -51,6 +52,31 @@ export function changesOf({ services, files }: Deployment): ObjectChange[] {
 export const deployedSpecs = ({ deployment }: GetDeploymentResponse): ServiceSpec[] =>
   deployment?.services.flatMap(({ spec }) => spec ?? []) ?? [];
 
+export const isProject = ({ dialect }: Deployment): boolean => dialect === ComposeDialect.PROJECT;
+
+/** The stored file of a project lists each path with the reference that its mounts have. */
+export function projectPaths(...definitions: (GetDeploymentResponse | undefined)[]): ProjectPaths {
+  const paths: ProjectPaths = new Map();
+  for (const definition of definitions.filter((one) => one !== undefined)) {
+    const mounts = deployedSpecs(definition).flatMap(({ container }) => container?.mounts ?? []);
+    for (const [path, { reference }] of listedPaths(definition.deployment?.composeFile ?? '')) {
+      const mount = mounts.find(({ options }) => reference && options?.files === reference);
+      if (mount) paths.set(mount.source, path);
+    }
+  }
+  return paths;
+}
+
+function listedPaths(file: string): [string, { reference?: string }][] {
+  try {
+    const parsed = JSON.parse(file) as Record<string, Record<string, object | null> | undefined>;
+    return Object.entries(parsed['x-skein-project'] ?? {}).map(([path, entry]) => [path, entry ?? {}]);
+  } catch {
+    // Another client has stored YAML, or no file.
+    return [];
+  }
+}
+
 /** The stack as it is now, apart from restarts and autoscaling. */
 export function currentSpecs({ deployment, addedServices }: GetDeploymentResponse): ServiceSpec[] {
   const recorded = deployment?.services.flatMap((one) => (one.hasDrifted ? one.currentSpec : one.spec) ?? []);
@@ -61,11 +87,12 @@ export function currentSpecs({ deployment, addedServices }: GetDeploymentRespons
 export function compareSpecs(
   before: ServiceSpec[],
   after: ServiceSpec[],
+  paths?: ProjectPaths,
 ): (ObjectChange & { changes: FieldChange[] })[] {
   return [...new Set([...before, ...after].map(({ name }) => name))].flatMap((name) => {
     const [old, next] = [before, after].map((specs) => specs.find((spec) => spec.name === name));
     if (!old || !next) return { name, result: old ? 'Removed' : 'Created', changes: [] };
-    const changes = difference(old, next);
+    const changes = difference(old, next, paths);
     return changes.length > 0 ? { name, result: 'Updated', changes } : [];
   });
 }
@@ -75,8 +102,9 @@ export function effectOfRollback(
   latest: GetDeploymentResponse,
   target: GetDeploymentResponse,
 ): { changes: FieldChange[]; warnings: string[] } {
+  const paths = projectPaths(latest, target);
   const fields = (from: ServiceSpec[]): (FieldChange & { name: string })[] =>
-    compareSpecs(from, deployedSpecs(target)).flatMap(({ name, changes }) =>
+    compareSpecs(from, deployedSpecs(target), paths).flatMap(({ name, changes }) =>
       changes.map((change) => ({ ...change, name, path: `${name} ${change.path}` })),
     );
   const deployed = new Set(fields(deployedSpecs(latest)).map(({ path }) => path));

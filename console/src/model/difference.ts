@@ -1,5 +1,5 @@
 // Compares service specs field by field.
-import { type JsonValue, toJson } from '@bufbuild/protobuf';
+import { type JsonValue, clone, toJson } from '@bufbuild/protobuf';
 import { type ServiceSpec, ServiceSpecSchema } from '$proto/service_pb';
 
 export interface FieldChange {
@@ -25,8 +25,27 @@ export function fieldsOf(spec: ServiceSpec | undefined): Map<string, string> {
   return new Map(spec && flatten(toJson(ServiceSpecSchema, spec, { useProtoFieldName: true }), ''));
 }
 
-export function difference(before: ServiceSpec | undefined, after: ServiceSpec | undefined): FieldChange[] {
-  const [old, next] = [fieldsOf(before), fieldsOf(after)];
+/** The paths of a project as its Compose file writes them, by the source of their mounts. */
+export type ProjectPaths = Map<string, string>;
+
+/** Like `fieldsOf`, but the version of a project's files is listed under their path, or else their mount point. */
+function comparedFields(spec: ServiceSpec | undefined, paths?: ProjectPaths): Map<string, string> {
+  const rest = spec && clone(ServiceSpecSchema, spec);
+  const files = (rest?.container?.mounts ?? []).flatMap(({ source, target, options }): [string, string][] => {
+    if (options?.files === undefined) return [];
+    const version = options.files.replace(/.*:/, '').slice(0, 12);
+    options.files = undefined;
+    return [[`project files ${paths?.get(source) ?? `at ${target}`}`, version ? `version ${version}` : 'none']];
+  });
+  return new Map([...fieldsOf(rest), ...files]);
+}
+
+export function difference(
+  before: ServiceSpec | undefined,
+  after: ServiceSpec | undefined,
+  names?: ProjectPaths,
+): FieldChange[] {
+  const [old, next] = [comparedFields(before, names), comparedFields(after, names)];
   const paths = [...new Set([...old.keys(), ...next.keys()])].sort();
   // An empty message that gains fields is described by those fields.
   const isParent = (path: string): boolean =>

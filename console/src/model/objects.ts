@@ -12,6 +12,7 @@ export const RESTARTED_LABEL = 'skein.restarted';
 
 export const serviceName = (service: Service): string => service.spec?.name ?? service.id;
 export const stackOf = (service: Service | undefined): string => service?.spec?.labels[STACK_LABEL] ?? '';
+export const isInProject = ({ spec }: Service): boolean => spec?.container?.options?.volumeEpoch !== undefined;
 /** The image as the user wrote it, before it was pinned to a digest. */
 export function imageName({ spec }: Pick<Service, 'spec'>): string {
   const [name, image] = [spec?.labels['skein.image'], spec?.container?.image ?? ''];

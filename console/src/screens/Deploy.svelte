@@ -187,7 +187,7 @@
               <div class="row"><strong class="grow">{name}</strong><span class="tag">{result}</span></div>
               <Diff {changes} />
             </li>{/each}
-          <li><Command command={draft.command(plan.stack)} /></li>
+          <li><Command command={draft.command(plan)} /></li>
         </ul>
       {:else}<Empty
           text={error

@@ -60,7 +60,7 @@
   source={pushed}
   rows={pushed.data?.images.toReversed()}
   empty="No image has been pushed to the cluster."
-  command="skein stack deploy --build -c compose.yaml shop"
+  command="skein compose up -d --build"
   columns={[
     { title: 'Name', cell: (row) => mono(row.name) },
     { title: 'Version', cell: (row) => mono(versionOf(row.reference)) },

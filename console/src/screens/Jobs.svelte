@@ -16,7 +16,7 @@
   title="Jobs"
   rows={cluster.services.filter((service) => isJob(service) && !service.ownerId)}
   empty="No jobs. Deploy a service with “mode: replicated-job”."
-  command="skein apply -f compose.yaml"
+  command="skein compose up -d"
   columns={[
     { title: 'Name', cell: (row) => linkTo('services', serviceName(row)) },
     { title: 'State', cell: serviceState },

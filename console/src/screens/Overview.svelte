@@ -194,12 +194,9 @@
   <div class="column half">
     {#each stacks.slice(0, SHOWN_STACKS) as [name, members] (name)}<StackCard {name} services={members} />
     {:else}<Section title="Stacks">
-        <Empty
-          text="Nothing is deployed yet. Start with a Compose file."
-          command="skein stack deploy -c compose.yaml shop"
-        />
+        <Empty text="Nothing is deployed yet. Start with a Compose file." command="skein compose up -d" />
       </Section>{/each}
-    {#if stacks.length > SHOWN_STACKS}<a class="button" href={link('services')}>Show all {stacks.length} stacks</a>{/if}
+    {#if stacks.length > SHOWN_STACKS}<a class="button" href={link('stacks')}>Show all {stacks.length} stacks</a>{/if}
   </div>
   <div class="column half"><NodeMap usage={nodeUsage.data?.nodes} /><RecentEvents /></div>
 </div>

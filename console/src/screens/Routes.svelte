@@ -45,7 +45,7 @@
   title="Routes"
   rows={routes}
   empty="No routes. Add “x-skein.routes” to a service to share ports 80 and 443."
-  command="skein apply -f compose.yaml"
+  command="skein compose up -d"
   columns={[
     { title: 'Host and path', cell: ({ route }) => mono(`${route.host || '*'}${route.path}`) },
     { title: 'Service', cell: ({ service }) => linkTo('services', serviceName(service)) },

@@ -21,7 +21,7 @@
   title="Services"
   rows={cluster.services.filter((service) => !isJob(service))}
   empty="Nothing is deployed yet."
-  command="skein stack deploy -c compose.yaml shop"
+  command="skein compose up -d"
   columns={[
     { title: 'Name', cell: (row) => linkTo('services', serviceName(row)) },
     { title: 'State', cell: serviceState },

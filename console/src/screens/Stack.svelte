@@ -38,7 +38,7 @@
   note={services.length > 0
     ? `Stack with ${count(services.length, 'service')}`
     : 'This stack does not exist. It may have been removed.'}
-  trail={[{ text: 'Services', href: link('services') }]}
+  trail={[{ text: 'Stacks', href: link('stacks') }]}
 >
   {#if deployments.length > 0}<EditButton stack={id} label="Edit" />{/if}
   <Actions

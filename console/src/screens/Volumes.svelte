@@ -64,7 +64,7 @@
   source={volumes}
   rows={volumes.data?.volumes}
   empty="No volumes. Add “volumes” to a service."
-  command="skein apply -f compose.yaml"
+  command="skein compose up -d"
   columns={[
     { title: 'Name', cell: (row) => row.name },
     { title: 'Node', cell: (row) => linkTo('nodes', row.node) },

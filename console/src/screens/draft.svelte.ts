@@ -1,5 +1,5 @@
 // The input of the Deploy screen. It survives navigation, but only in memory, because it may contain secrets.
-import type { Upload } from '../actions/deploy';
+import type { StackPlan, Upload } from '../actions/deploy';
 import { quote, skein, sortedBy } from '../model/format';
 
 class Draft {
@@ -42,22 +42,23 @@ class Draft {
     };
   }
 
-  command(stack: string): string {
+  command({ stack, isProject }: StackPlan): string {
     const { variables, composeFiles } = this.upload();
     const environment = Object.entries(variables)
       .map(([name, value]) => `${name}=${quote(value)} `)
       .join('');
+    const files = composeFiles.flatMap((file) => [isProject ? '-f' : '-c', file]);
+    const options = [
+      ...(this.prune ? [isProject ? '--remove-orphans' : '--prune'] : []),
+      ...(this.rollbackOnFailure ? ['--rollback-on-failure'] : []),
+      // `skein compose up` takes no message.
+      ...(this.message && !isProject ? [`--message=${this.message}`] : []),
+    ];
     return (
       environment +
-      skein(
-        'apply',
-        ...composeFiles.flatMap((file) => ['-f', file]),
-        '--name',
-        stack,
-        ...(this.prune ? ['--prune'] : []),
-        ...(this.rollbackOnFailure ? ['--rollback-on-failure'] : []),
-        ...(this.message ? [`--message=${this.message}`] : []),
-      )
+      (isProject
+        ? skein('compose', '-p', stack, ...files, 'up', '-d', ...options)
+        : skein('stack', 'deploy', ...files, ...options, stack))
     );
   }
 

@@ -56,7 +56,7 @@
   const local: Entry[] = [
     ...allowedScreens().map(({ title, contents = '', icon, path }): Entry => [title, contents, icon, link(path)]),
     ...named('Stack', 'stack', services.map(stackOf), (name) => link('stacks', name)),
-    ...named('Service', 'stack', services.map(serviceName), (name) => link('services', name)),
+    ...named('Service', 'service', services.map(serviceName), (name) => link('services', name)),
     ...named('Node', 'node', nodes.map(nodeName), (name) => link('nodes', name)),
     ...actions.map((action): Entry => [`${action.label} ${action.subject}`, 'Action', 'arrow', action]),
     ...named('Logs', 'logs', services.map(serviceName), (name) => link('services', name, { tab: 'logs' })),

@@ -14,7 +14,6 @@
   let open = $state(false);
   const firing = $derived(cluster.alerts.filter(needsAttention).length);
   const user = $derived(session.caller?.user);
-  const current = $derived(route.screen === 'stacks' ? 'services' : route.screen);
 </script>
 
 <header class={{ open }}>
@@ -38,7 +37,7 @@
       <a
         class="row"
         href={link(path)}
-        aria-current={current === path ? 'page' : undefined}
+        aria-current={route.screen === path ? 'page' : undefined}
         onclick={() => (open = false)}
       >
         <Icon name={icon} /><span class="grow">{title}</span>{#if path === 'alerts' && firing > 0}<span

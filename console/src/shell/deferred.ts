@@ -16,6 +16,7 @@ export { default as Service } from '../screens/Service.svelte';
 export { default as Services } from '../screens/Services.svelte';
 export { default as Sizes } from '../screens/Sizes.svelte';
 export { default as Stack } from '../screens/Stack.svelte';
+export { default as Stacks } from '../screens/Stacks.svelte';
 export { default as Timeline } from '../screens/Timeline.svelte';
 export { default as Users } from '../screens/Users.svelte';
 export { default as Volumes } from '../screens/Volumes.svelte';

@@ -9,6 +9,7 @@
     idle: `${CIRCLE}M5.5 8h5`,
     overview: 'M2.5 2.5h4v6h-4zm7 0h4v3h-4zm0 6h4v5h-4zm-7 3h4v2h-4z',
     stack: 'M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3',
+    service: 'M5.5 5.5h8v8h-8zM2.5 10.5v-8h8',
     instance: 'M8 1.8l5.5 3v6.4l-5.5 3-5.5-3V4.8zM2.5 4.8L8 8l5.5-3.2M8 8v6',
     size: 'M9.5 2.5h4v4m0-4L9 7M2.5 9.5v4h4m-4 0L7 9',
     timeline: 'M1.5 8h3l2-5 3 10 2-5h3',

@@ -2,7 +2,7 @@
 <script lang="ts">
   import { StackService } from '$proto/stack_pb';
   import { query } from '../api/query.svelte';
-  import { compareSpecs, currentSpecs, deployedSpecs } from '../model/deployment';
+  import { compareSpecs, currentSpecs, deployedSpecs, projectPaths } from '../model/deployment';
   import Diff from '../ui/Diff.svelte';
 
   const { stack, from, to }: { stack: string; from: bigint; to?: bigint } = $props();
@@ -13,7 +13,7 @@
 </script>
 
 {#if first.data && after}
-  {#each compareSpecs(deployedSpecs(first.data), after) as { name, result, changes } (name)}
+  {#each compareSpecs(deployedSpecs(first.data), after, projectPaths(first.data, second.data)) as { name, result, changes } (name)}
     <div class="row"><strong class="grow">{name}</strong><span class="tag">{result}</span></div>
     <Diff {changes} />
   {:else}<p class="muted">No differences.</p>{/each}
