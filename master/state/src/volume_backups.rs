@@ -21,6 +21,9 @@ pub struct ReplicaBackups {
     /// When the latest backup that the replica's data descends from started. `None` = its volumes are new, so they must
     /// not supersede existing backups.
     pub last: Option<Timestamp>,
+    /// Backups exist, but the volumes were rolled back or deleted outside Skein since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub diverged: bool,
     /// The failures since then.
     pub failure: Option<BackupFailure>,
     /// The restores that failed since then.
@@ -37,6 +40,10 @@ pub struct ReplicaBackups {
 }
 
 impl ReplicaBackups {
+    pub(crate) const fn diverge(&mut self) {
+        self.diverged |= self.last.take().is_some();
+    }
+
     /// Whether the replica lacks data that a restore has yet to bring. A backup of it would be worthless.
     #[must_use]
     pub const fn lacks_data(&self) -> bool {

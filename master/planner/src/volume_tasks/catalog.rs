@@ -78,7 +78,8 @@ pub fn choose<'a>(
 #[must_use]
 pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapshot]) -> Option<String> {
     let (service, slot) = replica;
-    if state.backups_of(service, slot).last.is_some() {
+    let known = state.backups_of(service, slot);
+    if known.last.is_some() {
         return None;
     }
     let own = snapshots.iter().filter(|one| one.is_of_replica(state, replica));
@@ -88,8 +89,8 @@ pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapsh
     let node = state.data_node(service, slot).filter(|node| state.node_name(*node) == latest.node);
     let mut there = state.instances_in(service, slot).filter(|one| node.is_some() && one.node == node);
     let mut records = state.data_records(state.service(service)?, slot).iter();
-    let was_recreated =
-        records.any(|record| Some(record.node) == node && record.recreated_at > Some(latest.created_at));
+    let was_recreated = known.diverged
+        || records.any(|record| Some(record.node) == node && record.recreated_at > Some(latest.created_at));
     let was_running = has_true_date(latest) && there.any(|one| one.created_at < latest.created_at);
     if latest.is_local(state) && !was_recreated && was_running {
         return None;

@@ -61,7 +61,8 @@ fn sole_copies_with_backups(state: &ClusterState, node: NodeId) -> Vec<Replica> 
                 && host.is_some_and(|host| host.liveness == Liveness::Ready)
                 && !state.lacks_data(service.id, one.slot)
         };
-        (service.spec.backup.is_some() || state.backups_of(service.id, *slot).last.is_some())
+        let known = state.backups_of(service.id, *slot);
+        (service.spec.backup.is_some() || known.last.is_some() || known.diverged)
             && !state.instances_of(service.id).any(is_other_copy)
     };
     let volumes = |(service, slot): &Replica| state.volume_names(service, *slot);
@@ -177,9 +178,11 @@ pub(super) fn suspend_backups(step: &mut ApplyContext<'_>, node: NodeId) {
     let mut replicas = replicas_with_data(step.state, node);
     replicas.extend(global_services_with_data(step.state).map(|service| (service.clone(), Slot::Node(node))));
     for (service, slot) in replicas {
-        let known = step.state.backups_of(service.id, slot);
-        put(step, service.id, slot, ReplicaBackups { last: None, ..known });
+        let mut known = step.state.backups_of(service.id, slot);
+        known.diverge();
+        put(step, service.id, slot, known);
     }
+    step.state.diverge_volumes(node, |_| true);
     // Otherwise an instance that is older than a backup would prove that its data descends from it.
     let recreated_at = Some(step.state.time);
     step.state

@@ -50,7 +50,7 @@ fn follow(
     Ok(match change {
         VolumeChange::BackedUp { at } => {
             let last = known.last.max(Some(step.state.plausible_time(*at)));
-            ReplicaBackups { last, failure: None, failed_restore: None, ..known }
+            ReplicaBackups { last, diverged: false, failure: None, failed_restore: None, ..known }
         }
         VolumeChange::BackupFailed { reason } => {
             let message = format!("failed to back up the volumes of {name}: {reason}");

@@ -30,13 +30,16 @@ pub struct VolumeRecord {
     pub former_copies: BTreeSet<NodeId>,
     /// The service's latest backup that this data descends from.
     pub last: Option<Timestamp>,
+    /// See [`ReplicaBackups::diverged`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub diverged: bool,
     /// A restore may have replaced only part of the data.
     pub incomplete: bool,
 }
 
 impl VolumeRecord {
     fn lose_data(&mut self) {
-        (self.home, self.last, self.incomplete) = (None, None, false);
+        (self.home, self.last, self.diverged, self.incomplete) = (None, None, false, false);
     }
 
     fn move_to(&mut self, node: NodeId) {
@@ -107,6 +110,7 @@ impl ClusterState {
             home,
             former_copies: known.former_copies.clone(),
             last: known.last,
+            diverged: known.diverged,
             incomplete: known.lacks_data() || is_written || is_loaded,
         };
         self.volume_names(service, slot).into_iter().map(record).collect()
@@ -206,6 +210,7 @@ impl ClusterState {
             let last =
                 |name: &String| own().filter(|one| one.volume == *name).filter_map(|one| one.last).max();
             known.last = volumes.iter().map(last).min().flatten();
+            known.diverged = known.last.is_none() && own().any(|one| one.diverged);
             known.incomplete = found.iter().any(|(record, _)| record.incomplete);
             // A dump is loaded by a running container, which `incomplete` keeps from receiving traffic.
             if known.incomplete && !self.saved_volumes(service, slot, node).is_empty() {
@@ -233,6 +238,27 @@ impl ClusterState {
                 |one: &VolumeRecord| one.replica_slot() == Some(slot) && names.contains(&one.volume);
             self.change_retained(|one| is_same(one) && one.home == from, |one| one.move_to(node));
         }
+    }
+
+    /// The selected volumes of the node no longer descend from their backups. That also concerns the services that only
+    /// read them, and those that are removed.
+    pub(crate) fn diverge_volumes(&mut self, node: NodeId, is_selected: impl Fn(&String) -> bool) {
+        let is_recorded = |volume: &String| {
+            self.data.values().flatten().any(|record| record.node == node && record.source == *volume)
+        };
+        let is_affected = |(id, slot): &(ServiceId, Slot)| {
+            let volumes = self.service(*id).map(|service| self.volume_names(service, *slot));
+            volumes.iter().flatten().filter(|volume| is_selected(volume)).any(|volume| {
+                self.data_node(*id, *slot).map_or_else(|| is_recorded(volume), |own| own == node)
+            })
+        };
+        for replica in Vec::from_iter(self.backups.keys().copied().filter(is_affected)) {
+            self.backups.get_mut(&replica).into_iter().for_each(|known| Arc::make_mut(known).diverge());
+        }
+        self.change_retained(
+            |one| one.home == Some(node) && is_selected(&one.volume),
+            |one| one.diverged |= one.last.take().is_some(),
+        );
     }
 
     pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
@@ -276,7 +302,8 @@ impl ClusterState {
                 if successor.is_some() {
                     (one.home, one.last) = (successor, None);
                 } else {
-                    one.former_copies.extend(one.last.map(|_| node).filter(|_| one.slot > 0));
+                    let has_backups = one.last.is_some() || one.diverged;
+                    one.former_copies.extend((has_backups && one.slot > 0).then_some(node));
                     one.lose_data();
                 }
             },
