@@ -6,7 +6,10 @@
 //!
 //! See `node_data` in `master/state` for where data is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use skein_common::{
     NodeId, Resources, ServiceId, Timestamp,
@@ -17,7 +20,7 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataNeed, Service},
+    state::{DataKind, DataNeed, DataRecord, Service},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -52,20 +55,47 @@ impl<'a> Replica<'a> {
         {
             return Some(DataPin { node, until: None });
         }
-        self.pin_to_latest_data(generation, now).or_else(|| self.pin_in_project(planned, now))
+        self.pin_to_moved_data(generation, now)
+            .or_else(|| self.pin_to_latest_data(generation, now))
+            .or_else(|| self.pin_in_project(planned, now))
+    }
+
+    /// The node on which a partner has continued with all of this replica's data, since the replica last started.
+    fn pin_to_moved_data(self, generation: Generation, now: Timestamp) -> Option<DataPin> {
+        let Self { state, service, slot } = self;
+        let own = state.latest_data(service, generation, slot)?;
+        let records = state.data_records(service, slot).iter();
+        let records = records.filter(|one| one.node == own.node && one.instance == own.instance);
+        let partners = self.partners().filter(|_| slot == FIRST || keeps_replicas_together(&service.spec));
+        partners.filter(|other| !conflict(&service.spec, &other.spec)).find_map(|other| {
+            let latest = state.latest_data(other, other.generation, FIRST)?;
+            let has_left = |record: &DataRecord| {
+                let mut earlier = state.data_records(other, FIRST).iter();
+                earlier.any(|old| old.node == own.node && Path::new(&record.source).starts_with(&old.source))
+            };
+            let has_moved =
+                latest.node != own.node && latest.instance > own.instance && records.clone().all(has_left);
+            let pin =
+                Self { state, service: other, slot: FIRST }.pin_to_latest_data(other.generation, now)?;
+            (has_moved && state.node(pin.node)?.suits(&service.spec)).then_some(pin)
+        })
     }
 
     fn pin_to_latest_data(self, generation: Generation, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation)?;
         let node = state.node(state.latest_data(service, generation, slot)?.node)?;
+        let is_stale = state.former_copies(service.id, slot).contains(&node.id);
+        self.pin_while_available(node, now).filter(|_| node.suits(spec) && !is_stale)
+    }
+
+    fn pin_while_available(self, node: &Node, now: Timestamp) -> Option<DataPin> {
         let until =
-            (node.liveness == Liveness::Down).then(|| node.liveness_at + service.spec.failover_after());
+            (node.liveness == Liveness::Down).then(|| node.liveness_at + self.service.spec.failover_after());
         let until = until.map(|until| until.max(node.expected_back_by().unwrap_or_default()));
         let is_available = (node.availability != Availability::Drained || node.is_drained_for_reboot())
             && until.is_none_or(|until| now < until);
-        let is_stale = state.former_copies(service.id, slot).contains(&node.id);
-        (is_available && node.suits(spec) && !is_stale).then_some(DataPin { node: node.id, until })
+        is_available.then_some(DataPin { node: node.id, until })
     }
 
     /// Where the replica's data binds it.
@@ -138,9 +168,8 @@ impl<'a> Replica<'a> {
             })
         };
         nodes
-            .filter(|node| node.liveness != Liveness::Down && node.availability != Availability::Drained)
             .filter(move |node| has_path(node.id))
-            .map(|node| DataPin { node: node.id, until: None })
+            .filter_map(move |node| self.pin_while_available(node, now))
     }
 
     /// The other services of the project that have data, if this one has.
@@ -165,7 +194,7 @@ impl<'a> Replica<'a> {
         let (group, volumes) = (self.group(), state.volume_names(service, slot));
         let node_of =
             |other: &&Service| state.data_node(other.id, slot).or(planned.get(&(other.id, slot)).copied());
-        let mut excluded = state.former_copies(service.id, slot);
+        let mut excluded = state.stale_copies(service, slot);
         excluded
             .extend(group.iter().filter(|other| conflict(&service.spec, &other.spec)).filter_map(node_of));
         let homes = self.sharers().filter_map(|other| state.home(other.id, slot));
@@ -194,7 +223,7 @@ impl<'a> Replica<'a> {
         let wanted =
             specs().fold(Resources::ZERO, |sum, spec| sum.saturating_add(spec.resources.reservation));
         let free = |node: &Node| node.allocatable().saturating_sub(state.reserved(node.id));
-        let stale = state.former_copies(self.service.id, self.slot);
+        let stale = state.stale_copies(self.service, self.slot);
         let (suitable, others): (Vec<_>, Vec<_>) = state
             .nodes()
             .filter(|node| node.takes_instances())

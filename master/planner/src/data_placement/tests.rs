@@ -1,5 +1,7 @@
 //! Replicas stay with their data. `tests/tests/e2e/data.rs` checks the manual's table on machines.
 
+mod copies;
+
 use std::{sync::Arc, time::Duration};
 
 use skein_common::{

@@ -1,16 +1,16 @@
 //! Records where replicas store data, and warns when a replica starts without its data.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     Revision,
     event::EventSeverity,
     instance::{Instance, Slot},
-    service::{ANONYMOUS_RETENTION, ServiceSpec},
+    service::{ANONYMOUS_RETENTION, ServiceSpec, sources_overlap},
 };
 
 use super::ApplyContext;
-use crate::state::{DataKind, DataRecord};
+use crate::state::{ClusterState, DataKind, DataRecord};
 
 /// Records the data of an instance whose container may have run.
 pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
@@ -109,6 +109,9 @@ fn detect_deletion(step: &mut ApplyContext<'_>, instance: &Instance, new: &mut D
     new.recreated_at = Some(step.state.time);
     let renew = |old| Some(DataRecord { origin: new.origin.clone(), recreated_at: new.recreated_at, ..old });
     step.state.change_data(|_, old| is_same(old, new), renew);
+    if step.state.guards_data() {
+        step.state.diverge_volumes(new.node, |volume| *volume == new.source);
+    }
     for user in step.state.volume_users(new.node).remove(&new.source).unwrap_or_default() {
         step.state.backups.get_mut(&user).into_iter().for_each(|backups| Arc::make_mut(backups).last = None);
     }
@@ -196,7 +199,26 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
             "{name} starts without its data in {target}, which remains in {kind} {source} on {node}{duration}"
         ));
     }
+    if messages.is_empty() {
+        messages.extend(shared_paths_left_behind(step.state, instance));
+    }
     for message in messages {
         step.instance_event(EventSeverity::Warning, "DataLeftBehind", instance, message);
     }
+}
+
+/// The host paths that another service of the instance's project has written last, on another node.
+fn shared_paths_left_behind(state: &ClusterState, instance: &Instance) -> Vec<String> {
+    let spec = state.spec_of(instance).filter(|spec| spec.is_in_project() && !spec.mode.is_per_node());
+    let paths: BTreeSet<_> = spec.iter().flat_map(|spec| spec.data_group()).collect();
+    let describe = |path: &str| {
+        let records = state.data.iter().filter(|((_, slot), _)| *slot > 0).flat_map(|(_, records)| records);
+        let written =
+            records.filter(|one| one.kind == DataKind::BindMount && sources_overlap(path, &one.source));
+        let is_here = |one: &DataRecord| Some(one.node) == instance.node;
+        let latest = written.max_by_key(|one| (one.instance, one.used_at)).filter(|one| !is_here(one))?;
+        let (name, node) = (state.instance_name(instance), state.node_name(latest.node));
+        Some(format!("{name} starts without the data that remains in bind mount {} on {node}", latest.source))
+    };
+    paths.into_iter().filter_map(describe).collect()
 }

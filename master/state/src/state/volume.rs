@@ -94,6 +94,24 @@ impl ClusterState {
         known.map(|known| known.former_copies.clone()).unwrap_or_default()
     }
 
+    /// The nodes on which a replica would find a stale copy of its volumes, whichever replica has left it there.
+    #[must_use]
+    pub fn stale_copies(&self, service: &Service, slot: Slot) -> BTreeSet<NodeId> {
+        let own = if service.spec.mode.is_per_node() { Vec::new() } else { self.volume_names(service, slot) };
+        let moved =
+            self.backups.iter().filter(|(_, known)| !own.is_empty() && !known.former_copies.is_empty());
+        let sharers = moved.filter(|((id, slot), _)| {
+            self.service(*id)
+                .is_some_and(|other| self.volume_names(other, *slot).iter().any(|name| own.contains(name)))
+        });
+        // Earlier versions have placed replicas on such copies.
+        let is_unused = |node: &NodeId| {
+            self.node(*node).is_some() && self.volume_users(*node).keys().all(|name| !own.contains(name))
+        };
+        let nodes: BTreeSet<_> = sharers.flat_map(|(_, known)| known.former_copies.iter().copied()).collect();
+        nodes.into_iter().filter(is_unused).chain(self.former_copies(service.id, slot)).collect()
+    }
+
     /// The slots with a stale copy on this node, each with the names of its volumes.
     #[must_use]
     pub fn former_copies_on(&self, node: NodeId) -> Vec<(ServiceId, Slot, Vec<String>)> {

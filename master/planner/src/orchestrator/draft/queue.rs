@@ -14,7 +14,7 @@ use skein_common::{
     InstanceId, NodeId, Revision, ServiceId, Timestamp,
     cause::recorded::PREEMPTED,
     instance::{DesiredState, Instance, Slot},
-    service::{ConcurrencyPolicy, Generation, ServiceMode, ServiceSpec},
+    service::{ConcurrencyPolicy, Generation, ServiceMode, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
     command::{PendingExplanation, Placement},
@@ -97,8 +97,8 @@ impl QueuedInstance {
             Slot::Number(_) => home,
             Slot::Node(node) => Some(node),
         };
-        let former_copies =
-            if follows { state.former_copies(self.service, self.slot) } else { BTreeSet::new() };
+        let service = state.service(self.service).filter(|_| follows);
+        let former_copies = service.map(|one| state.stale_copies(one, self.slot)).unwrap_or_default();
         let others = state.instances_in(self.service, self.slot).filter(|other| other.has_failed());
         let mut failed: Vec<_> =
             others.filter(|other| now.since(other.observed.at) < BACKOFF_TRUST).collect();
@@ -268,9 +268,15 @@ impl<'a> PlanDraft<'a> {
             self.explain(waiting, &cause.to_string());
             return false;
         }
+        // After a scale-down, the predecessor of the only replica can have any number.
+        let others = run
+            .filter(|run| run.spec.replicas() == Some(1) && run.spec.update.order == UpdateOrder::StopFirst);
+        let others =
+            others.into_iter().flat_map(|run| self.state.instances_of(run.id)).filter(|one| !one.is_live());
         let vacating = self
             .state
             .instances_in(waiting.service, waiting.slot)
+            .chain(others)
             .filter(|other| other.id != waiting.instance && Some(other.id) != beside)
             .any(|other| other.occupies().is_some() && !self.is_instance_lost(other));
         if vacating {

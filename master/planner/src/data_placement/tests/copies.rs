@@ -1,0 +1,119 @@
+//! Replicas do not continue with an outdated copy of their data, or without it, unnoticed.
+
+use skein_master_state::command::RecoveryCommand;
+
+use super::*;
+
+fn change_volumes(cluster: &mut Cluster, service: ServiceId, change: VolumeChange) {
+    cluster.accept(CommandKind::Volumes(VolumeCommand { service, slot: FIRST, change }));
+}
+
+fn back_up(cluster: &mut Cluster, service: ServiceId) {
+    change_volumes(cluster, service, VolumeChange::BackedUp { at: cluster.now });
+}
+
+fn roll_back(cluster: &mut Cluster, node: NodeId) {
+    let drawn_from = cluster.state.node(node).unwrap().modified_revision;
+    cluster.accept(CommandKind::Recovery(RecoveryCommand::ResetIncarnation { node, drawn_from }));
+}
+
+fn reader_of(path: &str) -> ServiceSpec {
+    let mut reader = project("proxy", &[]);
+    reader.labels.insert(DATA_GROUP_LABEL.to_owned(), path.to_owned());
+    reader
+}
+
+#[test]
+fn backups_of_a_rolled_back_or_deleted_volume_still_hold_its_replica_when_the_node_is_removed() {
+    for is_deleted in [false, true] {
+        let (mut cluster, db, node) = running(&["data"]);
+        report_volume(&mut cluster, db.service, false, "a.1");
+        back_up(&mut cluster, db.service);
+        if is_deleted {
+            report_volume(&mut cluster, db.service, false, "b.1");
+        } else {
+            roll_back(&mut cluster, node);
+        }
+        assert_eq!(cluster.state.backups_of(db.service, FIRST).last, None);
+        cluster.accept(CommandKind::DeleteNode { id: node, expected: None, force: true });
+        assert_eq!(node_of(&mut cluster, db.service), None);
+    }
+}
+
+#[test]
+fn a_rollback_of_the_node_suspends_the_backups_of_a_removed_service() {
+    let (mut cluster, db, node) = running(&["data"]);
+    back_up(&mut cluster, db.service);
+    remove(&mut cluster, db.service);
+    roll_back(&mut cluster, node);
+    let again = cluster.create(mounting("db", &["data"]));
+    assert_eq!(node_of(&mut cluster, again), Some(node));
+    let known = cluster.state.backups_of(again, FIRST);
+    assert_eq!((known.last, known.diverged), (None, true));
+    back_up(&mut cluster, again);
+    assert!(!cluster.state.backups_of(again, FIRST).diverged);
+}
+
+#[test]
+fn a_rollback_of_the_node_suspends_the_backups_of_a_service_that_only_reads_project_files() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let mut spec = project("web", &["shop_project.media"]);
+    spec.container.mounts[0].options.files = Some(String::new());
+    let web = cluster.create(spec);
+    let node = node_of(&mut cluster, web).unwrap();
+    assert_eq!(cluster.state.home(web, FIRST), None);
+    back_up(&mut cluster, web);
+    roll_back(&mut cluster, node);
+    assert_eq!(cluster.state.backups_of(web, FIRST).last, None);
+}
+
+#[test]
+fn no_replica_starts_on_the_stale_copy_of_another() {
+    let (mut cluster, db, old) = running(&["data"]);
+    let node = cluster.state.nodes().map(|node| node.id).find(|id| *id != old).unwrap();
+    let (backup, volumes, problem) = ("b".to_owned(), vec!["data".to_owned()], String::new());
+    let cause = StopCause::Restore { backup, volumes, node, lost: None, problem };
+    for change in [VolumeChange::Stop { cause }, VolumeChange::Release { home: Some(node) }] {
+        change_volumes(&mut cluster, db.service, change);
+        cluster.settle();
+    }
+    cluster.scale(db.service, 3);
+    cluster.settle();
+    let nodes: Vec<_> = cluster.live(db.service).iter().filter_map(|one| one.node).collect();
+    assert!(nodes.len() == 3 && !nodes.contains(&old), "{:?}", cluster.describe_instances(db.service));
+}
+
+#[test]
+fn a_stopped_service_follows_the_partner_that_has_moved_with_all_of_its_data() {
+    for (sources, follows) in [(&["/srv"][..], true), (&["/srv", "/own"], false)] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        let [worker, tools] =
+            [project("worker", &["/srv"]), project("tools", sources)].map(|one| cluster.create(one));
+        let old = node_of(&mut cluster, tools).unwrap();
+        cluster.scale(tools, 0);
+        for availability in [Availability::Drained, Availability::Active] {
+            cluster.set_availability(old, availability);
+            cluster.settle();
+        }
+        let new = node_of(&mut cluster, worker).filter(|new| *new != old).unwrap();
+        cluster.scale(tools, 1);
+        assert_eq!(node_of(&mut cluster, tools), Some(if follows { new } else { old }));
+    }
+}
+
+#[test]
+fn a_reader_waits_for_the_node_of_a_removed_writer_and_leaves_with_a_warning() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let worker = cluster.create(project("shop_worker", &["/srv"]));
+    let node = node_of(&mut cluster, worker).unwrap();
+    let reader = cluster.create(reader_of("/srv"));
+    remove(&mut cluster, worker);
+    cluster.judge(node, Liveness::Down);
+    cluster.settle();
+    let is_elsewhere =
+        |cluster: &Cluster| cluster.live(reader).iter().any(|one| one.node.is_some_and(|id| id != node));
+    assert_eq!((is_elsewhere(&cluster), events(&cluster, "DataLeftBehind")), (false, 0));
+    cluster.pass(Duration::from_mins(2));
+    cluster.settle();
+    assert_eq!((is_elsewhere(&cluster), events(&cluster, "DataLeftBehind")), (true, 1));
+}
