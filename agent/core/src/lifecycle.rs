@@ -310,6 +310,8 @@ fn shut_down(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Lif
 /// Returns how the current attempt terminated, if it has. The exit code is added to a cause that is already known.
 fn has_ended(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Option<AttemptTermination> {
     let known = record.ending.take();
+    let runs_once =
+        matches!(situation.goal, InstanceGoal::Run(own) if own.restart.condition == RestartCondition::None);
     match current(record, situation).map(|container| &container.status) {
         Some(ContainerStatus::Running { .. }) => {
             record.ending = known;
@@ -334,6 +336,10 @@ fn has_ended(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Opt
         None if record.has_begun() => Some(known.unwrap_or_else(|| {
             AttemptTermination::failed("the container was removed from outside Skein".to_owned())
         })),
+        // Only the masters remember this attempt, as after a return to a snapshot.
+        None if record.was_ready() && runs_once => {
+            Some(AttemptTermination::failed("the node has lost the container".to_owned()))
+        }
         None => known,
     }
 }

@@ -319,3 +319,17 @@ fn fenced_instance_that_outlived_the_agent_restarts_without_a_master() {
     world.exit(1, 1);
     assert!(starts_within_an_hour(&mut world));
 }
+
+#[test]
+fn a_command_that_only_the_masters_remember_does_not_run_again() {
+    for (was_ready, expected) in [(true, InstancePhase::Failed), (false, InstancePhase::Ready)] {
+        let mut world = TestNode::default();
+        let known = ReportedFacts { was_ready, ..ReportedFacts::default() };
+        world.set(vec![Assignment {
+            known,
+            ..assignment(1, DesiredState::Run, policy(RestartCondition::None))
+        }]);
+        world.settle();
+        assert_eq!(world.progress(1), (1, expected));
+    }
+}
