@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::{
     ServiceId, Timestamp,
-    instance::{Instance, InstanceCause},
+    instance::{DesiredState, Instance, InstanceCause, InstancePhase},
     service::{JobPhase, rollout::Rollout},
 };
 use skein_master_state::{
@@ -61,7 +61,8 @@ pub fn progress<'a>(
     now: Timestamp,
 ) -> impl Iterator<Item = ServiceProgress> + 'a {
     let declared = deployment.declared().map(move |one| of_declared(state, deployment, one, now));
-    declared.chain(deployment.pruned.iter().map(|(id, name)| of_pruned(state, *id, name)))
+    declared
+        .chain(deployment.pruned.iter().map(move |(id, name)| of_pruned(state, deployment, *id, name, now)))
 }
 
 impl ServiceProgress {
@@ -82,11 +83,24 @@ impl ServiceProgress {
     }
 }
 
-fn of_pruned(state: &ClusterState, id: ServiceId, name: &str) -> ServiceProgress {
+fn of_pruned(
+    state: &ClusterState,
+    deployment: &Deployment,
+    id: ServiceId,
+    name: &str,
+    now: Timestamp,
+) -> ServiceProgress {
     let Some(service) = state.service(id).filter(|service| service.deleting) else {
         return ServiceProgress::done(id, name, "removed".to_owned());
     };
     let summary = summary::summary(state, service, &readiness::readiness(state, service));
+    if let Some(message) = overdue_stop(state, deployment, service, now) {
+        return ServiceProgress::done(id, name, summary).because(
+            ProgressState::Failed,
+            "InstancesFailed",
+            message,
+        );
+    }
     let is_held = state.is_held_for_handover(id) || state.recovery().is_some();
     let waits = if is_held { ProgressState::Waiting } else { ProgressState::Converging };
     ServiceProgress::done(id, name, summary.clone()).because(waits, ObstacleCause::Deleting.name(), summary)
@@ -211,6 +225,25 @@ fn has_missed_deadline(
         && now.since(changes.fold(deployment.created_at, Ord::max)) >= deadline
 }
 
+/// Describes a container that still runs a progress deadline after its grace period has ended.
+fn overdue_stop(
+    state: &ClusterState,
+    deployment: &Deployment,
+    service: &Service,
+    now: Timestamp,
+) -> Option<String> {
+    let deadline = Some(service.spec.update.progress_deadline).filter(|deadline| !deadline.is_zero())?;
+    let unwanted = state.instances_of(service.id).filter(|one| one.desired > DesiredState::Run);
+    unwanted.filter(|one| one.occupies().is_some() && !state.is_out_of_reach(one)).find_map(|one| {
+        let mut steps = one.history.iter().filter(|step| step.desired > DesiredState::Run);
+        let since = steps.find(|step| step.progress.phase == InstancePhase::Stopping)?.at;
+        let limit = deadline.saturating_add(state.spec_of(one)?.container.stop_grace);
+        let (name, node) = (state.instance_name(one), state.node_name(one.node?));
+        (now.since(since.max(deployment.created_at)) >= limit)
+            .then(|| format!("{name} has not stopped for {} s: check Docker on {node}", limit.as_secs()))
+    })
+}
+
 fn of_ready(
     state: &ClusterState,
     deployment: &Deployment,
@@ -221,6 +254,8 @@ fn of_ready(
     let period = monitor(deployment, service);
     let (progress, cause) = if state.is_held_for_handover(service.id) {
         (ProgressState::Waiting, "HandingOver")
+    } else if let Some(message) = overdue_stop(state, deployment, service, now) {
+        return done.because(ProgressState::Failed, "InstancesFailed", message);
     } else if summary::stopping(state, service) > 0 {
         (ProgressState::Converging, "InstancesStopping")
     } else if readiness::ready_since(state, service).is_some_and(|since| now.since(since) < period) {

@@ -33,9 +33,9 @@ pub(super) fn has_no_room(
     slots: &ServiceSlots<'_>,
     pending: &InstanceWithNode<'_>,
 ) -> bool {
-    if !slots.service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
+    let Some(rollout) = slots.service.rollout.as_ref().filter(|rollout| rollout.is_in_progress()) else {
         return false;
-    }
+    };
     // It has waited for its dependencies, and has not been offered a node yet.
     if slots.service.waits && pending.generation == slots.service.generation {
         return false;
@@ -47,7 +47,9 @@ pub(super) fn has_no_room(
     }
     let ended = others().filter_map(|other| other.history.iter().last()).map(|last| last.at).max();
     let waits_since = pending.created_at.max(pending.not_before).max(ended.unwrap_or_default());
-    let due = waits_since + PATIENCE;
+    // The release from that wait changes the rollout.
+    let released_at = (pending.generation == rollout.generation).then_some(rollout.changed_at);
+    let due = waits_since.max(released_at.unwrap_or_default()) + PATIENCE;
     if due > draft.now {
         draft.wake(due);
     }

@@ -3,10 +3,10 @@
 //! Invariant: a rollout belongs to one generation of its service. A rollback creates a new generation with an earlier
 //! spec and the current replica count, so generations only increase.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
-    Revision, ServiceId,
+    NodeId, Revision, ServiceId,
     cause::recorded::PAUSED_BY_USER,
     cluster::NetworkMode,
     event::EventSeverity,
@@ -218,4 +218,18 @@ fn decide(
         }
     };
     (severity, event, Rollout { phase, reason, ..rollout })
+}
+
+/// A rollout cannot replace an instance that is bound to an unavailable node, so that time is no lack of progress.
+pub(super) fn restart_deadlines(step: &mut ApplyContext<'_>, node: NodeId) {
+    let state = &*step.state;
+    let outdated =
+        state.instances_on(node).filter(|one| state.guards_data() && one.is_live() && !state.is_current(one));
+    for id in outdated.map(|one| one.service).collect::<BTreeSet<_>>() {
+        let Some(mut service) = step.state.service(id).map(|one| Service::clone(one)) else { continue };
+        if let Some(rollout) = service.rollout.as_mut().filter(|one| one.phase == RolloutPhase::Running) {
+            rollout.changed_at = step.state.time;
+            step.put_service(service);
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use skein_common::{
     ServiceId,
-    instance::assignment::AssignmentContent,
+    instance::{Slot, assignment::AssignmentContent},
     node::Liveness,
     service::{RestartCondition, Schedule},
 };
@@ -346,4 +346,44 @@ fn a_removed_project_keeps_its_digests_until_its_images_are_removed() {
         ..RemoveOptions::default()
     }));
     assert_eq!(test.cluster.state.removed_digest(STACK, "db"), None);
+}
+
+#[test]
+fn a_deployment_fails_if_a_surplus_or_pruned_container_does_not_stop() {
+    for next in [stack([sized("web", 1), sized("api", 1)]), stack([sized("api", 1)])] {
+        let mut test = Test::deployed(stack([sized("web", 2), sized("api", 1)]));
+        test.deploy(next).unwrap();
+        test.cluster.plan_out();
+        let unwanted: Vec<_> =
+            test.cluster.state.instances().filter(|one| !one.is_live()).map(|one| one.id).collect();
+        unwanted.into_iter().for_each(|id| test.cluster.report(id, InstancePhase::Stopping));
+        let mut verdict_after = |seconds| {
+            test.cluster.pass(Duration::from_secs(seconds));
+            test.judge.pass(&test.cluster.state, test.cluster.now, 0).pop().map(|draft| draft.verdict.result)
+        };
+        assert_eq!(verdict_after(605), None);
+        let result = verdict_after(10).unwrap();
+        assert!(
+            result.outcome == Failed && result.reason.contains("has not stopped for 610 s"),
+            "{result:?}"
+        );
+    }
+}
+
+#[test]
+fn the_only_replica_waits_for_a_predecessor_with_another_number() {
+    let mut test = Test::deployed(stack([sized("web", 2)]));
+    let web = test.service("web").id;
+    let first = test.cluster.live(web)[0].id;
+    test.cluster.report_crash(first, "exit code 1", Duration::ZERO);
+    test.cluster.scale(web, 1);
+    test.cluster.settle();
+    assert_eq!(test.cluster.live(web)[0].slot, Slot::Number(2));
+    for replicas in [0, 1] {
+        test.cluster.scale(web, replicas);
+        test.cluster.plan_out();
+    }
+    assert_eq!(test.cluster.describe_instances(web), ["web.1@nowhere Pending"]);
+    test.cluster.settle();
+    assert!(test.cluster.live(web)[0].is_ready());
 }

@@ -11,9 +11,12 @@ use skein_common::{
         rollout::RolloutPhase,
     },
 };
-use skein_master_state::{CommandKind, command::AgentInstanceReport, invariant};
+use skein_master_state::{CommandKind, FeatureLevel, command::AgentInstanceReport, invariant};
 
-use crate::testing::{Cluster, GIB, Planning, replicated, reserving, with_image};
+use crate::{
+    data_placement::tests::{cluster_at, mounting, node_of},
+    testing::{Cluster, GIB, Planning, replicated, reserving, with_image},
+};
 
 /// A service with one instance on each node.
 fn alone(replicas: u32) -> ServiceSpec {
@@ -84,6 +87,36 @@ fn a_new_slot_that_has_waited_for_a_dependency_is_not_stranded() {
     assert_eq!(ready(&cluster, service), (1, 0), "the only replica serves until the new one does");
     roll(&mut cluster, service, 60);
     assert_eq!(ready(&cluster, service), (2, 2));
+}
+
+#[test]
+fn the_wait_for_a_dependency_does_not_count_as_a_wait_for_capacity() {
+    let mut cluster = Cluster::new(1);
+    let service = cluster.create(alone(1));
+    cluster.settle();
+    let depends_on = vec![Dependency { service: "db".to_owned(), condition: DependencyCondition::Started }];
+    cluster.update(service, ServiceSpec { depends_on, ..with_image(alone(2), "skein-sample:2") });
+    cluster.settle();
+    cluster.pass(Duration::from_secs(30));
+    cluster.create(replicated("db", 0));
+    cluster.settle();
+    assert_eq!(ready(&cluster, service), (1, 0));
+    roll(&mut cluster, service, 60);
+    assert_eq!(ready(&cluster, service), (1, 1));
+}
+
+#[test]
+fn the_wait_for_a_withdrawn_node_does_not_count_toward_the_progress_deadline() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let service = cluster.create(mounting("db", &["data"]));
+    let id = node_of(&mut cluster, service).unwrap();
+    cluster.accept(CommandKind::WithdrawNode { id, cause: Some("its disk is full".to_owned()) });
+    cluster.update(service, with_image(mounting("db", &["data"]), "skein-sample:2"));
+    cluster.settle();
+    cluster.pass(Duration::from_hours(1));
+    cluster.accept(CommandKind::WithdrawNode { id, cause: None });
+    roll(&mut cluster, service, 60);
+    assert_eq!((phase(&cluster, service), ready(&cluster, service)), (Some(RolloutPhase::Completed), (1, 1)));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use skein_common::{NodeId, event::EventSeverity, node::Node};
 
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, rebalance},
+    apply::{ApplyCommandResult, ApplyContext, node},
     command::CommandOutcome,
 };
 
@@ -21,7 +21,7 @@ pub(crate) fn apply(step: &mut ApplyContext<'_>, id: NodeId, cause: Option<&str>
     } else {
         let message = format!("node {name} receives instances and traffic again");
         step.node_event(EventSeverity::Info, "NodeRestored", &node, message);
-        rebalance::on_node_available(step, id, "was restored");
+        node::on_available(step, id, "was restored");
     }
     Ok(CommandOutcome::Done)
 }
