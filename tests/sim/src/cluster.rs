@@ -97,6 +97,7 @@ const SKEW: u64 = 4_000;
 const CONVERGENCE_LIMIT: u64 = 40 * 60_000;
 /// The cluster must stay converged for this time.
 const STAYS: u64 = 30_000;
+const LATE_MACHINES: usize = 3;
 const TRACE_LINES: usize = 400;
 
 /// The settings of a run, besides its seed.
@@ -337,8 +338,15 @@ impl SimCluster {
         if !self.calm {
             self.heal();
         }
-        self.converge();
-        self.wait(STAYS);
+        // An overload takes a minute to be noticed, and may then need another machine.
+        for _ in 0..LATE_MACHINES {
+            self.converge();
+            let machines = self.nodes.len();
+            self.wait(STAYS);
+            if self.nodes.len() == machines || self.raft.state.overloaded_nodes().next().is_none() {
+                break;
+            }
+        }
         if let Some(blocker) = self.convergence_blocker() {
             self.fail(format!("the cluster does not stay converged: {blocker}"));
         }
@@ -449,7 +457,8 @@ impl SimCluster {
     fn violate(&mut self, promise: Promise, message: String) {
         if !self.violations.contains_key(&promise) && !self.has_failed() {
             self.narrate(&format!("VIOLATION of {promise:?}: {message}"));
-            let (story, trace) = (self.story.clone(), self.trace.clone().into());
+            let trace = self.trace.iter().cloned().chain(trace::format_state(&self.raft.state)).collect();
+            let story = self.story.clone();
             self.violations.insert(promise, Violation { message, story, trace });
         }
     }

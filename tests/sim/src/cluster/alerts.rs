@@ -2,12 +2,13 @@
 //!
 //! Invariant: outages and health are read from the simulated engines, never from the status that the rules use.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     ServiceId,
     alert::{Alert, NO_SEVERITY, SEVERITY},
-    service::ServiceMode,
+    instance::Instance,
+    service::{Generation, ServiceMode},
 };
 use skein_master_leader::controller::Signal;
 use skein_master_metrics::{
@@ -18,7 +19,7 @@ use skein_master_metrics::{
 use skein_master_planner::disruption::relief_blockers;
 use skein_master_state::state::Service;
 
-use super::{SimCluster, SimEvent, engine::is_seed, sizing::memory_of, user::is_bad};
+use super::{SimCluster, SimEvent, engine::is_seed, pool::is_precious, sizing::memory_of, user::is_bad};
 use crate::{coverage::Excuse, promise::Promise};
 
 const PERIOD: u64 = RECORD_EVERY.as_secs() * 1_000;
@@ -96,7 +97,9 @@ impl SimCluster {
             }
             self.coverage.check(Promise::OutagesRaiseAlerts);
             let mut firing = state.alerts().firing().filter(|alert| alert.rule() == OUTAGE_RULE);
-            if !firing.any(|alert| alert.labels.get("service") == Some(name)) {
+            if !firing.any(|alert| alert.labels.get("service") == Some(name))
+                && !self.coverage.excuses(Promise::OutagesRaiseAlerts, self.cause_of_late_alert(service))
+            {
                 let message = format!(
                     "{name} has been unavailable for {} s without {OUTAGE_RULE}",
                     (self.now - since) / 1_000
@@ -104,6 +107,20 @@ impl SimCluster {
                 self.violate(Promise::OutagesRaiseAlerts, message);
             }
         }
+    }
+
+    /// Rules need a leader, and a new version counts as working until it has failed.
+    fn cause_of_late_alert(&self, service: &Service) -> Option<Excuse> {
+        let is_new = |one: &Arc<Instance>| {
+            one.failures == 0
+                && self.interruptions.started.contains(&one.id)
+                && self.wall(0).since(one.created_at) < Duration::from_millis(OUTAGE_LIMIT)
+        };
+        if self.now < self.outages.masters_out_at + OUTAGE_LIMIT {
+            return Some(Excuse::MastersOut);
+        }
+        let updated = self.raft.state.instances_of(service.id).filter(|one| one.generation > Generation(1));
+        updated.into_iter().any(is_new).then_some(Excuse::NewContainer)
     }
 
     /// Every node works, and every service has its containers.
@@ -123,6 +140,18 @@ impl SimCluster {
         (alert.rule() == "NodeReliefBlocked" && is_there && is_overloaded).then_some(Excuse::Overload)
     }
 
+    /// A pool keeps a machine that only the user may delete, and reports that.
+    fn kept_machine(&self, alert: &Alert) -> Option<Excuse> {
+        let mut machines = self.pool_machines().into_iter().map(|node| &self.nodes[node]);
+        match alert.rule() {
+            "PoolDrainBlocked" => {
+                machines.any(|one| one.is_outdated && is_precious(one)).then_some(Excuse::PreciousMachine)
+            }
+            "PoolMachinesUnverified" => machines.any(|one| one.omitted_until > 0).then_some(Excuse::Unlisted),
+            _ => None,
+        }
+    }
+
     pub(super) fn check_quiet_hour(&mut self) {
         for _ in 0..HOUR / PERIOD {
             if !self.is_healthy() {
@@ -132,7 +161,10 @@ impl SimCluster {
         }
         self.coverage.check(Promise::HealthyClustersAreQuiet);
         let firing = self.raft.state.alerts().firing().filter(|alert| {
-            !self.coverage.excuses(Promise::HealthyClustersAreQuiet, self.real_overload(alert))
+            !self.coverage.excuses(
+                Promise::HealthyClustersAreQuiet,
+                self.real_overload(alert).or_else(|| self.kept_machine(alert)),
+            )
         });
         let firing = firing.map(|alert| &alert.labels);
         // The heartbeat always fires.

@@ -83,7 +83,8 @@ impl SimCluster {
     }
 
     fn failed_request(&self, service: &Service) -> Option<String> {
-        service.spec.ports.first()?;
+        let is_removed = service.deleting && !self.raft.state.is_held_for_handover(service.id);
+        service.spec.ports.first().filter(|_| !is_removed)?;
         let has_route =
             !service.spec.routes.is_empty() || self.raft.state.handovers_from(service.id).next().is_some();
         let is_healthy = |process: &Assignment| {
@@ -132,8 +133,11 @@ impl SimCluster {
     fn forgotten_instance(&self, service: &Service) -> Option<String> {
         let state = &self.raft.state;
         let is_due = |one: &&Arc<Instance>| {
-            let mut others =
-                state.instances_in(service.id, one.slot).filter(|other| Some(other.id) != one.beside);
+            let mut others = state.instances_of(service.id).filter(|other| {
+                let is_predecessor =
+                    other.slot == one.slot || service.spec.replicas() == Some(1) && !other.is_live();
+                is_predecessor && Some(other.id) != one.beside
+            });
             one.node.is_none()
                 && one.not_before <= self.wall(0)
                 && (!service.waits || service.held_generation() == Some(one.generation))

@@ -165,6 +165,7 @@ impl SimCluster {
             && !self.nodes[node].system.is_shutting_down()
             && newest == Some(target.attempt)
             && !self.unhealthy.contains(container)
+            && !(target.attempt < known.observed.progress.attempt && self.has_count_of_snapshot(known))
         {
             let name = self.raft.state.instance_name(known);
             self.fail(format!("{} ends {name}, which is wanted and healthy", self.nodes[node].name));

@@ -4,7 +4,10 @@ use skein_agent_core::{
     ActionOutput, ContainerCheck, ContainerHealth, ContainerList, ContainerStatus, EngineAction,
     FinishedAction, ProbeOutcome, ProbeResult, ProbeRun, RuntimeError,
 };
-use skein_common::{InstanceId, service::ProbeKind};
+use skein_common::{
+    InstanceId,
+    service::{MountKind, ProbeKind},
+};
 
 use super::{SimCluster, SimEvent, engine::storage_of, trace};
 
@@ -105,6 +108,16 @@ impl SimCluster {
         if let EngineAction::Create { assignment, .. } = action {
             let storage = storage_of(&assignment.service_name, &assignment.container);
             self.nodes[node].stored.extend(storage.map(str::to_owned));
+            let is_named = assignment.container.mounts.iter().any(|mount| mount.kind == MountKind::Volume);
+            self.nodes[node].volume_users.extend(is_named.then_some(assignment.service));
+        }
+        // A job that a shutdown interrupts has not done its work.
+        if let EngineAction::Stop { instance, .. } = action
+            && self.nodes[node].system.is_shutting_down()
+            && let Some(job) = self.raft.state.instance(*instance).filter(|one| one.is_live())
+            && self.raft.state.spec_of(job).is_some_and(|spec| spec.mode.is_job())
+        {
+            self.record_failure(*instance);
         }
         if let Some(instance) = action.instance().filter(|_| !has_succeeded) {
             self.record_failure(instance);

@@ -231,11 +231,9 @@ impl SimCluster {
         let is_present = rows.is_some_and(|rows| rows.contains(&written.row));
         let had_to_leave =
             node != written.node && (there.is_interrupted || there.unavailable_until >= written.at);
-        // A container that only reads has no data of its own, so the warning names the writer.
-        let warned = if directory.is_read_only { written.service } else { Some(reader.service) };
         let is_warning = |event: &Event| {
             event.severity == EventSeverity::Warning
-                && matches!(event.subject, EventSubject::Instance { service, .. } if Some(service) == warned)
+                && matches!(event.subject, EventSubject::Instance { service, .. } if service == reader.service)
                 && event.message.contains(&directory.name)
                 && event.message.contains(&there.name)
         };

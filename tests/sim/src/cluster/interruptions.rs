@@ -9,7 +9,7 @@ use std::{
 use skein_agent_core::EngineAction;
 use skein_common::{
     InstanceId, ServiceId,
-    instance::{Instance, Slot, assignment::Assignment},
+    instance::{DesiredState, Instance, Slot, assignment::Assignment},
     node::Availability,
     service::{RestartCondition, ServiceSpec, UpdateOrder},
 };
@@ -27,7 +27,7 @@ pub struct InterruptionLedger {
     /// Instances that the masters have given up, and why each may stop as the last container of its service.
     given_up: BTreeMap<InstanceId, Option<Excuse>>,
     /// Instances that have had a running container.
-    started: BTreeSet<InstanceId>,
+    pub started: BTreeSet<InstanceId>,
     /// The latest placed instance of each slot.
     placed: BTreeMap<(ServiceId, Slot), InstanceId>,
     /// Instances whose direct successor is on the same node.
@@ -51,7 +51,8 @@ fn stores_data(spec: &ServiceSpec) -> bool {
 fn would_be_killed(state: &ClusterState, instance: &Instance) -> bool {
     let Some(node) = instance.node.and_then(|node| state.node(node)) else { return false };
     let stays = |one: &Instance| {
-        state.service(one.service).is_some_and(|own| is_singleton(&own.spec) || stores_data(&own.spec))
+        state.service(one.service).is_some_and(|own| is_singleton(&own.spec))
+            || state.spec_of(one).is_some_and(|own| stores_data(own))
     };
     let staying = || {
         state
@@ -220,12 +221,10 @@ impl SimCluster {
     }
 
     fn check_stopped(&mut self, process: &Assignment) {
+        // An engine that refuses the stop delays it, but the decision is judged at the first attempt.
+        let given_up = self.interruptions.given_up.remove(&process.instance);
         let (state, ledger) = (&self.raft.state, &self.interruptions);
-        let Some((instance, excuse)) =
-            state.instance(process.instance).zip(ledger.given_up.get(&process.instance))
-        else {
-            return;
-        };
+        let Some((instance, excuse)) = state.instance(process.instance).zip(given_up) else { return };
         let (name, reason) = (state.instance_name(instance), &instance.explanation);
         let (promise, finding, excuse) = if instance.lost {
             let finding = format!("{name} is healthy, but is replaced on its own node");
@@ -253,8 +252,9 @@ impl SimCluster {
     /// Why the containers that should have taken over from this instance may be gone.
     fn loss_of_others(&self, instance: &Instance) -> Option<Excuse> {
         let others = self.raft.state.instances_of(instance.service).filter(|one| one.id != instance.id);
-        let restarting =
-            others.filter(|one| one.is_live() && one.node.is_some() || one.beside == Some(instance.id));
+        let restarting = others.filter(|one| {
+            one.desired == DesiredState::Run && one.node.is_some() || one.beside == Some(instance.id)
+        });
         let mut failed = restarting.filter(|one| self.interruptions.started.contains(&one.id));
         let cause = failed.find_map(|one| self.cause_of_failure(one.service, one.generation));
         cause.or_else(|| self.is_hit_by_outage(instance.service).then_some(Excuse::NodeOutage))
@@ -264,5 +264,7 @@ impl SimCluster {
 /// Whether the instance runs another version than the user has deployed last.
 fn is_outdated(state: &ClusterState, instance: &Instance) -> bool {
     let specs = state.spec_of(instance).zip(state.service(instance.service));
-    specs.is_some_and(|(own, service)| own.container != service.spec.container)
+    specs.is_some_and(|(own, service)| {
+        (&own.container, own.restart) != (&service.spec.container, service.spec.restart)
+    })
 }

@@ -172,8 +172,11 @@ impl SimCluster {
         } else if host.is_some_and(|node| self.is_mute(node)) {
             self.is_mass_outage().then_some(Excuse::MassOutage)
         } else if self.has_container(instance) {
-            // A rollout cannot proceed while one of the service's own instances fits nowhere.
-            state.instances_of(instance.service).any(|one| lacks_room(one)).then_some(Excuse::NoRoom)
+            // A rollout cannot proceed while one of the service's own instances fits nowhere, or its successor would not.
+            let is_bound = host.is_some_and(|node| self.is_abandoned(node))
+                && self.lacks_room(&Instance { node: None, ..instance.clone() });
+            (is_bound || state.instances_of(instance.service).any(|one| lacks_room(one)))
+                .then_some(Excuse::NoRoom)
         } else {
             lacks_room(instance).then_some(Excuse::NoRoom)
         }

@@ -13,7 +13,7 @@ use std::{
 
 use skein_agent_core::{AgentCheckpoint, NodeState, ObservationSequence, machine::MachineState};
 use skein_common::{
-    InstanceId, NodeId, Resources, Timestamp,
+    InstanceId, NodeId, Resources, ServiceId, Timestamp,
     instance::{AttemptProgress, Instance, InstanceReport, ReportedStatus},
     node::{NodeDescription, Platform},
     placement::GenericResource,
@@ -68,6 +68,10 @@ pub struct SimNode {
     pub is_outdated: bool,
     /// The storage that containers have mounted or restores have written. This record outlives the disk.
     pub stored: BTreeSet<String>,
+    /// The volumes that were restored on another machine since.
+    pub stale: BTreeSet<String>,
+    /// The services whose containers have mounted a named volume.
+    pub volume_users: BTreeSet<ServiceId>,
     /// Until when the provider omits the machine from its list.
     pub omitted_until: u64,
     pub revision: SeenRevision,
@@ -142,6 +146,8 @@ impl SimNode {
             repairable_since: 0,
             is_outdated: false,
             stored: BTreeSet::new(),
+            stale: BTreeSet::new(),
+            volume_users: BTreeSet::new(),
             omitted_until: 0,
             revision: SeenRevision::default(),
             forgotten_lives: 0,

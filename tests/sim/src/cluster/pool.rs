@@ -39,7 +39,7 @@ const REPAIRS_PER_HOUR: usize = 3;
 /// A shorter outage of an unlisted machine must not remove its node.
 const SHORT_OUTAGE: u64 = 60_000;
 
-fn is_precious(machine: &SimNode) -> bool {
+pub fn is_precious(machine: &SimNode) -> bool {
     machine.system.has_master || !machine.stored.is_empty()
 }
 

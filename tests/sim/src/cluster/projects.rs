@@ -247,7 +247,10 @@ impl SimCluster {
                 .is_some_and(|old| old.result.outcome != one.result.outcome)
             {
                 self.coverage.check(Promise::OutcomesAreTrue);
-                if !self.coverage.excuses(Promise::OutcomesAreTrue, self.cause_of_failed_deployment(one)) {
+                if !self
+                    .coverage
+                    .excuses(Promise::OutcomesAreTrue, self.cause_of_failed_deployment(before, one))
+                {
                     self.violate(Promise::OutcomesAreTrue, format!("{one} has the result {:?}", one.result));
                 }
             }

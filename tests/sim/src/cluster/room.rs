@@ -101,8 +101,13 @@ impl SimCluster {
         let is_full = |node: usize| !self.takes(node, instance, spec, 1);
         let storage = storage_of(&spec.name, &spec.container);
         let has_data = |node: usize| {
-            storage.is_some_and(|name| self.nodes[node].stored.contains(name))
-                && !self.may_leave_data(node, spec)
+            let machine = &self.nodes[node];
+            // A replica also stays on its node when its volume gets another name.
+            let is_there = |name| {
+                !machine.stale.contains(name)
+                    && (machine.stored.contains(name) || machine.volume_users.contains(&instance.service))
+            };
+            storage.is_some_and(is_there) && !self.may_leave_data(node, spec)
         };
         let mut members = (0..self.nodes.len()).filter(|node| state.node(self.nodes[*node].id).is_some());
         self.machines().all(is_full) || members.any(|node| has_data(node) && is_full(node))
@@ -130,6 +135,7 @@ impl SimCluster {
             && self.user.availability.get(&node.id).is_none_or(|one| *one == Availability::Active)
             && !matches!(instance.slot, Slot::Node(own) if own != node.id)
             && admits(state, node, spec)
+            && storage_of(&spec.name, &spec.container).is_none_or(|name| !machine.stale.contains(name))
             && holds(node, specs)
             && !(self.may_wait_for_memory(instance) && overfills(state, node, instance))
     }
@@ -139,8 +145,7 @@ impl SimCluster {
         let state = &self.raft.state;
         let mut earlier = state.instances_in(instance.service, instance.slot);
         let is_new = earlier.all(|one| one.node.is_none() || one.desired == DesiredState::Remove);
-        let has_instance =
-            state.instances_of(instance.service).any(|one| one.is_live() && one.node.is_some());
+        let has_instance = state.instances_of(instance.service).any(|one| one.occupies().is_some());
         self.settings.story
             && has_instance
             && (instance.beside.is_some() || is_new && self.missing_replicas(state, instance.service) == 0)

@@ -114,7 +114,8 @@ impl SimCluster {
         let is_new = |one: &&Arc<Deployment>| {
             before.deployment(STACK, one.number).is_none_or(|old| old.result.outcome != one.result.outcome)
         };
-        let outcome = after.deployments(STACK).iter().filter(is_new).find_map(|one| self.false_outcome(one));
+        let outcome =
+            after.deployments(STACK).iter().filter(is_new).find_map(|one| self.false_outcome(before, one));
         for (promise, violation) in [
             (Promise::DeploymentsAreAtomic, self.mixed_versions()),
             (Promise::TrafficMovesWithoutGap, gap),
@@ -151,7 +152,7 @@ impl SimCluster {
         (stored != deployed).then(|| format!("{STACK} has {stored:?} instead of {deployed:?}"))
     }
 
-    fn false_outcome(&self, deployment: &Deployment) -> Option<String> {
+    fn false_outcome(&self, before: &ClusterState, deployment: &Deployment) -> Option<String> {
         let (_, release) = self.release_of(&deployment.services.first()?.spec)?;
         let outcome = deployment.result.outcome;
         if outcome == DeploymentOutcome::InProgress {
@@ -159,9 +160,9 @@ impl SimCluster {
         }
         self.coverage.check(Promise::OutcomesAreTrue);
         let is_false = match outcome {
-            DeploymentOutcome::Failed => {
-                !self.coverage.excuses(Promise::OutcomesAreTrue, self.cause_of_failed_deployment(deployment))
-            }
+            DeploymentOutcome::Failed => !self
+                .coverage
+                .excuses(Promise::OutcomesAreTrue, self.cause_of_failed_deployment(before, deployment)),
             DeploymentOutcome::Superseded => {
                 let is_latest = self.raft.state.deployment(STACK, deployment.number + 1).is_none();
                 is_latest && self.lifecycle.last_stop < Some(deployment.revision)
@@ -172,24 +173,29 @@ impl SimCluster {
     }
 
     /// The cause must be in a service that the result names.
-    pub(super) fn cause_of_failed_deployment(&self, deployment: &Deployment) -> Option<Excuse> {
+    pub(super) fn cause_of_failed_deployment(
+        &self,
+        before: &ClusterState,
+        deployment: &Deployment,
+    ) -> Option<Excuse> {
         let is_named = |name: &str| deployment.result.failures.iter().any(|one| one.service == name);
         let named = deployment.services.iter().filter(|one| is_named(&one.spec.name));
         // A deployment that leaves a service unchanged does not resume its rollout.
         let was_paused = |id| {
-            let rollout = self.raft.state.service(id).and_then(|service| service.rollout.as_ref());
-            rollout.is_some_and(|one| {
-                one.phase == RolloutPhase::Paused && one.changed_at < deployment.created_at
-            })
+            let rollout = before.service(id).and_then(|service| service.rollout.as_ref());
+            rollout.is_some_and(|one| one.phase == RolloutPhase::Paused && one.since < deployment.revision)
         };
         let causes = named.filter_map(|one| {
-            let restarted = self.raft.state.service(one.id).filter(|now| now.spec.is_restart_of(&one.spec));
+            let restarted = before.service(one.id).filter(|now| now.spec.is_restart_of(&one.spec));
             let of_restart = restarted.and_then(|now| self.cause_of_failure(one.id, now.generation));
             self.cause_of_failure(one.id, one.generation)
                 .or(of_restart)
                 .or(was_paused(one.id).then_some(Excuse::GivenUp))
         });
-        causes.min()
+        let pruned = deployment.pruned.iter().filter(|(_, name)| is_named(name));
+        let of_pruned =
+            pruned.filter_map(|(id, _)| self.cause_of_failure(*id, before.service(*id)?.generation));
+        causes.chain(of_pruned).min()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Formats the lines of the trace that a failure prints.
 
 use skein_agent_core::{ActionOutput, EngineAction, RuntimeError};
-use skein_master_state::{AppliedCommand, Command, CommandKind};
+use skein_master_state::{AppliedCommand, ClusterState, Command, CommandKind};
 
 #[must_use]
 pub fn format_action(action: &EngineAction) -> String {
@@ -41,4 +41,32 @@ pub fn format_applied_command(command: &Command, applied: &AppliedCommand) -> St
         Ok(_) => text,
         Err(rejection) => format!("{text} REJECTED: {rejection}"),
     }
+}
+
+/// One line for each node, service, instance and pool.
+pub fn format_state(state: &ClusterState) -> impl Iterator<Item = String> {
+    let nodes = state.nodes().map(|one| {
+        let name = &one.description.name;
+        format!("node {name} {}: {:?}, {:?}, {:?}", one.id, one.liveness, one.availability, one.withdrawn)
+    });
+    let services = state.services().map(|one| {
+        let slots = state.known_slots(one.id).into_iter();
+        let data: Vec<_> =
+            slots.map(|slot| (state.home(one.id, slot), state.backups_of(one.id, slot))).collect();
+        format!(
+            "service {} {}: generation {}, {:?}, {data:?}",
+            one.spec.name, one.id, one.generation, one.rollout
+        )
+    });
+    let instances = state.instances().map(|one| {
+        let (name, node) = (state.instance_name(one), one.node.map(|node| state.node_name(node)));
+        let (desired, progress, lost) =
+            (one.desired, one.observed.progress, if one.lost { ", lost" } else { "" });
+        format!(
+            "instance {name} {}: generation {} on {node:?}, {desired:?}, {progress}{lost}, {:?}",
+            one.id, one.generation, one.explanation
+        )
+    });
+    let pools = state.pools().map(|one| format!("pool {}: {:?}", one.spec.name, one.obstacles));
+    nodes.chain(services).chain(instances).chain(pools)
 }

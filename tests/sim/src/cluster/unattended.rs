@@ -27,6 +27,7 @@ impl SimCluster {
                     let server = server.map(|(id, one)| (id.clone(), one.instance));
                     let (Some((container, instance)), now) = (server, self.node_time(node)) else { continue };
                     self.nodes[node].engine.exit(&container, 0, now);
+                    self.record_failure(instance);
                     self.notify(node, instance, container);
                 }
                 Some(format!("{EXITING} exits with code 0"))
