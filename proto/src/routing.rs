@@ -1,16 +1,12 @@
 //! Compresses the content of a [`v1::RoutingUpdate`], splits it into parts, and reverses both.
 //!
-//! Invariant: parts share the memory of the packed changes, so a session that queues them copies nothing.
+//! Invariant: large parts share the memory of the packed changes, so a session that queues them copies little.
 
 mod patch;
 
-use std::{
-    collections::HashMap,
-    io::{Read as _, Write as _},
-    mem,
-};
+use std::{collections::HashMap, io::Read as _, mem};
 
-use flate2::{Compression, read::DeflateDecoder, write::DeflateEncoder};
+use flate2::{Compress, Compression, FlushCompress, read::DeflateDecoder};
 use prost::{Message as _, bytes::Bytes};
 
 use crate::{InvalidMessage, v1};
@@ -18,24 +14,25 @@ use crate::{InvalidMessage, v1};
 /// Other messages of a session can be sent between two parts.
 pub const PART_BYTES: usize = 32 * 1024;
 /// Below this size, setting up the compressor costs more than it saves.
-const COMPRESS_FROM: usize = 1024;
+const COMPRESS_FROM: usize = 256;
+/// Smaller pieces are copied into one message.
+const SHARE_FROM: usize = 1024;
+/// The end of the empty block with which a compressor flushes its output to a byte boundary.
+const FLUSHED: [u8; 4] = [0, 0, 0xff, 0xff];
+/// An empty block that ends the stream (RFC 1951, 3.2.6).
+const FINAL_BLOCK: [u8; 2] = [3, 0];
 
-/// Encoded [`v1::RoutingChanges`]. Cheap to clone; the default changes nothing.
+/// Encoded [`v1::RoutingChanges`], as DEFLATE blocks that others can follow. Cheap to clone; the default changes nothing.
 #[derive(Debug, Clone, Default)]
 pub struct PackedChanges {
     bytes: Bytes,
-    compressed: bool,
 }
 
 impl PackedChanges {
     #[must_use]
     pub fn new(encoded: Vec<u8>) -> Self {
-        let compress = || {
-            let mut encoder = DeflateEncoder::new(Vec::new(), Compression::new(6));
-            encoder.write_all(&encoded).and_then(|()| encoder.finish()).ok()
-        };
-        let smaller = (encoded.len() >= COMPRESS_FROM).then(compress).flatten();
-        Self { compressed: smaller.is_some(), bytes: smaller.unwrap_or(encoded).into_boxed_slice().into() }
+        let smaller = (encoded.len() >= COMPRESS_FROM).then(|| compressed_blocks(&encoded)).flatten();
+        Self { bytes: smaller.unwrap_or_else(|| stored_blocks(&encoded)).into_boxed_slice().into() }
     }
 
     #[must_use]
@@ -46,13 +43,59 @@ impl PackedChanges {
     /// Returns the messages for one node.
     #[must_use]
     pub fn into_parts(self, header: v1::EndpointsUpdate, digest: Bytes) -> Vec<v1::RoutingUpdate> {
-        let (Self { mut bytes, compressed }, mut parts) = (self, Vec::new());
-        while bytes.len() > PART_BYTES {
-            parts.push(v1::RoutingUpdate { part: bytes.split_to(PART_BYTES), ..Default::default() });
-        }
-        parts.push(v1::RoutingUpdate { part: bytes, header: Some(header), compressed, digest });
-        parts
+        Self::join_into_parts(vec![self], header, digest)
     }
+
+    /// Returns the messages of one update that consists of all these changes.
+    #[must_use]
+    pub fn join_into_parts(
+        all: Vec<Self>,
+        header: v1::EndpointsUpdate,
+        digest: Bytes,
+    ) -> Vec<v1::RoutingUpdate> {
+        let compressed = all.iter().any(|changes| changes.size() > 0);
+        let (mut pieces, mut copied) = (Vec::<Bytes>::new(), Vec::new());
+        for Self { mut bytes } in all {
+            if !copied.is_empty() && (bytes.len() >= SHARE_FROM || copied.len() + 2 * SHARE_FROM > PART_BYTES)
+            {
+                pieces.push(mem::take(&mut copied).into());
+            }
+            while bytes.len() >= SHARE_FROM {
+                pieces.push(bytes.split_to(bytes.len().min(PART_BYTES)));
+            }
+            copied.extend_from_slice(&bytes);
+        }
+        if compressed {
+            copied.extend(FINAL_BLOCK);
+        }
+        let last = v1::RoutingUpdate { part: copied.into(), header: Some(header), compressed, digest };
+        pieces
+            .into_iter()
+            .map(|part| v1::RoutingUpdate { part, ..Default::default() })
+            .chain([last])
+            .collect()
+    }
+}
+
+/// `None` = the result would not be smaller.
+fn compressed_blocks(content: &[u8]) -> Option<Vec<u8>> {
+    let (mut compressor, mut blocks) =
+        (Compress::new(Compression::new(6), false), Vec::with_capacity(content.len()));
+    compressor.compress_vec(content, &mut blocks, FlushCompress::Sync).ok()?;
+    let is_complete = compressor.total_in() == content.len() as u64 && blocks.ends_with(&FLUSHED);
+    (is_complete && blocks.len() < content.len()).then_some(blocks)
+}
+
+/// Blocks without compression (RFC 1951, 3.2.4).
+fn stored_blocks(content: &[u8]) -> Vec<u8> {
+    let mut blocks = Vec::new();
+    for block in content.chunks(u16::MAX.into()) {
+        let length = u16::try_from(block.len()).unwrap_or(u16::MAX);
+        blocks.push(0);
+        blocks.extend([length.to_le_bytes(), (!length).to_le_bytes()].as_flattened());
+        blocks.extend_from_slice(block);
+    }
+    blocks
 }
 
 /// Reassembles the updates of one session.
@@ -128,13 +171,28 @@ mod tests {
             let changes = v1::RoutingChanges { removals: removals.clone(), ..Default::default() };
             let parts =
                 PackedChanges::new(changes.encode_to_vec()).into_parts(Default::default(), Bytes::new());
-            assert_eq!(parts.len() > 1, is_split);
+            assert!(parts.iter().all(|part| part.part.len() <= PART_BYTES));
+            assert_eq!(parts.len() > 2, is_split);
             let whole: Vec<_> = parts.into_iter().filter_map(|part| joiner.take(part)).collect();
             assert_eq!(
                 (whole.len(), RoutingDecoder::default().unpack(&whole[0]).unwrap().1.removals),
                 (1, removals)
             );
         }
+    }
+
+    #[test]
+    fn changes_that_are_packed_separately_form_one_update() {
+        // The last one cannot be compressed, and needs several stored blocks.
+        let noise = |count| Bytes::from_iter((0..count).flat_map(|number| mix(number).to_be_bytes()));
+        let pieces = [noise(1), "text".repeat(100_000).into(), Bytes::new(), noise(2), noise(20_000)];
+        let packed = pieces.iter().map(|piece| PackedChanges::new(piece.to_vec())).collect();
+        let parts = PackedChanges::join_into_parts(packed, Default::default(), Bytes::new());
+        let mut joiner = RoutingJoiner::default();
+        let whole = parts.into_iter().find_map(|part| joiner.take(part)).unwrap();
+        let mut inflated = Vec::new();
+        DeflateDecoder::new(&whole.part[..]).read_to_end(&mut inflated).unwrap();
+        assert!(inflated == pieces.concat() && whole.part.len() < 170_000);
     }
 
     proptest! {

@@ -33,8 +33,10 @@ use crate::{
 
 const LOCK: &str = "/run/skein-network.lock";
 const ETHERNET_MTU: u16 = 1500;
-/// Limits the writes for changes on other nodes.
+/// Limits the writes for changes on other nodes. A large view waits this long for each `MEMBERS_PER_PAUSE`.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
+const MEMBERS_PER_PAUSE: usize = 1_000;
+const MAX_PAUSES: u32 = 30;
 /// Shorter failures, such as during a firewall reload, are only retried.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
@@ -122,9 +124,19 @@ impl NetworkController {
     }
 
     pub(crate) fn step(&mut self, updates: Vec<NetworkUpdate>, facts: LocalFacts) {
+        let mut view = std::mem::take(&mut self.saved.view);
+        let mut has_changed = false;
         for update in updates {
-            self.saved.view.apply(update).iter().for_each(|change| self.note_change(change));
+            view.apply_with(update, |change| {
+                has_changed = true;
+                self.note_change(&change);
+            });
         }
+        if has_changed {
+            self.is_stale = true;
+            self.save_at.get_or_insert_with(|| Instant::now() + save_delay(view.members.len()));
+        }
+        self.saved.view = view;
         self.set_facts(facts);
         let result = self.converge();
         // Without a data path no routed container starts, but the rest of the agent still needs the view.
@@ -138,8 +150,6 @@ impl NetworkController {
     }
 
     fn note_change(&mut self, change: &NetworkChange) {
-        self.is_stale = true;
-        self.save_at.get_or_insert_with(|| Instant::now() + SAVE_EVERY);
         if let Some(NetworkEntry::Member(member)) = &change.after
             && member.node == self.node
             && !matches!(&change.before, Some(NetworkEntry::Member(old)) if old.instance == member.instance)
@@ -249,6 +259,11 @@ impl NetworkController {
     }
 }
 
+/// Keeps the rate of writes constant as the view grows.
+fn save_delay(members: usize) -> Duration {
+    SAVE_EVERY * u32::try_from(members / MEMBERS_PER_PAUSE).unwrap_or(u32::MAX).clamp(1, MAX_PAUSES)
+}
+
 fn check_installation() -> io::Result<()> {
     let problem = if !rustix::process::geteuid().is_root() {
         "routed networks need an agent that runs as root"
@@ -307,4 +322,14 @@ fn installed_plan(data_dir: &Path, node: NodeId) -> io::Result<Option<(NodePlan,
     let plan = saved.and_then(|saved| NodePlan::new(&saved.view, node, &LocalFacts::default()));
     // Without the lock, the kernel's state belongs to another agent, or this user cannot have created it.
     Ok(plan.and_then(|plan| Some((plan, lock().ok()?))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_larger_view_is_saved_less_often() {
+        assert_eq!([0, 1_999, 20_000, 150_000].map(|members| save_delay(members).as_secs()), [1, 1, 20, 30]);
+    }
 }

@@ -122,7 +122,7 @@ mod tests {
             add_member(&mut view, (1, 2), 1, "front");
             add_member(&mut view, (2, 2), 2, "front").state = Stopping;
             add_member(&mut view, (2, 3), 2, "front").state = other;
-            view.services.values_mut().for_each(|service| service.skips_idle_connections = skips_idle);
+            view.services.clone().keys().for_each(|id| view.services[id].skips_idle_connections = skips_idle);
             let [client, dialed, server] =
                 [address(1, 2), service_address(2), address(2, 2)].map(|at| SocketAddrV4::new(at, 80));
             let flow = Flow { state: Established, client, dialed, server, is_idle };

@@ -1,13 +1,14 @@
 //! A node's view of the routed network, and the updates that maintain it.
 //!
-//! Invariant: after each update, the view describes the replicated state at one revision. All nodes receive the same
-//! entries. A session delivers its updates in order, and its first one is complete.
+//! Invariant: after each update, the view describes the replicated state at one revision. It has all nodes and
+//! services, but may lack members that share no network with a local one. A session delivers its updates in order.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
 };
 
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::TunnelKey;
@@ -16,15 +17,16 @@ use crate::{InstanceId, NodeId, ServiceId, network::Ipv4Network, service::Protoc
 /// The network that contains everything while a cluster is being switched. It is not a valid name for other networks.
 pub const SHARED_NETWORK: &str = "_shared";
 
+/// Cloning takes constant time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NetworkView {
     /// `None` = the cluster uses host ports, and the view contains only `nodes`.
     pub settings: Option<NetworkSettings>,
-    pub nodes: BTreeMap<NodeId, NodeLocation>,
+    pub nodes: OrdMap<NodeId, NodeLocation>,
     /// Includes the node itself, once the leader has recorded its status.
-    pub peers: BTreeMap<NodeId, NetworkPeer>,
-    pub services: BTreeMap<ServiceId, NetworkService>,
-    pub members: BTreeMap<Ipv4Addr, NetworkMember>,
+    pub peers: OrdMap<NodeId, NetworkPeer>,
+    pub services: OrdMap<ServiceId, NetworkService>,
+    pub members: OrdMap<Ipv4Addr, NetworkMember>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,7 +152,7 @@ pub enum NetworkKey {
     Member(Ipv4Addr),
 }
 
-/// A message from the leader. Each key occurs at most once.
+/// A message from the leader. An entry overrides a removal and earlier entries with the same key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkUpdate {
     /// Entries that are not in this update are gone.
@@ -189,18 +191,29 @@ impl NetworkView {
 
     /// Applies an update and returns what it changed, removals first. The cost depends on the size of the update.
     pub fn apply(&mut self, update: NetworkUpdate) -> Vec<NetworkChange> {
+        let mut changes = Vec::new();
+        self.apply_with(update, |change| changes.push(change));
+        changes
+    }
+
+    /// Like [`Self::apply`], without holding all changes in memory.
+    pub fn apply_with(&mut self, update: NetworkUpdate, mut on_change: impl FnMut(NetworkChange)) {
         let NetworkUpdate { complete, entries, mut removals } = update;
         if complete {
-            let kept: BTreeSet<_> = entries.iter().map(NetworkEntry::key).collect();
-            removals = self.keys().filter(|key| !kept.contains(key)).collect();
+            removals = self.keys().collect();
         }
-        let mut changes: Vec<_> =
-            removals.into_iter().map(|key| NetworkChange { before: self.remove(key), after: None }).collect();
+        let kept: BTreeSet<_> = entries.iter().map(NetworkEntry::key).collect();
+        let mut report = |before, after| {
+            if before != after {
+                on_change(NetworkChange { before, after });
+            }
+        };
+        for key in removals.into_iter().filter(|key| !kept.contains(key)) {
+            report(self.remove(key), None);
+        }
         for entry in entries {
-            changes.push(NetworkChange { before: self.insert(entry.clone()), after: Some(entry) });
+            report(self.insert(entry.clone()), Some(entry));
         }
-        changes.retain(|change| change.before != change.after);
-        changes
     }
 
     /// Whether the address belongs to this instance, so that rules made from this view are right for its container.

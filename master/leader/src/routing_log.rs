@@ -1,42 +1,57 @@
-//! The network view and the endpoints, which all nodes need, as a log of updates that are encoded once.
+//! The network view and the endpoints, as a series of versions from which each node receives what it needs.
 //!
-//! Invariant: a digest depends only on what the replicated state determines. An agent that is up to date can therefore
-//! continue with a new leader without receiving everything again.
+//! Invariant: one update takes a node from its part of one version to its part of another, so a node that knows a local
+//! instance also knows that instance's networks. A digest depends only on what the replicated state determines, so an
+//! agent that is up to date can continue with a new leader without receiving everything again.
 //!
-//! See `dispatch` for its writer and `session` for its readers.
+//! See `topics` for the parts, `dispatch` for the writer and `session` for the readers.
 
-use std::{fmt::Debug, iter, mem};
+mod topics;
+mod writer;
 
-use imbl::{OrdMap, Vector};
-use skein_common::{
-    ServiceId,
-    endpoint::{EndpointsUpdate, ServiceEndpoints},
-    routed::{NetworkEntry, NetworkKey, NetworkUpdate, NodeLocation},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    sync::Arc,
 };
 
-/// An agent that is further behind than either limit receives a full update.
-pub const MAX_STEPS: usize = 256;
-const MAX_STEP_BYTES: usize = 16 << 20;
+use imbl::Vector;
+use parking_lot::Mutex;
+use skein_common::{
+    NodeId, ServiceId,
+    endpoint::ServiceEndpoints,
+    routed::{NetworkEntry, NetworkKey},
+};
+
+use self::topics::{Scope, Topic, TopicContent, Topics};
+pub use self::{
+    topics::TopicChanges,
+    writer::{RoutingLog, SAMPLE_SIZE},
+};
+
+const SUM_BYTES: usize = size_of::<u128>();
 
 /// The format in which a driver sends updates.
 pub trait RoutingCodec: Debug + Default + Clone {
     /// One encoded change. Cheap to clone.
-    type Change: Debug + Clone;
-    /// The changes of one update. Cheap to clone; the default changes nothing.
-    type Packed: Debug + Default + Clone;
-    /// Where the driver keeps the results of [`RoutingVersion::pack`].
+    type Change: Debug + Clone + PartialEq;
+    /// Several changes. An update is a sequence of these.
+    type Packed;
+    /// Where the driver keeps the result of [`TopicChanges::pack`].
     type Cache: Debug + Default;
+    /// An agent that is further behind receives a full update.
+    const MAX_VERSIONS: usize = 256;
 
     fn encode(change: RoutingChange) -> Self::Change;
-    /// A shorter encoding for an agent that has `before`.
-    fn patch(before: &Self::Change, after: &ServiceEndpoints) -> Option<Self::Change>;
+    /// A shorter encoding of a service's endpoints for an agent that has `before`.
+    fn patch(before: &Self::Change, after: &Self::Change) -> Option<Self::Change>;
     fn hash(change: &Self::Change) -> u128;
-    fn pack(changes: Vec<&Self::Change>) -> Self::Packed;
+    fn pack(changes: Vec<Self::Change>) -> Self::Packed;
     /// In bytes.
     fn size(packed: &Self::Packed) -> usize;
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // A change is encoded immediately.
 pub enum RoutingChange {
     Network(NetworkEntry),
@@ -50,163 +65,158 @@ pub enum RoutingKey {
     Endpoints(ServiceId),
 }
 
-/// What an agent has.
+/// What an agent needs, and what it has.
 #[derive(Debug)]
-pub enum RoutingPosition {
+pub struct RoutingPosition {
+    node: NodeId,
+    /// The agent accepts a view without the instances of other networks.
+    is_scoped: bool,
+    held: HeldVersion,
+    /// Services of which it has all endpoints, because processes of the node use them.
+    used: BTreeSet<ServiceId>,
+    /// Those that join `used` with the next update.
+    newly_used: BTreeSet<ServiceId>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum HeldVersion {
     /// From an earlier session; empty = nothing.
     Digest(Vec<u8>),
-    Version(usize),
+    Number(u64),
+}
+
+impl RoutingPosition {
+    /// The position that a Hello describes.
+    #[must_use]
+    pub fn new(node: NodeId, digest: Vec<u8>, is_scoped: bool) -> Self {
+        let ids = digest.get(SUM_BYTES..digest.len().saturating_sub(SUM_BYTES)).unwrap_or_default();
+        let used =
+            ids.as_chunks().0.iter().map(|id| ServiceId::from_random(u64::from_be_bytes(*id))).collect();
+        Self { node, is_scoped, held: HeldVersion::Digest(digest), used, newly_used: BTreeSet::new() }
+    }
+
+    /// Makes the next update a full one.
+    pub fn restart(&mut self) {
+        self.held = HeldVersion::Digest(Vec::new());
+    }
+
+    /// Whether the agent has received an update since its Hello or the last restart.
+    pub(crate) const fn has_started(&self) -> bool {
+        matches!(self.held, HeldVersion::Number(_))
+    }
 }
 
 /// One update.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct RoutingStep<C: RoutingCodec> {
-    pub content: StepContent<C>,
+    /// Agents apply all removals first. Of two other changes with the same key, the later one counts. Packing is slow,
+    /// so the driver decides where that happens.
+    pub changes: Vec<Arc<TopicChanges<C>>>,
+    /// The update replaces everything that the agent has.
+    pub is_full: bool,
     /// The digest and the entry of the endpoint book that the update leads to.
-    pub digest: [u8; 16],
+    pub digest: Vec<u8>,
     pub book_number: u64,
 }
 
-#[derive(Debug, Clone)]
-pub enum StepContent<C: RoutingCodec> {
-    Packed(C::Packed),
-    /// Packing these entries of the latest version is slow, so the driver decides where that happens.
-    Entries(Selection),
-}
+/// A topic, the version in which the agent's copy of it was last changed, and whether the agent keeps it.
+type ChangesKey = (Topic, u64, bool);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Selection {
-    Everything,
-    NodeLocations,
-}
-
-/// The content at one time, and the most recent updates that led to it.
+/// The content at one time, and the most recent versions before it.
 #[derive(Debug)]
 pub struct RoutingVersion<C: RoutingCodec> {
-    number: usize,
     book_number: u64,
-    /// Each entry's hash and encoding.
-    entries: OrdMap<RoutingKey, (u128, C::Change)>,
-    /// The sum of the hashes.
-    digest: u128,
-    /// Oldest first, each with the digest that it applies to and its size.
-    steps: Vector<(u128, usize, RoutingStep<C>)>,
-    pub cache: C::Cache,
-}
-
-impl<C: RoutingCodec> Default for RoutingVersion<C> {
-    fn default() -> Self {
-        let (number, book_number, entries, digest, steps, cache) = Default::default();
-        Self { number, book_number, entries, digest, steps, cache }
-    }
+    topics: Arc<Topics<C>>,
+    /// Oldest first.
+    earlier: Vector<Arc<Topics<C>>>,
+    /// Shared by all agents that need the same changes.
+    requested: Mutex<BTreeMap<ChangesKey, Arc<TopicChanges<C>>>>,
 }
 
 impl<C: RoutingCodec> RoutingVersion<C> {
-    /// Returns the following version. The cost depends on the size of the updates.
-    #[must_use]
-    pub fn next(&self, network: NetworkUpdate, endpoints: Option<EndpointsUpdate>, book_number: u64) -> Self {
-        let (number, entries, steps) = (self.number + 1, self.entries.clone(), self.steps.clone());
-        let mut next = Self { number, book_number, entries, digest: self.digest, steps, ..Self::default() };
-        // Agents apply the removals first.
-        let mut changes =
-            Vec::from_iter(network.removals.iter().map(|key| next.remove(RoutingKey::Network(*key))));
-        changes.extend(network.entries.into_iter().map(|entry| next.write_network(entry)));
-        if let Some(EndpointsUpdate { from, services, removals, .. }) = endpoints {
-            let mut removed: Vec<_> = removals.into_iter().map(RoutingKey::Endpoints).collect();
-            if from.is_none() {
-                removed.extend(next.entries.keys().filter(|key| matches!(key, RoutingKey::Endpoints(_))));
-            }
-            changes.extend(removed.into_iter().map(|key| next.remove(key)));
-            changes.extend(services.into_iter().map(|service| next.write_endpoints(service)));
-        }
-        // No agent has the empty version that a leader starts with.
-        if self.number > 0 {
-            let packed = C::pack(changes.iter().collect());
-            let step = (self.digest, C::size(&packed), next.step(StepContent::Packed(packed)));
-            next.steps.push_back(step);
-        }
-        while next.steps.len() > MAX_STEPS
-            || next.steps.iter().map(|(_, size, _)| size).sum::<usize>() > MAX_STEP_BYTES
-        {
-            next.steps.pop_front();
-        }
-        next
-    }
-
-    fn write_network(&mut self, entry: NetworkEntry) -> C::Change {
-        // Each leader observes the source addresses for itself.
-        let hashed = match &entry {
-            NetworkEntry::Node(node) => {
-                Some(NetworkEntry::Node(NodeLocation { source: None, ..node.clone() }))
-            }
-            _ => None,
-        };
-        let hashed = hashed.map(|entry| C::encode(RoutingChange::Network(entry)));
-        let (key, change) = (RoutingKey::Network(entry.key()), C::encode(RoutingChange::Network(entry)));
-        self.insert(key, C::hash(hashed.as_ref().unwrap_or(&change)), change.clone());
-        change
-    }
-
-    fn write_endpoints(&mut self, service: ServiceEndpoints) -> C::Change {
-        let key = RoutingKey::Endpoints(service.service);
-        let patch = self.entries.get(&key).and_then(|(_, before)| C::patch(before, &service));
-        let whole = C::encode(RoutingChange::Endpoints(service));
-        self.insert(key, C::hash(&whole), whole.clone());
-        patch.unwrap_or(whole)
-    }
-
-    fn insert(&mut self, key: RoutingKey, hash: u128, change: C::Change) {
-        let replaced = self.entries.insert(key, (hash, change)).map_or(0, |(hash, _)| hash);
-        self.digest = self.digest.wrapping_sub(replaced).wrapping_add(hash);
-    }
-
-    fn remove(&mut self, key: RoutingKey) -> C::Change {
-        self.digest = self.digest.wrapping_sub(self.entries.remove(&key).map_or(0, |(hash, _)| hash));
-        C::encode(RoutingChange::Removal(key))
-    }
-
-    /// The size of the update that led to this version.
+    /// The size of the update that led to this version, for an agent that receives everything.
     pub(crate) fn last_step_bytes(&self) -> usize {
-        self.steps.last().map_or(0, |(_, size, _)| *size)
+        let before = self.earlier.last().and_then(|topics| topics.content(&Topic::Everything));
+        before.map_or(0, |_| C::size(&self.changes(&Topic::Everything, before, true).pack()))
     }
 
-    /// An update that leads to this version.
-    pub const fn step(&self, content: StepContent<C>) -> RoutingStep<C> {
-        RoutingStep { content, digest: self.digest.to_be_bytes(), book_number: self.book_number }
+    /// Whether the agent has everything that it needs from this version.
+    pub fn is_at(&self, position: &RoutingPosition) -> bool {
+        position.held == HeldVersion::Number(self.topics.number) && position.newly_used.is_empty()
     }
 
-    /// Returns the updates that lead to this version, and moves the position there.
-    pub fn steps_from(&self, position: &mut RoutingPosition) -> Vec<RoutingStep<C>> {
-        let from = mem::replace(position, RoutingPosition::Version(self.number));
-        let behind = match &from {
-            RoutingPosition::Version(number) => self.number.checked_sub(*number),
-            RoutingPosition::Digest(digest) => {
-                let earlier = self.steps.iter().rev().map(|(before, ..)| *before);
-                iter::once(self.digest).chain(earlier).position(|known| *digest == known.to_be_bytes())
-            }
-        };
-        let Some(first) = behind.and_then(|behind| self.steps.len().checked_sub(behind)) else {
-            return vec![self.step(StepContent::Entries(Selection::Everything))];
-        };
-        let mut steps: Vec<_> = (first..self.steps.len()).map(|index| self.steps[index].2.clone()).collect();
-        if matches!(from, RoutingPosition::Digest(_)) {
-            // The digest does not cover the source addresses.
-            steps.push(self.step(StepContent::Entries(Selection::NodeLocations)));
+    /// Records that the node's balancer has traffic for these services. Returns whether it lacks endpoints of any.
+    pub fn record_traffic(
+        &self,
+        position: &mut RoutingPosition,
+        services: impl IntoIterator<Item = ServiceId>,
+    ) -> bool {
+        let unknown = services.into_iter().filter(|service| !position.used.contains(service));
+        let mut sampled: Vec<_> =
+            unknown.filter_map(|id| Some((id, self.topics.sampled_from(id)?))).collect();
+        if !sampled.is_empty() {
+            let scope = self.topics.scope(position);
+            sampled.retain(|(_, topic)| !scope.is_everything && !scope.topics.contains_key(topic));
         }
-        steps
+        position.newly_used.extend(sampled.iter().map(|(service, _)| *service));
+        !sampled.is_empty()
     }
 
-    pub fn pack(&self, selection: Selection) -> C::Packed {
-        let wanted = self.entries.iter().filter(|(key, _)| {
-            selection == Selection::Everything || matches!(key, RoutingKey::Network(NetworkKey::Node(_)))
-        });
-        C::pack(wanted.map(|(_, (_, change))| change).collect())
+    /// Returns the update that leads to this version, and moves the position there.
+    pub fn step_from(&self, position: &mut RoutingPosition) -> RoutingStep<C> {
+        let (before, is_resumed) = (self.held_scope(position), !position.has_started());
+        position.held = HeldVersion::Number(self.topics.number);
+        position.used.append(&mut position.newly_used);
+        position.used.retain(|service| self.topics.sampled_from(*service).is_some());
+        let scope = self.topics.scope(position);
+        let before = before.filter(|before| before.is_everything == scope.is_everything);
+        let is_full = before.is_none();
+        let held = before.map(|before| before.topics).unwrap_or_default();
+        // Dropping a topic restores samples, which a later topic may replace.
+        let dropped = held.iter().filter(|(topic, _)| !scope.topics.contains_key(**topic));
+        let mut changes: Vec<_> = dropped.map(|(topic, old)| self.changes(topic, Some(old), false)).collect();
+        for (topic, content) in &scope.topics {
+            let old = held.get(*topic).copied();
+            if old.is_none_or(|old| old.changed_in != content.changed_in) {
+                changes.push(self.changes(topic, old, true));
+            }
+        }
+        // The digest does not cover the source addresses.
+        if is_resumed && !is_full && scope.is_everything {
+            changes.push(self.changes(&Topic::Sources, None, true));
+        }
+        let digest = digest(&self.topics, &scope, &position.used);
+        RoutingStep { changes, is_full, digest, book_number: self.book_number }
+    }
+
+    /// `None` = the log does not have the agent's version.
+    fn held_scope(&self, position: &RoutingPosition) -> Option<Scope<'_, C>> {
+        let mut versions = std::iter::once(&self.topics).chain(self.earlier.iter().rev());
+        match &position.held {
+            HeldVersion::Number(number) => Some(versions.find(|one| one.number == *number)?.scope(position)),
+            HeldVersion::Digest(held) => {
+                let topics = versions.find(|one| held.ends_with(&one.sum().to_be_bytes()))?;
+                Some(topics.scope(position)).filter(|scope| digest(topics, scope, &position.used) == *held)
+            }
+        }
+    }
+
+    fn changes(&self, topic: &Topic, held: Option<&TopicContent<C>>, is_kept: bool) -> Arc<TopicChanges<C>> {
+        let key = (topic.clone(), held.map_or(0, |held| held.changed_in), is_kept);
+        let new = || Arc::new(TopicChanges::new(held, is_kept.then_some(topic), &self.topics));
+        self.requested.lock().entry(key).or_insert_with(new).clone()
     }
 }
 
-impl<C: RoutingCodec> RoutingStep<C> {
-    /// Whether the update replaces everything that the agent has.
-    pub const fn is_full(&self) -> bool {
-        matches!(self.content, StepContent::Entries(Selection::Everything))
+/// Ends with the sum of all entries, which identifies the version, and is the whole digest for masters of 0.4. An agent
+/// that has only a part also gets the sum of that part, and the services that it uses.
+fn digest<C: RoutingCodec>(topics: &Topics<C>, scope: &Scope<'_, C>, used: &BTreeSet<ServiceId>) -> Vec<u8> {
+    let mut digest = Vec::new();
+    if !scope.is_everything {
+        let sum = scope.topics.values().fold(0, |sum: u128, content| sum.wrapping_add(content.sum));
+        digest.extend(sum.to_be_bytes());
+        digest.extend(used.iter().flat_map(|service| service.get().to_be_bytes()));
     }
+    digest.extend(topics.sum().to_be_bytes());
+    digest
 }

@@ -4,10 +4,10 @@
 //!
 //! See `dispatch` for what wakes a session.
 
-use std::{collections::BTreeSet, mem, sync::Arc};
+use std::{collections::BTreeSet, mem};
 
 use skein_common::{
-    InstanceId, NodeId,
+    InstanceId, NodeId, ServiceId,
     endpoint::EndpointsUpdate,
     instance::{DesiredState, InstanceReport, ReportedStatus, assignment::AssignmentUpdate},
 };
@@ -15,7 +15,7 @@ use skein_master_state::{ClusterState, assignment_sync::SentAssignments, endpoin
 
 use crate::{
     dispatch::{DispatchBooks, SessionNews},
-    routing_log::{RoutingCodec, RoutingPosition, RoutingStep, RoutingVersion, StepContent},
+    routing_log::{RoutingCodec, RoutingPosition, RoutingStep},
 };
 
 /// Maximum number of changed instances that are listed individually.
@@ -50,9 +50,6 @@ pub struct SessionUpdates {
     pub endpoints: Option<EndpointsUpdate>,
 }
 
-/// Updates from one version of the routing log, each with its header for this agent.
-pub type RoutingUpdates<C> = (Arc<RoutingVersion<C>>, Vec<(EndpointsUpdate, RoutingStep<C>)>);
-
 /// What one agent has been sent, and what it has confirmed.
 #[derive(Debug)]
 pub struct SessionSync {
@@ -69,16 +66,16 @@ pub struct SessionSync {
 }
 
 impl SessionSync {
-    /// `digest`: from the Hello of an agent that reads the routing log.
+    /// `position`: from the Hello of an agent that reads the routing log.
     #[must_use]
-    pub fn new(node: NodeId, term: u64, balances: bool, digest: Option<Vec<u8>>) -> Self {
+    pub fn new(node: NodeId, term: u64, balances: bool, position: Option<RoutingPosition>) -> Self {
         Self {
             node,
             balances,
             assignments: SentAssignments::new(node, term),
             endpoints: SentEndpoints::new(term),
             confirmed: 0,
-            position: digest.filter(|_| balances).map(RoutingPosition::Digest),
+            position: position.filter(|_| balances),
             wants_response: false,
         }
     }
@@ -90,7 +87,7 @@ impl SessionSync {
 
     /// Makes the next routing update a full one.
     pub fn restart_routing(&mut self) {
-        self.position.iter_mut().for_each(|position| *position = RoutingPosition::Digest(Vec::new()));
+        self.position.iter_mut().for_each(RoutingPosition::restart);
     }
 
     pub fn full_update<C: RoutingCodec>(
@@ -123,25 +120,38 @@ impl SessionSync {
         SessionUpdates { assignments, endpoints }
     }
 
-    /// The updates from the agent's position to the end of the routing log. They count as sent.
-    pub fn routing_updates<C: RoutingCodec>(
+    /// The update from the agent's position to the end of the routing log, with its header. It counts as sent.
+    pub fn routing_update<C: RoutingCodec>(
         &mut self,
         state: &ClusterState,
         books: &DispatchBooks<C>,
-    ) -> Option<RoutingUpdates<C>> {
+    ) -> Option<(EndpointsUpdate, RoutingStep<C>)> {
         let (revision, version) = books.routing.lock().clone()?;
         let (position, node) = (self.position.as_mut()?, state.node(self.node)?);
         // An earlier version may describe this node as down. The dispatcher wakes the session when it has caught up.
-        if matches!(position, RoutingPosition::Digest(_)) && revision < node.modified_revision {
+        if !position.has_started() && revision < node.modified_revision {
             return None;
         }
-        let (mut steps, labels) = (version.steps_from(position), node.all_labels());
-        if (mem::take(&mut self.wants_response) || *self.endpoints.labels() != labels) && steps.is_empty() {
-            steps.push(version.step(StepContent::Packed(C::Packed::default())));
+        let labels = node.all_labels();
+        // A version that changes nothing for this node is also sent, because drains wait for all nodes.
+        if !mem::take(&mut self.wants_response)
+            && *self.endpoints.labels() == labels
+            && version.is_at(position)
+        {
+            return None;
         }
-        let with_header =
-            |step: RoutingStep<C>| (self.endpoints.header(step.book_number, step.is_full(), &labels), step);
-        Some((version, steps.into_iter().map(with_header).collect()))
+        let step = version.step_from(position);
+        Some((self.endpoints.header(step.book_number, step.is_full, &labels), step))
+    }
+
+    /// Records that the balancer has traffic for these services. Returns whether that makes a routing update due.
+    pub fn record_traffic<C: RoutingCodec>(
+        &mut self,
+        books: &DispatchBooks<C>,
+        services: impl IntoIterator<Item = ServiceId>,
+    ) -> bool {
+        let latest = books.routing.lock().clone().zip(self.position.as_mut());
+        latest.is_some_and(|((_, version), position)| version.record_traffic(position, services))
     }
 
     /// Records that the balancer has applied this update, and has requests in flight to `busy`. Returns `false` for an

@@ -4,6 +4,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use skein_common::{NodeId, Revision, node::Liveness};
 use skein_master_consensus::store::ProposeError;
+use skein_master_leader::routing_log::RoutingPosition;
 use skein_master_planner::liveness::rejection::AgentRejection;
 use skein_master_state::{Command, CommandKind, command::Actor};
 use skein_proto::{ProtocolRange, convert::Hello, v1::session_request};
@@ -20,15 +21,15 @@ use crate::{
 /// Timeout for the agent's Hello.
 const HELLO_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns the Hello and its routing digest once its node is registered. `node` is the node that the agent
+/// Returns the Hello and its position in the routing log once its node is registered. `node` is the node that the agent
 /// authenticated as.
 pub(super) async fn accept(
     context: &SessionContext,
     inbound: &mut SessionRequestStream,
     node: Option<NodeId>,
     source: Option<IpAddr>,
-) -> Result<(Hello, Option<Vec<u8>>), SessionCloseReason> {
-    let (hello, digest, revision) = receive_hello(context, inbound).await?;
+) -> Result<(Hello, Option<RoutingPosition>), SessionCloseReason> {
+    let (hello, position, revision) = receive_hello(context, inbound).await?;
     if let Some(node) = node.filter(|node| *node != hello.node_id) {
         return Err(CallError::from(AccessError::OtherNode { node: node.to_string() }).into());
     }
@@ -40,14 +41,14 @@ pub(super) async fn accept(
         return Err(SessionError::DuplicateNode.into());
     }
     register(context, &hello, revision).await?;
-    Ok((hello, digest))
+    Ok((hello, position))
 }
 
 /// Waits for the Hello, and checks that the agent may connect.
 async fn receive_hello(
     context: &SessionContext,
     inbound: &mut SessionRequestStream,
-) -> Result<(Hello, Option<Vec<u8>>, Revision), SessionCloseReason> {
+) -> Result<(Hello, Option<RoutingPosition>, Revision), SessionCloseReason> {
     let late = |_| SessionError::NoHello { within: HELLO_WITHIN };
     let first = timeout(HELLO_WITHIN, inbound.message()).await.map_err(late)?;
     let first = first.map_err(|status| {
@@ -56,9 +57,10 @@ async fn receive_hello(
     let Some(session_request::Message::Hello(wire)) = first.ok_or(SessionCloseReason::Gone)?.message else {
         return Err(SessionError::NoHello { within: HELLO_WITHIN }.into());
     };
-    let digest = wire.routing_digest.as_deref().map(<[u8]>::to_vec);
+    let (digest, is_scoped) = (wire.routing_digest.as_deref().map(<[u8]>::to_vec), wire.scoped_routing);
     let revision = Revision(wire.revision);
     let mut hello = Hello::try_from(wire)?;
+    let position = digest.map(|digest| RoutingPosition::new(hello.node_id, digest, is_scoped));
     let masters = context.store.api_addresses();
     hello.description.mark_manager(masters.iter().map(String::as_str));
     protocol::agree(ProtocolRange::OURS, hello.protocols, &hello.description.agent_version)?;
@@ -66,7 +68,7 @@ async fn receive_hello(
         let (ours, theirs) = (context.cluster_id.to_string(), theirs.to_string());
         return Err(SessionError::OtherCluster { ours, theirs }.into());
     }
-    Ok((hello, digest, revision))
+    Ok((hello, position, revision))
 }
 
 /// Registers the agent's description of its machine, unless the state already has it. After a change of leader all

@@ -9,7 +9,7 @@ use skein_master_leader::session::SessionSync;
 use skein_proto::v1::{self, session_response::Message};
 use tokio::task::JoinHandle;
 
-use super::{SessionCloseReason, SessionContext, routing_codec::packed, transfer_turns::TransferTurns};
+use super::{SessionCloseReason, SessionContext, routing_codec::parts, transfer_turns::TransferTurns};
 use crate::outbox::Outbox;
 
 /// Parts of this size need a turn.
@@ -65,13 +65,8 @@ impl SessionRouting {
 }
 
 async fn read_log(context: &SessionContext, sync: &mut SessionSync) -> Option<VecDeque<v1::RoutingUpdate>> {
-    let (version, steps) = sync.routing_updates(&context.store.snapshot(), &context.dispatch.books)?;
-    let mut parts = VecDeque::new();
-    for (header, step) in steps {
-        let changes = packed(&version, step.content).await;
-        parts.extend(changes.into_parts((&header).into(), step.digest.to_vec().into()));
-    }
-    Some(parts)
+    let (header, step) = sync.routing_update(&context.store.snapshot(), &context.dispatch.books)?;
+    Some(parts((&header).into(), step).await.into())
 }
 
 fn is_large(update: &v1::RoutingUpdate) -> bool {

@@ -3,14 +3,10 @@
 //! Invariant: each change is a [`v1::RoutingChanges`] of its own. Concatenating such messages merges them, so nothing is
 //! encoded again for an update or for a node.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use prost::Message as _;
-use skein_common::{endpoint::ServiceEndpoints, routed::NetworkUpdate};
-use skein_master_leader::routing_log::{
-    RoutingChange, RoutingCodec, RoutingKey, RoutingVersion, Selection, StepContent,
-};
+use skein_common::routed::NetworkUpdate;
+use skein_master_leader::routing_log::{RoutingChange, RoutingCodec, RoutingKey, RoutingStep};
 use skein_proto::{routing::PackedChanges, v1};
 use skein_security::crypto;
 use tokio::sync::OnceCell;
@@ -23,7 +19,7 @@ pub struct WireRouting;
 impl RoutingCodec for WireRouting {
     type Change = Bytes;
     type Packed = PackedChanges;
-    type Cache = [OnceCell<PackedChanges>; 2];
+    type Cache = OnceCell<PackedChanges>;
 
     fn encode(change: RoutingChange) -> Bytes {
         let (mut wire, mut network) = (v1::RoutingChanges::default(), NetworkUpdate::default());
@@ -39,9 +35,9 @@ impl RoutingCodec for WireRouting {
         wire.encode_to_vec().into()
     }
 
-    fn patch(before: &Bytes, after: &ServiceEndpoints) -> Option<Bytes> {
-        let before = v1::RoutingChanges::decode(before.clone()).ok()?.services.pop()?;
-        let patches = vec![v1::EndpointsPatch::between(&before, after.into())];
+    fn patch(before: &Bytes, after: &Bytes) -> Option<Bytes> {
+        let decode = |change: &Bytes| v1::RoutingChanges::decode(change.clone()).ok()?.services.pop();
+        let patches = vec![v1::EndpointsPatch::between(&decode(before)?, decode(after)?)];
         Some(v1::RoutingChanges { patches, ..Default::default() }.encode_to_vec().into())
     }
 
@@ -50,8 +46,8 @@ impl RoutingCodec for WireRouting {
         crypto::digest(change).0.first_chunk().copied().map_or(0, u128::from_be_bytes)
     }
 
-    fn pack(changes: Vec<&Bytes>) -> PackedChanges {
-        PackedChanges::new(changes.into_iter().map(|bytes| &bytes[..]).collect::<Vec<_>>().concat())
+    fn pack(changes: Vec<Bytes>) -> PackedChanges {
+        PackedChanges::new(changes.concat())
     }
 
     fn size(packed: &PackedChanges) -> usize {
@@ -59,19 +55,17 @@ impl RoutingCodec for WireRouting {
     }
 }
 
-/// Packs the entries of a version once for all sessions.
-pub(super) async fn packed(
-    version: &Arc<RoutingVersion<WireRouting>>,
-    content: StepContent<WireRouting>,
-) -> PackedChanges {
-    match content {
-        StepContent::Packed(changes) => changes,
-        StepContent::Entries(selection) => {
-            let (cache, version) =
-                (&version.cache[usize::from(selection == Selection::Everything)], version.clone());
-            cache.get_or_init(|| blocking::run(move || version.pack(selection))).await.clone()
-        }
+/// Returns the messages of an update. The changes of each topic are packed once for all sessions.
+pub(super) async fn parts(
+    header: v1::EndpointsUpdate,
+    step: RoutingStep<WireRouting>,
+) -> Vec<v1::RoutingUpdate> {
+    let mut packed = Vec::new();
+    for changes in step.changes {
+        let shared = changes.clone();
+        packed.push(changes.cache.get_or_init(|| blocking::run(move || shared.pack())).await.clone());
     }
+    PackedChanges::join_into_parts(packed, header, step.digest.into())
 }
 
 #[cfg(test)]

@@ -24,7 +24,10 @@ use skein_common::{
     monitoring::SamplingSettings,
     routed::NetworkStatus,
 };
-use skein_master_leader::session::{SessionSync, SessionUpdates};
+use skein_master_leader::{
+    routing_log::RoutingPosition,
+    session::{SessionSync, SessionUpdates},
+};
 use skein_master_metrics::backfill;
 use skein_master_state::command::AgentInstanceReport;
 use skein_proto::{
@@ -118,14 +121,14 @@ pub async fn serve(
     node: Option<NodeId>,
     source: Option<IpAddr>,
 ) -> Result<(), SessionCloseReason> {
-    let (hello, digest) = handshake::accept(&context, &mut inbound, node, source).await?;
+    let (hello, position) = handshake::accept(&context, &mut inbound, node, source).await?;
     let process = AgentProcess { incarnation: hello.incarnation, source };
     let source = source.filter(|source| hello.description.address.parse() != Ok(*source));
     if source.is_some_and(|source| context.dispatch.books.network.lock().record_source(hello.node_id, source))
     {
         context.dispatch.source_changed.notify_one();
     }
-    let mut session = Session::enter(context, outbox, &hello, digest, process)?;
+    let mut session = Session::enter(context, outbox, &hello, position, process)?;
     session.open(hello).await?;
     session.run_message_loop(&mut inbound).await
 }
@@ -135,7 +138,7 @@ impl<'a> Session<'a> {
         context: Arc<SessionContext>,
         outbox: &'a Outbox<v1::SessionResponse>,
         hello: &Hello,
-        digest: Option<Vec<u8>>,
+        position: Option<RoutingPosition>,
         process: AgentProcess,
     ) -> Result<Self, SessionError> {
         let session = SessionId::from_random(rand::random());
@@ -150,7 +153,7 @@ impl<'a> Session<'a> {
         let agents = context.store.snapshot().node_count().max(context.dispatch.registry.len());
         Ok(Self {
             interval: context.liveness.heartbeat(agents),
-            sync: SessionSync::new(hello.node_id, context.term, hello.description.balances, digest),
+            sync: SessionSync::new(hello.node_id, context.term, hello.description.balances, position),
             network: SessionNetwork::new(hello.network.clone()),
             routing: SessionRouting::default(),
             saved_revision: SavedRevision::default(),
@@ -341,6 +344,10 @@ impl<'a> Session<'a> {
         let instances = instances.collect::<Result<Vec<_>, InvalidMessage>>()?;
         self.context.receivers.measurements.usage.record(self.entry.mailbox.node, host, instances);
         if let Some(load) = wire.load.map(LoadReport::try_from).transpose()? {
+            let services = load.ports.iter().map(|port| port.service);
+            if self.sync.record_traffic(&self.context.dispatch.books, services) && !self.recovers {
+                self.send_updates(SessionUpdates::default()).await?;
+            }
             let node = self.entry.mailbox.node;
             let report = self.context.receivers.measurements.load.record(node, load);
             self.context.receivers.autoscaler.record_load_report(

@@ -1,7 +1,7 @@
 //! Counts the endpoints that each hollow agent has received.
 //!
-//! Invariant: every agent reads its updates from its own connection, but only one decodes them, and the others compare
-//! digests. Real agents decode on their own machines.
+//! Invariant: every agent reads its updates from its own connection, but only one decodes them. That one receives
+//! everything, like an agent of 0.4, and the others compare digests. Real agents decode on their own machines.
 
 use std::collections::HashMap;
 
@@ -9,6 +9,9 @@ use anyhow::Result;
 use parking_lot::Mutex;
 use skein_proto::{routing::RoutingDecoder, v1};
 use tokio::{sync::Notify, time::Instant};
+
+/// A digest ends with this many bytes that identify the leader's version.
+const VERSION_BYTES: usize = 16;
 
 #[derive(Debug, Default)]
 pub struct EndpointCensus {
@@ -22,9 +25,11 @@ pub struct EndpointCensus {
 struct CensusState {
     /// The number of all endpoints, by digest.
     versions: HashMap<Vec<u8>, usize>,
-    /// By agent: its digest, and since when.
+    /// By agent: its version, and since when.
     agents: HashMap<usize, (Vec<u8>, Instant)>,
+    /// Of all agents, and of the one that receives everything.
     bytes: usize,
+    unscoped_bytes: usize,
 }
 
 impl EndpointCensus {
@@ -41,18 +46,18 @@ impl EndpointCensus {
     }
 
     /// Records one part of an update.
-    pub(super) fn record(&self, agent: usize, update: &v1::RoutingUpdate) {
+    pub(super) fn record(&self, agent: usize, is_scoped: bool, update: &v1::RoutingUpdate) {
         let mut state = self.state.lock();
         state.bytes += update.part.len();
-        if update.header.is_some()
-            && state.agents.get(&agent).is_none_or(|(known, _)| *known != update.digest)
-        {
-            state.agents.insert(agent, (update.digest.to_vec(), Instant::now()));
+        state.unscoped_bytes += if is_scoped { 0 } else { update.part.len() };
+        let version = &update.digest[update.digest.len().saturating_sub(VERSION_BYTES)..];
+        if update.header.is_some() && state.agents.get(&agent).is_none_or(|(known, _)| known != version) {
+            state.agents.insert(agent, (version.to_vec(), Instant::now()));
             self.changed.notify_one();
         }
     }
 
-    /// Waits until this many agents have exactly this many endpoints, and returns when each of them got there.
+    /// Waits until this many agents are at a version with exactly this many endpoints, and returns when each of them got there.
     pub async fn wait_for(&self, agents: usize, endpoints: usize) -> Vec<Instant> {
         let times = || {
             let state = Some(self.state.lock()).filter(|state| state.agents.len() == agents)?;
@@ -73,5 +78,11 @@ impl EndpointCensus {
     #[must_use]
     pub fn received_bytes(&self) -> usize {
         self.state.lock().bytes
+    }
+
+    /// The size of the updates for the agent that receives everything.
+    #[must_use]
+    pub fn unscoped_bytes(&self) -> usize {
+        self.state.lock().unscoped_bytes
     }
 }

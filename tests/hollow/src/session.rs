@@ -109,6 +109,10 @@ impl HollowAgent {
         }
     }
 
+    fn is_scoped(&self) -> bool {
+        self.number != self.fleet.first
+    }
+
     /// Runs until the session ends. Returns the leader's address if this master is not the leader.
     pub(super) async fn run_one_session(
         &mut self,
@@ -166,6 +170,7 @@ impl HollowAgent {
             joins_parts: true,
             network: self.network.as_ref().map(Into::into),
             routing_digest: self.network.is_some().then(|| self.routing_digest.clone().into()),
+            scoped_routing: self.is_scoped(),
             ..v1::Hello::default()
         };
         send(&requests, session_request::Message::Hello(hello)).await?;
@@ -264,12 +269,12 @@ impl HollowAgent {
     /// Applies the endpoints immediately, with no requests in flight.
     async fn route(&mut self, stream: &mut HollowSessionStream, update: v1::RoutingUpdate) -> Result<()> {
         let Some(census) = &self.fleet.census else { return Ok(()) };
-        if self.number == self.fleet.first
+        if !self.is_scoped()
             && let Some(whole) = stream.routing.take(update.clone())
         {
             census.decode(&whole)?;
         }
-        census.record(self.number, &update);
+        census.record(self.number, self.is_scoped(), &update);
         let Some(header) = &update.header else { return Ok(()) };
         ensure!(header.from_generation.is_none_or(|from| from == stream.generation), "an update is missing");
         (stream.generation, self.routing_digest) = (header.generation, update.digest.to_vec());

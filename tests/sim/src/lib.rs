@@ -10,6 +10,7 @@ mod cluster;
 mod coverage;
 mod promise;
 mod rng;
+mod routing;
 mod shrink;
 mod story;
 mod workload;
@@ -19,6 +20,7 @@ pub use self::{
     coverage::Coverage,
     promise::{Promise, Violation},
     rng::SimRng,
+    routing::PlainRouting,
     shrink::shrink,
     story::{Action, Conditions, Defect, Release, StackControl, Step, StoredStory, Story},
     workload::{Survey, Workload},

@@ -37,14 +37,15 @@ impl RunningFleet {
         Ok(fleet)
     }
 
-    /// Waits until every agent has this number of endpoints, and returns when each of them got there.
+    /// Waits until every agent has its part of this number of endpoints, and returns when each of them got there.
     pub async fn wait_for_endpoints(&self, count: usize) -> Result<Vec<Instant>> {
         let times = timeout(LIMIT, self.census.wait_for(self.nodes, count)).await;
         times.with_context(|| format!("not every node has {count} endpoints after {LIMIT:?}"))
     }
 
-    /// The size of the routing updates so far, per node.
-    pub fn received_kilobytes(&self) -> f64 {
-        (self.census.received_bytes() / self.nodes) as f64 / 1e3
+    /// The size of the routing updates so far: per node, and for a node that receives everything.
+    pub fn received_kilobytes(&self) -> [f64; 2] {
+        [self.census.received_bytes() / self.nodes, self.census.unscoped_bytes()]
+            .map(|bytes| bytes as f64 / 1e3)
     }
 }

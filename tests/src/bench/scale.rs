@@ -1,12 +1,15 @@
-//! Fills a large cluster of hollow agents in one burst, lets it run, and kills its leader.
+//! Fills a large cluster of hollow agents and one real agent with separate stacks, lets it run, and kills its leader.
 //!
 //! Invariant: the masters are real processes with default settings, and the agents use real streams. The benchmark
 //! fails if any node is ever not ready.
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use skein_common::service::STACK_LABEL;
 use skein_master_planner::liveness::LivenessConfig;
-use skein_proto::v1::{ListNodesRequest, Liveness, Node, node_service_client::NodeServiceClient};
+use skein_proto::v1::{
+    Availability, ListNodesRequest, Liveness, Node, ServiceSpec, node_service_client::NodeServiceClient,
+};
 use tokio::time::{self, Instant};
 
 use super::{
@@ -19,10 +22,16 @@ use super::{
         ResultTable,
     },
 };
-use crate::{client::spec, deployment::Deployment};
+use crate::{
+    client::spec::{self, TestSpecBuilder},
+    deployment::{Deployment, DeploymentSetup},
+};
 
 const CONCURRENT_CALLS: usize = 50;
 const REPLICAS: usize = 100;
+const STACKS: usize = 200;
+/// The real agent runs as many instances as a hollow one, each in another stack, but at most this many.
+const MAX_CONTAINERS: usize = 30;
 const PAGE: u32 = 1_000;
 /// The address blocks in the default range. A node needs at least one.
 const DEFAULT_BLOCKS: usize = 4_095;
@@ -30,8 +39,11 @@ const DEFAULT_BLOCKS: usize = 4_095;
 /// # Errors
 /// When the cluster does not reach the desired state.
 pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
-    let skein = Deployment::start(3, 0, &super::options()).await?;
-    if plan.nodes > DEFAULT_BLOCKS {
+    // Hollow nodes respond to no probe, and their addresses lead nowhere.
+    let setup = DeploymentSetup { agent: "peer-probes = false", ..super::options() };
+    let skein = Deployment::start(3, 1, &setup).await?;
+    skein.agents[0].machine.run("ip route add blackhole 10.64.0.0/10").await?;
+    if plan.nodes >= DEFAULT_BLOCKS {
         let ranges = "networking.instance_addresses=10.248.0.0/14,10.244.0.0/14";
         skein.skein(&["cluster", "config", "--set", ranges]).await?;
     }
@@ -43,7 +55,10 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let measured = async {
         fill(&skein, &fleet, plan, &mut table).await?;
         check_always_ready(&skein, &nodes).await.context("while the cluster was filled")?;
-        fail_over(&skein, &fleet, plan, &mut table).await?;
+        let instances = plan.instances + fill_real_node(&skein, &fleet, plan).await?;
+        add_agent_memory(&skein, "real agent's memory with its containers", &mut table)?;
+        fail_over(&skein, &fleet, plan, instances, &mut table).await?;
+        add_agent_memory(&skein, "real agent's memory afterward", &mut table)?;
         check_always_ready(&skein, &nodes).await.context("during a failover")
     };
     Box::pin(measured).await.with_context(|| format!("after these results:{table}"))?;
@@ -60,18 +75,23 @@ async fn fill(
     eprintln!("  deploying {} instances ...", plan.instances);
     let leader = skein.masters[skein.leader().await?].pid().context("the leader runs")?;
     table.add_value("leader's memory with only the nodes", Megabytes, process_usage::memory(leader)?);
+    skein.client.set_availability(skein.agents[0].name(), Availability::Paused).await?;
+    let per_service = REPLICAS.min(plan.instances.div_ceil(STACKS));
     let (begin, cpu) = (Instant::now(), process_usage::cpu_time_used(leader)?);
     let apply = async |first: usize| {
-        let replicas = u32::try_from(REPLICAS.min(plan.instances - first))?;
-        skein.client.apply(spec::service(&format!("fill-{first}")).port(8080).replicas(replicas)).await?;
+        let replicas = u32::try_from(per_service.min(plan.instances - first))?;
+        let spec = spec::service(&format!("fill-{first}")).port(8080).replicas(replicas);
+        skein.client.apply(in_stack(spec, first * STACKS / plan.instances)).await?;
         anyhow::Ok(())
     };
-    let services = stream::iter((0..plan.instances).step_by(REPLICAS));
+    let services = stream::iter((0..plan.instances).step_by(per_service));
     services.map(Ok).try_for_each_concurrent(CONCURRENT_CALLS, apply).await?;
     fleet.wait_for_endpoints(plan.instances).await?;
-    table.add_value("apply → every node has all endpoints", Seconds, begin.elapsed().as_secs_f64());
+    table.add_value("apply → every node has its endpoints", Seconds, begin.elapsed().as_secs_f64());
     table.add_value("leader's CPU time for that", Seconds, process_usage::cpu_time_used(leader)? - cpu);
-    table.add_value("routing updates per node", Kilobytes, fleet.received_kilobytes());
+    let [scoped, unscoped] = fleet.received_kilobytes();
+    table.add_value("routing updates per node", Kilobytes, scoped);
+    table.add_value("the same for a node that receives everything", Kilobytes, unscoped);
     eprintln!("  deployed in {:.1?}", begin.elapsed());
     // One long measurement, because the leader's periodic work has intervals of up to a minute.
     table.add_value(
@@ -83,14 +103,42 @@ async fn fill(
     Ok(())
 }
 
+/// Returns the number of its containers.
+async fn fill_real_node(skein: &Deployment, fleet: &RunningFleet, plan: &BenchSettings) -> Result<usize> {
+    let (node, count) = (skein.agents[0].name(), (plan.instances / plan.nodes).min(MAX_CONTAINERS));
+    skein.client.set_availability(node, Availability::Active).await?;
+    for number in 0..count {
+        let spec = spec::service("real").port(8080).constraint(&format!("node.labels.name=={node}"));
+        skein.client.apply(in_stack(spec, number * STACKS / count)).await?;
+    }
+    fleet.wait_for_endpoints(plan.instances + count).await?;
+    Ok(count)
+}
+
+fn in_stack(spec: TestSpecBuilder, stack: usize) -> ServiceSpec {
+    let mut spec = spec.build();
+    spec.name = format!("stack{stack}_{}", spec.name);
+    spec.labels.insert(STACK_LABEL.to_owned(), format!("stack{stack}"));
+    spec
+}
+
+fn add_agent_memory(skein: &Deployment, name: &str, table: &mut ResultTable) -> Result<()> {
+    let agent = skein.agents[0].pid().context("the agent runs")?;
+    table.add_value(name, Megabytes, process_usage::memory(agent)?);
+    table.add_value("the same without the program's pages", Megabytes, process_usage::private_memory(agent)?);
+    Ok(())
+}
+
 /// A failover is complete when the next leader has deployed a global service, which needs every agent.
 async fn fail_over(
     skein: &Deployment,
     fleet: &RunningFleet,
     plan: &BenchSettings,
+    instances: usize,
     table: &mut ResultTable,
 ) -> Result<()> {
-    let [mut time, mut terms, mut received] = [Seconds, Count, Kilobytes].map(BenchMeasurement::new);
+    let [mut time, mut terms, mut scoped, mut unscoped] =
+        [Seconds, Count, Kilobytes, Kilobytes].map(BenchMeasurement::new);
     let liveness = LivenessConfig::default();
     for round in 1..=plan.kills.div_ceil(2) {
         let leader = skein.leader().await?;
@@ -98,10 +146,12 @@ async fn fail_over(
         let begin = Instant::now();
         skein.masters[leader].kill().await?;
         skein.client.apply(spec::service(&format!("everywhere-{round}")).port(8080).global()).await?;
-        fleet.wait_for_endpoints(plan.instances + round * fleet.nodes).await?;
+        fleet.wait_for_endpoints(instances + round * (fleet.nodes + 1)).await?;
         time.add_time(begin.elapsed());
         eprintln!("  failed over in {:.1?}", begin.elapsed());
-        received.add(fleet.received_kilobytes() - before);
+        let after = fleet.received_kilobytes();
+        scoped.add(after[0] - before[0]);
+        unscoped.add(after[1] - before[1]);
         skein.masters[leader].start().await?;
         let verdicts = liveness.grace(fleet.nodes) + liveness.down_after;
         time::sleep(verdicts).await; // polls: nothing, a node could be marked as down until then
@@ -110,7 +160,8 @@ async fn fail_over(
     let target = Some(BenchTarget::MedianAndWorst(10.0, 10.0));
     table.add("leader killed → every node runs a new instance, and knows all", time, None, target);
     table.add("Raft terms that it took", terms, None, None);
-    table.add("routing updates per node for that", received, None, None);
+    table.add("routing updates per node for that", scoped, None, None);
+    table.add("the same for a node that receives everything", unscoped, None, None);
     Ok(())
 }
 

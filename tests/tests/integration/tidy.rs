@@ -85,7 +85,7 @@ fn pure_cores_have_no_io_dependencies() {
     for (manifest, allowed) in [
         // These crates are pure: pattern matching, cron expressions, compiled-in time zones and MessagePack depend only
         // on their arguments.
-        ("common/Cargo.toml", &["croner", "ipnet", "jiff", "regex-lite", "serde", "thiserror"][..]),
+        ("common/Cargo.toml", &["croner", "imbl", "ipnet", "jiff", "regex-lite", "serde", "thiserror"][..]),
         ("master/state/Cargo.toml", &["skein-common", "serde", "imbl", "rmp", "rmp-serde", "thiserror"]),
         ("master/planner/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/autoscaler/Cargo.toml", &["skein-common", "skein-master-state"]),

@@ -4,9 +4,14 @@
 //! Invariant: the address of a current endpoint is never lost. The view and the endpoints arrive separately, and
 //! several nodes can have the same address.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 use skein_common::{
+    NodeId,
     endpoint::Endpoint,
     routed::{MemberState, NetworkView},
 };
@@ -34,16 +39,7 @@ impl Balancer {
     }
 
     pub(super) fn avoided_hosts(&self) -> BTreeSet<String> {
-        let view = self.network_view();
-        let avoids = |node| self.node.is_some_and(|own| view.avoids(own, node));
-        let nodes = view.nodes.values().filter(|one| avoids(one.node));
-        let mut hosts: BTreeSet<_> = nodes.map(|one| one.host.clone()).collect();
-        if !hosts.is_empty() {
-            let members = view.members.values().map(|one| (one.node, one.address));
-            let routed = members.chain(view.peers.values().map(|one| (one.node, one.address)));
-            hosts.extend(routed.filter(|(node, _)| avoids(*node)).map(|(_, address)| address.to_string()));
-        }
-        hosts
+        self.node.map(|own| avoided_hosts(&self.network_view(), own)).unwrap_or_default()
     }
 
     /// Omits the instances that have ended, and those on withdrawn nodes unless they are the last.
@@ -79,4 +75,47 @@ impl Balancer {
 
 pub(super) fn hosts(view: &NetworkView, is_down: bool) -> impl Iterator<Item = &str> {
     view.nodes.values().filter(move |node| node.is_down == is_down).map(|node| node.host.as_str())
+}
+
+/// Uses the nodes' blocks, because the view lacks the instances of published services in other networks.
+fn avoided_hosts(view: &NetworkView, own: NodeId) -> BTreeSet<String> {
+    let mut hosts = BTreeSet::new();
+    for node in view.nodes.values().filter(|node| node.is_withdrawn && view.avoids(own, node.node)) {
+        let blocks = view.peers.get(&node.node).into_iter().flat_map(|peer| &peer.blocks);
+        let addresses = blocks.flat_map(|block| block.base().to_bits()..=block.last().to_bits());
+        hosts.extend(addresses.map(|bits| Ipv4Addr::from_bits(bits).to_string()).chain([node.host.clone()]));
+    }
+    hosts
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::routed::{NetworkPeer, NodeLocation, TUNNEL_PORT, TunnelKey};
+
+    use super::*;
+
+    #[test]
+    fn instances_on_a_withdrawn_node_are_avoided_without_being_in_the_view() {
+        let (own, node, mut view) = (NodeId::from_random(1), NodeId::from_random(2), NetworkView::default());
+        let host = "198.18.0.2".to_owned();
+        view.nodes
+            .insert(node, NodeLocation { node, host, source: None, is_down: false, is_withdrawn: true });
+        let peer = NetworkPeer {
+            node,
+            key: TunnelKey([2; 32]),
+            host: None,
+            port: TUNNEL_PORT,
+            address: Ipv4Addr::new(10, 248, 0, 126),
+            blocks: vec!["10.248.0.64/26".parse().unwrap()],
+            is_down: false,
+            replace_key: false,
+        };
+        view.peers.insert(node, peer);
+        let avoided = avoided_hosts(&view, own);
+        assert_eq!(
+            ["198.18.0.2", "10.248.0.70", "10.248.0.130"].map(|at| avoided.contains(at)),
+            [true, true, false]
+        );
+        assert!(avoided_hosts(&view, node).is_empty());
+    }
 }

@@ -97,7 +97,8 @@ impl RoutedZone {
 
     fn add(&mut self, name: &str, service: &NetworkService, kind: NameKind, is_qualified: bool) {
         let claim = NameClaim { service: service.service, kind, is_qualified };
-        self.names.entry(name.to_ascii_lowercase()).or_default().push(claim);
+        // Most names have one claim, and a large view has many.
+        self.names.entry(name.to_ascii_lowercase()).or_insert_with(|| Vec::with_capacity(1)).push(claim);
     }
 
     fn add_within_stack(&mut self, name: &str, service: &NetworkService, kind: NameKind) {

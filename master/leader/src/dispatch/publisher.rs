@@ -13,7 +13,7 @@ use skein_common::{NodeId, Revision};
 use skein_master_state::{endpoints::SentEndpoints, networks::NetworkSnapshot};
 
 use super::{DispatchPass, Notice, SessionNews};
-use crate::routing_log::{RoutingCodec, RoutingVersion};
+use crate::routing_log::{RoutingCodec, RoutingLog, RoutingVersion};
 
 /// The pause after an update grows by `PAUSE` for this many sessions. Small clusters have none.
 const SESSIONS_PER_PAUSE: usize = 25;
@@ -34,7 +34,8 @@ pub(super) struct RoutingPublisher<C: RoutingCodec> {
     pub(super) paused_until: Duration,
     /// Changes are waiting for the end of the pause.
     pub(super) is_due: bool,
-    version: Arc<RoutingVersion<C>>,
+    log: RoutingLog<C>,
+    version: Option<Arc<RoutingVersion<C>>>,
     sent_network: Option<NetworkSnapshot>,
     sent_endpoints: Option<SentEndpoints>,
 }
@@ -50,15 +51,17 @@ impl<C: RoutingCodec> RoutingPublisher<C> {
         let endpoints = sent.difference(&pass.books.endpoints.lock(), BTreeMap::new());
         let changed_nodes = mem::take(&mut self.changed_nodes);
         if network.is_some() || endpoints.is_some() {
-            self.version = Arc::new(self.version.next(network.unwrap_or_default(), endpoints, sent.number()));
+            let version = self.log.append(network.unwrap_or_default(), endpoints, sent.number());
+            let bytes = if pass.sessions < SESSIONS_PER_PAUSE { 0 } else { version.last_step_bytes() };
+            self.version = Some(version);
             self.sent_network = Some(self.network.clone());
             sent.record_confirmation(u64::MAX);
-            self.paused_until = (pass.clock)().elapsed + pause(pass.sessions, self.version.last_step_bytes());
+            self.paused_until = (pass.clock)().elapsed + pause(pass.sessions, bytes);
             notices.push((None, SessionNews::Routing));
         } else {
             notices.extend(changed_nodes.into_iter().map(|node| (Some(node), SessionNews::Routing)));
         }
-        *pass.books.routing.lock() = Some((self.revision, self.version.clone()));
+        *pass.books.routing.lock() = self.version.clone().map(|version| (self.revision, version));
     }
 }
 

@@ -1,144 +1,227 @@
-//! Follows the log with agents that lag, reconnect and change their leader.
+//! Follows the log of a changing cluster with agents that lag, reconnect and change their leader.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use skein_common::{
-    InstanceId, NodeId, ServiceId,
-    endpoint::{BalancedPort, Endpoint, EndpointsUpdate},
+    NodeId, ServiceId,
+    endpoint::{EndpointsUpdate, ServiceEndpoints},
+    node::Liveness,
     random::mix,
-    routed::{NetworkEntry, NetworkKey, NetworkView, NodeLocation},
-    service::{BalancePolicy, Protocol},
+    routed::{MemberState, NetworkView},
+    service::{PortPublishing, STACK_LABEL, ServicePath, ServiceSpec},
 };
-use skein_master_leader::routing_log::{MAX_STEPS, RoutingPosition, RoutingStep};
-use skein_master_state::endpoints::SentEndpoints;
+use skein_master_leader::routing_log::{RoutingLog, RoutingPosition, RoutingVersion, SAMPLE_SIZE};
+use skein_master_planner::testing::{Cluster, Planning as _, in_networks, publishing, replicated};
+use skein_master_state::{
+    ClusterState,
+    endpoints::{EndpointBook, SentEndpoints},
+    networks::{NetworkBook, NetworkSnapshot},
+};
 use skein_proto::routing::{RoutingDecoder, RoutingJoiner};
 
 use super::*;
 
 type Version = Arc<RoutingVersion<WireRouting>>;
 
-#[derive(Debug, Default)]
-struct Content {
+#[derive(Default)]
+struct Leader {
+    log: RoutingLog<WireRouting>,
+    network: NetworkBook,
+    endpoints: EndpointBook,
+    sent: Option<(NetworkSnapshot, SentEndpoints)>,
+}
+
+impl Leader {
+    fn publish(&mut self, state: &ClusterState) -> Version {
+        let (current, number) = (self.network.follow(state), self.endpoints.write_all(state));
+        let network = current.update_since(self.sent.as_ref().map(|(sent, _)| sent));
+        let mut sent = self.sent.take().map_or(SentEndpoints::new(0), |(_, sent)| sent);
+        let endpoints = sent.difference(&self.endpoints, BTreeMap::new());
+        self.sent = Some((current, sent));
+        self.log.append(network.unwrap_or_default(), endpoints, number)
+    }
+}
+
+struct Agent {
+    node: NodeId,
+    is_scoped: bool,
+    position: RoutingPosition,
+    digest: Vec<u8>,
+    decoder: RoutingDecoder,
     view: NetworkView,
     services: BTreeMap<ServiceId, ServiceEndpoints>,
-    decoder: RoutingDecoder,
 }
 
-impl Content {
-    fn apply(&mut self, network: NetworkUpdate, endpoints: EndpointsUpdate) {
-        self.view.apply(network);
-        self.services.retain(|id, _| endpoints.from.is_some() && !endpoints.removals.contains(id));
-        self.services.extend(endpoints.services.into_iter().map(|one| (one.service, one)));
+impl Agent {
+    fn new(node: NodeId, is_scoped: bool) -> Self {
+        let (position, (digest, decoder, view, services)) =
+            (RoutingPosition::new(node, Vec::new(), is_scoped), Default::default());
+        Self { node, is_scoped, position, digest, decoder, view, services }
     }
 
-    /// Returns whether that took a full update.
-    async fn follow(&mut self, version: &Version, position: &mut RoutingPosition) -> bool {
-        let (steps, mut joiner) = (version.steps_from(position), RoutingJoiner::default());
-        for step in steps.clone() {
-            let header = header(step.is_full());
-            let parts = packed(version, step.content).await.into_parts((&header).into(), Bytes::new());
-            let (network, endpoints) =
-                self.decoder.unpack(&parts.into_iter().find_map(|part| joiner.take(part)).unwrap()).unwrap();
-            self.apply(network.try_into().unwrap(), endpoints.into());
+    fn reconnect(&mut self) {
+        self.position = RoutingPosition::new(self.node, self.digest.clone(), self.is_scoped);
+    }
+
+    /// Returns whether that took a full update, and its size.
+    async fn follow(&mut self, version: &Version) -> (bool, usize) {
+        let (step, mut joiner) = (version.step_from(&mut self.position), RoutingJoiner::default());
+        let header = SentEndpoints::new(1).header(1, step.is_full, &BTreeMap::new());
+        let whole =
+            parts((&header).into(), step).await.into_iter().find_map(|part| joiner.take(part)).unwrap();
+        let (network, endpoints) = self.decoder.unpack(&whole).unwrap();
+        let EndpointsUpdate { from, services, removals, .. } = endpoints.into();
+        self.view.apply(network.try_into().unwrap());
+        self.services.retain(|id, _| from.is_some() && !removals.contains(id));
+        self.services.extend(services.into_iter().map(|one| (one.service, one)));
+        self.digest = whole.digest.to_vec();
+        (from.is_none(), whole.part.len())
+    }
+
+    fn endpoints(&self, service: ServiceId) -> usize {
+        self.services[&service].ports[0].endpoints.len()
+    }
+
+    /// Checks that the agent has exactly what it needs. With `has_traffic`, it may have more.
+    fn check(&self, state: &ClusterState, has_traffic: bool) {
+        let mut all = NetworkView::default();
+        all.apply(NetworkBook::default().follow(state).update_since(None).unwrap());
+        let local = Vec::from_iter(all.members.values().filter(|member| member.node == self.node));
+        let networks: BTreeSet<_> = local.iter().flat_map(|member| &member.networks).collect();
+        let stacks: BTreeSet<_> = local.iter().map(|member| &all.services[&member.service].stack).collect();
+        let is_near = |service: ServiceId, mut names: Vec<&String>| {
+            names.retain(|name| networks.contains(name));
+            !self.is_scoped || !names.is_empty() || stacks.contains(&all.services[&service].stack)
+        };
+        let members = all.members.clone().into_iter().filter(|(address, member)| {
+            has_traffic && self.view.members.contains_key(address)
+                || member.state == MemberState::Lost
+                || is_near(member.service, member.networks.iter().collect())
+        });
+        assert_eq!(self.view, NetworkView { members: members.collect(), ..all.clone() });
+        assert_eq!(self.services.len(), all.services.len());
+        for (id, service) in &all.services {
+            let (mut expected, held) = (state.endpoints_of(*id).unwrap(), &self.services[id]);
+            let is_proxied = !service.proxied.is_empty() && is_near(*id, service.networks.keys().collect());
+            let is_whole = !self.is_scoped || is_proxied || expected.ports[0].published.is_some();
+            if !(is_whole || has_traffic && *held == expected) {
+                expected.ports[0].endpoints.truncate(SAMPLE_SIZE);
+            }
+            assert_eq!(*held, expected);
         }
-        steps.iter().any(RoutingStep::is_full)
-    }
-
-    /// Returns the first version of a new leader, which knows no source addresses.
-    fn elect(&mut self) -> Version {
-        self.view.nodes.values_mut().for_each(|node| node.source = None);
-        let entries = self.view.nodes.values().cloned().map(NetworkEntry::Node).collect();
-        let endpoints =
-            EndpointsUpdate { services: self.services.values().cloned().collect(), ..header(true) };
-        Arc::new(Version::default().next(NetworkUpdate { entries, ..Default::default() }, Some(endpoints), 1))
-    }
-
-    fn change(&mut self, version: &Version, seed: u64) -> Version {
-        let [node, service, kind, value, ..] = mix(seed).to_be_bytes();
-        let (node, service) =
-            (NodeId::from_random((node % 8).into()), ServiceId::from_random((service % 8).into()));
-        let (mut network, mut endpoints) = (NetworkUpdate::default(), header(kind > 240));
-        if kind < 80 {
-            network.removals.push(NetworkKey::Node(node));
-            endpoints.removals.push(service);
-        } else {
-            let (host, source) = (format!("host{value}"), Some([10, 0, 0, value].into()));
-            let location = NodeLocation { node, host, source, is_down: false, is_withdrawn: false };
-            network.entries.push(NetworkEntry::Node(location));
-            endpoints.services.push(ServiceEndpoints {
-                service,
-                name: format!("web{value}"),
-                stack: String::new(),
-                aliases: Vec::new(),
-                address: None,
-                policy: BalancePolicy::default(),
-                ports: vec![port(value)],
-                routes: Vec::new(),
-            });
-        }
-        let next = Arc::new(version.next(network.clone(), Some(endpoints.clone()), seed));
-        self.apply(network, endpoints);
-        next
     }
 }
 
-/// Has an endpoint for each bit that is set.
-fn port(bits: u8) -> BalancedPort {
-    let endpoints = (0..8).filter(|bit| bits >> bit & 1 == 1).map(|bit: u64| Endpoint {
-        instance: InstanceId::from_random(bit + 1),
-        host: format!("10.0.0.{bit}"),
-        port: 80,
-        weight: 1,
-        place: None,
-    });
-    BalancedPort {
-        container_port: 80,
-        protocol: Protocol::Tcp,
-        published: None,
-        endpoints: endpoints.collect(),
+fn service(number: u8, replicas: u32, published: Option<u16>) -> ServiceSpec {
+    let stack = format!("stack{}", number / 2);
+    let spec = replicated(&format!("{stack}_s{number}"), replicas);
+    let mut spec = publishing(spec, 80, PortPublishing::Ingress { port: published });
+    spec.labels.insert(STACK_LABEL.to_owned(), stack);
+    spec.update.parallelism = 0;
+    spec
+}
+
+fn change(cluster: &mut Cluster, services: &[ServiceId], seed: u64) {
+    let [kind, number, replicas, networks, path, node, ..] = mix(seed).to_be_bytes();
+    let number = number % 6;
+    if kind < 100 {
+        let published = (path < 40).then_some(8_000 + u16::from(number));
+        let names = [&[][..], &[], &["a"], &["b"], &["a", "c"]][usize::from(networks % 5)];
+        let mut spec = in_networks(service(number, (replicas % 7).into(), published), names);
+        spec.networking.path = if path % 2 == 0 { ServicePath::Proxy } else { ServicePath::Automatic };
+        cluster.update(services[usize::from(number)], spec);
+    } else if kind < 160 {
+        let liveness = if kind < 110 { Liveness::Down } else { Liveness::Ready };
+        cluster.judge(cluster.node(&format!("n{}", 1 + node % 8)), liveness);
     }
-}
-
-fn header(is_full: bool) -> EndpointsUpdate {
-    SentEndpoints::new(1).header(1, is_full, &BTreeMap::new())
-}
-
-fn reconnected(version: &Version) -> RoutingPosition {
-    RoutingPosition::Digest(version.step(StepContent::Entries(Selection::Everything)).digest.to_vec())
+    cluster.pass(Duration::from_secs(10));
+    cluster.step();
+    cluster.run_agents();
 }
 
 #[tokio::test]
-async fn an_agent_that_keeps_up_needs_one_full_update_whoever_leads() {
-    let (mut leader, mut agent) = (Content::default(), Content::default());
-    let (mut version, mut position) = (leader.elect(), RoutingPosition::Digest(Vec::new()));
-    assert!(agent.follow(&version, &mut position).await);
-    for round in 0..500 {
-        match mix(round) % 5 {
-            0 => position = reconnected(&version),
-            1 => (position, version) = (reconnected(&version), leader.elect()),
-            _ => {}
+async fn each_agent_has_what_it_needs_after_one_full_update_whoever_leads() {
+    let (mut cluster, mut leader) = (Cluster::routed(8), Leader::default());
+    let services = Vec::from_iter((0..6).map(|number| cluster.create(service(number, 1, None))));
+    let nodes = cluster.state.nodes().enumerate();
+    let mut agents = Vec::from_iter(nodes.map(|(index, node)| Agent::new(node.id, index > 0)));
+    let (mut partial_views, mut samples) = (0, 0);
+    for round in 0..400 {
+        change(&mut cluster, &services, round);
+        let (version, is_elected) = (leader.publish(&cluster.state), round % 50 == 0);
+        for (index, agent) in (0..).zip(&mut agents) {
+            let [skips, reconnects, uses, service, ..] = mix(round << 8 | index | 1 << 32).to_be_bytes();
+            if skips < 128 && !is_elected {
+                continue;
+            }
+            if reconnects < 64 {
+                agent.reconnect();
+            }
+            let service = services[usize::from(service % 6)];
+            if uses < 64 && index > 5 && round > 0 {
+                version.record_traffic(&mut agent.position, [service]);
+                assert!(!agent.follow(&version).await.0, "round {round}");
+                assert_eq!(Some(&agent.services[&service]), cluster.state.endpoints_of(service).as_ref());
+            }
+            assert_eq!(agent.follow(&version).await.0, round == 0, "round {round}");
+            agent.check(&cluster.state, index > 5);
+            let count = |id: &&ServiceId| cluster.state.endpoints_of(**id).unwrap().ports[0].endpoints.len();
+            samples += services.iter().filter(|id| agent.endpoints(**id) < count(id)).count();
+            let members = cluster.state.instances().filter_map(|one| cluster.state.network_member(one));
+            partial_views += usize::from(agent.view.members.len() < members.count());
         }
-        for step in 0..mix(round) % 4 {
-            version = leader.change(&version, round * 4 + step);
+        if is_elected {
+            leader = Leader::default();
+            leader.publish(&cluster.state);
+            agents.iter_mut().for_each(Agent::reconnect);
         }
-        assert!(!agent.follow(&version, &mut position).await, "round {round}");
-        assert_eq!((&agent.view, &agent.services), (&leader.view, &leader.services), "round {round}");
     }
+    assert!(partial_views > 50 && samples > 50, "{partial_views}, {samples}");
 }
 
 #[tokio::test]
 async fn an_agent_whose_position_is_not_in_the_log_receives_everything() {
-    for (missed, has_new_leader) in [(MAX_STEPS as u64 + 1, false), (10, true)] {
-        let (mut leader, mut agent) = (Content::default(), Content::default());
-        let (first, mut position) = (leader.elect(), RoutingPosition::Digest(Vec::new()));
-        let known = (1_000..1_020).fold(first, |version, seed| leader.change(&version, seed));
-        agent.follow(&known, &mut position).await;
-        let digest = reconnected(&known);
-        let mut version = (0..missed).fold(known, |version, seed| leader.change(&version, seed));
+    for (missed, has_new_leader) in [(WireRouting::MAX_VERSIONS + 1, false), (1, true)] {
+        let (mut cluster, mut leader) = (Cluster::routed(2), Leader::default());
+        let (web, mut agent) = (cluster.create(service(0, 2, None)), Agent::new(cluster.node("n1"), true));
+        cluster.settle();
+        agent.follow(&leader.publish(&cluster.state)).await;
+        cluster.scale(web, 1);
+        cluster.settle();
         if has_new_leader {
-            (position, version) = (digest, leader.elect());
+            leader = Leader::default();
+            agent.reconnect();
         }
-        assert!(agent.follow(&version, &mut position).await);
-        assert_eq!((&agent.view, &agent.services), (&leader.view, &leader.services));
+        let version = (0..missed).map(|_| leader.publish(&cluster.state)).reduce(|_, last| last).unwrap();
+        assert!(agent.follow(&version).await.0);
+        agent.check(&cluster.state, false);
     }
+}
+
+#[tokio::test]
+async fn a_new_leader_sends_source_addresses_only_to_agents_that_receive_everything() {
+    let cluster = Cluster::routed(2);
+    let (node, source) = (cluster.node("n1"), [198, 18, 0, 9].into());
+    for is_scoped in [false, true] {
+        let (mut agent, mut next) = (Agent::new(node, is_scoped), Leader::default());
+        agent.follow(&Leader::default().publish(&cluster.state)).await;
+        agent.reconnect();
+        next.network.record_source(node, source);
+        let (is_full, bytes) = agent.follow(&next.publish(&cluster.state)).await;
+        assert_eq!((is_full, bytes == 0), (false, is_scoped));
+        assert_eq!(agent.view.nodes[&node].source, (!is_scoped).then_some(source));
+    }
+}
+
+#[tokio::test]
+async fn an_agent_receives_everything_while_networks_are_not_isolated() {
+    let mut cluster = Cluster::new(2);
+    let (web, mut agent) = (cluster.create(service(0, 6, None)), Agent::new(cluster.node("n1"), true));
+    cluster.settle();
+    agent.follow(&Leader::default().publish(&cluster.state)).await;
+    assert_eq!((agent.endpoints(web), agent.digest.len()), (6, 16), "the digest is that of 0.4");
 }

@@ -132,7 +132,7 @@ fn the_switch_takes_one_step_at_a_time_in_both_directions() {
     assert!(switch(&mut cluster, HostPorts).is_err());
     roll_out(&mut cluster);
     switch(&mut cluster, HostPorts).unwrap();
-    assert_eq!(NetworkView { nodes: BTreeMap::new(), ..view(&cluster) }, NetworkView::default());
+    assert_eq!(NetworkView { nodes: Default::default(), ..view(&cluster) }, NetworkView::default());
     assert!(port(&cluster) >= 20_000);
     assert_eq!(cluster.state.instances_of(job).count(), 1, "the job ran once");
 }
@@ -196,7 +196,7 @@ fn a_new_cluster_key_replaces_the_tunnel_keys_one_at_a_time() {
         unlock_key: None,
     }));
     for seed in 0..4 {
-        let asked = Vec::from_iter(view(&cluster).peers.into_values().filter(|peer| peer.replace_key));
+        let asked = Vec::from_iter(view(&cluster).peers.values().filter(|peer| peer.replace_key).cloned());
         assert_eq!(asked.len(), usize::from(seed < 3));
         asked.iter().for_each(|peer| cluster.report_tunnel(peer.node, tunnel(seed)));
     }

@@ -14,8 +14,9 @@ use skein_common::{
         DesiredState, Instance, InstancePhase,
         assignment::{AssignmentContent, AssignmentUpdate},
     },
-    routed::{NetworkUpdate, NetworkView},
+    routed::{MemberState, NetworkEntry, NetworkMember, NetworkUpdate, NetworkView},
 };
+use skein_master_leader::routing_log::RoutingPosition;
 use skein_master_state::{ClusterState, networks::NetworkBook};
 
 use super::{
@@ -27,6 +28,8 @@ use super::{
 const SILENT_LIMIT: u64 = 5_000;
 /// Maximum duration of a request.
 const LONGEST_REQUEST: u64 = 8_000;
+/// `n2` receives all routing data, like an agent of 0.4.
+const UNSCOPED_NODE: usize = 1;
 
 /// The balancer of one node.
 #[derive(Debug, Default)]
@@ -62,9 +65,10 @@ impl SimBalancer {
 }
 
 impl SimCluster {
-    /// The digest in an agent's Hello; it cannot change before the Welcome. `n3` predates the routing log.
-    pub(super) fn routing_digest(&self, node: usize) -> Option<Vec<u8>> {
-        self.nodes[node].agent.as_ref().filter(|_| node != 2).map(|agent| agent.balancer.digest.clone())
+    /// What an agent's Hello states; it cannot change before the Welcome. `n3` predates the routing log.
+    pub(super) fn routing_digest(&self, node: usize) -> Option<RoutingPosition> {
+        let agent = self.nodes[node].agent.as_ref().filter(|_| node != 2)?;
+        Some(RoutingPosition::new(self.nodes[node].id, agent.balancer.digest.clone(), node != UNSCOPED_NODE))
     }
 
     pub(super) fn check_release(&mut self, master: usize, id: InstanceId) -> Option<()> {
@@ -90,7 +94,7 @@ impl SimCluster {
         life: u64,
         stream: StreamId,
         update: EndpointsUpdate,
-        log: Option<(NetworkUpdate, [u8; 16])>,
+        log: Option<(NetworkUpdate, Vec<u8>)>,
     ) {
         let now = self.now;
         let Some(agent) = self.agent(node, life) else { return };
@@ -104,7 +108,7 @@ impl SimCluster {
         }
         if let Some((network, digest)) = log {
             agent.balancer.view.apply(network);
-            agent.balancer.digest = digest.to_vec();
+            agent.balancer.digest = digest;
         }
         let after = agent.balancer.endpoints();
         for left in before.difference(&after) {
@@ -188,14 +192,24 @@ impl SimCluster {
     /// Returns a difference between the endpoints of this node's balancer and the expected ones after all faults are
     /// healed.
     pub(super) fn unconverged_balancer(&self, node: usize) -> Option<String> {
-        let (node, state) = (&self.nodes[node], &self.raft.state);
+        let (is_scoped, node, state) = (node != UNSCOPED_NODE, &self.nodes[node], &self.raft.state);
         let agent = node.agent.as_ref().filter(|_| node.description.balances)?;
         // Instances that fail forever keep changing the endpoints of their service.
         let failing: BTreeSet<_> =
             state.instances().filter(|i| self.fails_until_replaced(i)).map(|i| i.service).collect();
         if failing.is_empty() && !agent.balancer.digest.is_empty() {
             let mut view = agent.balancer.view.clone();
-            let missed = view.apply(NetworkBook::default().follow(state).update_since(None)?);
+            let mut missed = view.apply(NetworkBook::default().follow(state).update_since(None)?);
+            let is_needed = |member: &NetworkMember| {
+                let mut local = view.members.values().filter(|local| local.node == node.id);
+                !is_scoped
+                    || member.state == MemberState::Lost
+                    || local.any(|local| view.connects(local.address, member.address))
+            };
+            missed.retain(|change| match (&change.before, &change.after) {
+                (None, Some(NetworkEntry::Member(member))) => is_needed(member),
+                _ => true,
+            });
             if !missed.is_empty() {
                 return Some(format!("the network view of {} lacks {missed:?}", node.name));
             }

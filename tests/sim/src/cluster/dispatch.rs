@@ -2,20 +2,17 @@
 //!
 //! See `skein-master-leader` for the decisions, which are those of the master.
 
-use std::{collections::BTreeSet, mem, sync::Arc};
+use std::{collections::BTreeSet, mem};
 
-use skein_common::{InstanceId, endpoint::EndpointsUpdate, routed::NetworkUpdate};
-use skein_master_leader::{
-    dispatch::{DispatchPass, SessionNews, Trigger},
-    routing_log::{RoutingChange, RoutingKey, RoutingStep, RoutingVersion, StepContent},
-};
+use skein_common::InstanceId;
+use skein_master_leader::dispatch::{DispatchPass, SessionNews, Trigger};
 use skein_master_state::StateChange;
 
 use super::{
     SimCluster, SimEvent,
-    leader::PlainRouting,
     network::{Direction, SimMessage},
 };
+use crate::PlainRouting;
 
 impl SimCluster {
     /// Passes applied changes to the dispatcher after a short delay, as the real feed does.
@@ -87,11 +84,16 @@ impl SimCluster {
         } else {
             session.sync.difference(state, books, mem::take(&mut session.news))
         };
-        let (stream, routing) = (session.stream, session.sync.routing_updates(state, books));
-        if let Some((version, steps)) = routing {
-            for (header, step) in steps {
-                self.send(stream, Direction::ToAgent, routing_message(&version, header, step));
-            }
+        // The simulated clients use every service on every node.
+        session.sync.record_traffic(books, state.services().map(|service| service.id));
+        let (stream, routing) = (session.stream, session.sync.routing_update(state, books));
+        if let Some((header, step)) = routing {
+            let (network, endpoints) = PlainRouting::unpack(header, &step);
+            self.send(
+                stream,
+                Direction::ToAgent,
+                SimMessage::Endpoints(endpoints, Some((network, step.digest))),
+            );
         }
         if let Some(update) = updates.assignments {
             self.check_stops(master, &update);
@@ -114,25 +116,4 @@ impl SimCluster {
         session.busy = session.sync.confirm(&leader.books, generation, busy.clone()).then_some(busy)?;
         self.dispatch(master, term, Trigger::Drains)
     }
-}
-
-fn routing_message(
-    version: &RoutingVersion<PlainRouting>,
-    mut endpoints: EndpointsUpdate,
-    step: RoutingStep<PlainRouting>,
-) -> SimMessage {
-    let mut network = NetworkUpdate { complete: step.is_full(), ..NetworkUpdate::default() };
-    let changes = match step.content {
-        StepContent::Packed(changes) => changes,
-        StepContent::Entries(selection) => version.pack(selection),
-    };
-    for change in changes {
-        match Arc::unwrap_or_clone(change) {
-            RoutingChange::Network(entry) => network.entries.push(entry),
-            RoutingChange::Endpoints(service) => endpoints.services.push(service),
-            RoutingChange::Removal(RoutingKey::Network(key)) => network.removals.push(key),
-            RoutingChange::Removal(RoutingKey::Endpoints(service)) => endpoints.removals.push(service),
-        }
-    }
-    SimMessage::Endpoints(endpoints, Some((network, step.digest)))
 }

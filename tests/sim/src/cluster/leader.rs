@@ -5,18 +5,15 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
-    sync::Arc,
 };
 
-use skein_common::{InstanceId, NodeId, Timestamp, endpoint::ServiceEndpoints, instance::InstanceReport};
+use skein_common::{InstanceId, NodeId, Timestamp, instance::InstanceReport};
 use skein_master_autoscaler::Autoscaler;
 use skein_master_leader::{
     controller::Runner,
     dispatch::{DispatchBooks, Dispatcher},
     inputs::Contacts,
     report_queue::ReportQueue,
-    routing_log::{RoutingChange, RoutingCodec},
     session::{PendingNews, SessionSync},
 };
 use skein_master_metrics::{
@@ -25,6 +22,7 @@ use skein_master_metrics::{
 use skein_master_state::{ClusterState, state::StateChange};
 
 use super::{backups::VolumeDriver, network::StreamId};
+use crate::PlainRouting;
 
 #[derive(Debug, Default)]
 pub struct SimLeader {
@@ -66,37 +64,6 @@ pub struct SimSession {
     /// Instances for which its balancer last reported requests in flight.
     pub(super) busy: BTreeSet<InstanceId>,
     pub(super) heard: u64,
-}
-
-/// Sends the changes of the routing log as values. The master's tests cover the wire format.
-#[derive(Debug, Clone, Default)]
-pub struct PlainRouting;
-
-impl RoutingCodec for PlainRouting {
-    type Change = Arc<RoutingChange>;
-    type Packed = Vec<Arc<RoutingChange>>;
-    type Cache = ();
-
-    fn encode(change: RoutingChange) -> Self::Change {
-        Arc::new(change)
-    }
-
-    fn patch(_: &Self::Change, _: &ServiceEndpoints) -> Option<Self::Change> {
-        None
-    }
-
-    fn hash(change: &Self::Change) -> u128 {
-        BuildHasherDefault::<DefaultHasher>::new().hash_one(format!("{change:?}")).into()
-    }
-
-    fn pack(changes: Vec<&Self::Change>) -> Self::Packed {
-        changes.into_iter().cloned().collect()
-    }
-
-    /// Changes count as large, so that the log is short and some agents need a full update.
-    fn size(packed: &Self::Packed) -> usize {
-        packed.len() << 19
-    }
 }
 
 #[derive(Debug)]

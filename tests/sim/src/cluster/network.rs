@@ -48,7 +48,7 @@ pub enum SimMessage {
     HeartbeatAnswer(Option<MachineOrders>),
     Assign(AssignmentUpdate),
     /// An update from the routing log also has the network view's changes, and a digest.
-    Endpoints(EndpointsUpdate, Option<(NetworkUpdate, [u8; 16])>),
+    Endpoints(EndpointsUpdate, Option<(NetworkUpdate, Vec<u8>)>),
     /// The other side has closed the stream.
     Closed,
 }

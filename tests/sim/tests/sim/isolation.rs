@@ -1,8 +1,9 @@
 //! Checks that stale network views never connect two instances that share no network, and never resolve a stack's
 //! own hostname to another stack.
 //!
-//! The state machine, the planner, the leader's book, the wire format and the nodes' views are real. Each node receives
-//! its messages in order but after any delay, while services change networks and addresses are used again.
+//! The state machine, the planner, the leader's book and log, the wire format and the nodes' views are real. Each node
+//! receives its messages in order but after any delay, while services change networks and addresses are used again. One
+//! node receives everything, like an agent of 0.4.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,15 +20,17 @@ use skein_common::{
     routed::NetworkView,
     service::{STACK_LABEL, ServiceSpec, UpdateOrder},
 };
+use skein_master_leader::routing_log::{RoutingLog, RoutingPosition};
 use skein_master_planner::testing::{Cluster, Planning as _, in_networks, replicated};
 use skein_master_state::{
     CommandKind,
     command::AgentInstanceReport,
+    endpoints::SentEndpoints,
     invariant,
     networks::{NetworkBook, NetworkSnapshot},
 };
 use skein_proto::v1;
-use skein_sim::SimRng;
+use skein_sim::{PlainRouting, SimRng};
 
 const SEEDS: u64 = 20;
 const STEPS: usize = 400;
@@ -39,15 +42,17 @@ type Assignments = BTreeMap<InstanceId, Option<Container>>;
 
 #[derive(Default)]
 struct DelayedNode {
-    sent: Option<NetworkSnapshot>,
-    in_flight: VecDeque<(Option<v1::NetworkUpdate>, Assignments)>,
+    /// `None` = the node has no session.
+    position: Option<RoutingPosition>,
+    digest: Vec<u8>,
+    in_flight: VecDeque<(v1::NetworkUpdate, Vec<u8>, Assignments)>,
     view: NetworkView,
     containers: BTreeMap<InstanceId, Container>,
 }
 
 struct IsolationRun {
     cluster: Cluster,
-    book: NetworkBook,
+    leader: (NetworkBook, Option<NetworkSnapshot>, RoutingLog<PlainRouting>),
     nodes: BTreeMap<NodeId, DelayedNode>,
     services: Vec<ServiceId>,
     rng: SimRng,
@@ -67,7 +72,7 @@ impl IsolationRun {
         let mut cluster = Cluster::routed(3);
         let nodes = cluster.state.nodes().map(|node| (node.id, DelayedNode::default())).collect();
         let services = (0..4).map(|number| cluster.create(spec(number, 2))).collect();
-        Self { cluster, book: NetworkBook::default(), nodes, services, rng: SimRng::new(seed) }
+        Self { cluster, leader: Default::default(), nodes, services, rng: SimRng::new(seed) }
     }
 
     fn step(&mut self) {
@@ -79,10 +84,10 @@ impl IsolationRun {
             12..24 => self.cluster.judge(node, Liveness::Ready),
             24 => {
                 // A new leader.
-                self.book = NetworkBook::default();
+                self.leader = Default::default();
                 self.nodes
                     .values_mut()
-                    .for_each(|node| (node.sent, node.in_flight) = (None, VecDeque::new()));
+                    .for_each(|node| (node.position, node.in_flight) = (None, VecDeque::new()));
             }
             _ => (0..self.rng.range(1..16)).for_each(|_| self.deliver(node)),
         }
@@ -104,23 +109,27 @@ impl IsolationRun {
         self.cluster.pass(Duration::from_secs(1));
         self.cluster.step();
         let state = &self.cluster.state;
-        let current = self.book.follow(state);
-        for (id, node) in &mut self.nodes {
-            let update = current.update_since(node.sent.replace(current.clone()).as_ref());
+        let (book, sent, log) = &mut self.leader;
+        let current = book.follow(state);
+        let changes = current.update_since(sent.replace(current.clone()).as_ref());
+        let version = log.append(changes.unwrap_or_default(), None, 0);
+        for (index, (id, node)) in self.nodes.iter_mut().enumerate() {
+            let hello = || RoutingPosition::new(*id, node.digest.clone(), index != 1);
+            let step = version.step_from(node.position.get_or_insert_with(hello));
+            let (update, _) = PlainRouting::unpack(SentEndpoints::new(1).header(0, false, &[].into()), &step);
             let assignments = state.instances_on(*id).map(|instance| {
                 let networks = state.spec_of(instance).unwrap().networks().into_keys().collect();
                 (instance.id, instance.is_live().then(|| (instance.address.unwrap(), networks)))
             });
-            node.in_flight.push_back((update.as_ref().map(Into::into), assignments.collect()));
+            node.in_flight.push_back(((&update).into(), step.digest, assignments.collect()));
         }
     }
 
     fn deliver(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).unwrap();
-        let Some((update, assignments)) = node.in_flight.pop_front() else { return };
-        if let Some(update) = update {
-            node.view.apply(update.try_into().unwrap());
-        }
+        let Some((update, digest, assignments)) = node.in_flight.pop_front() else { return };
+        node.view.apply(update.try_into().unwrap());
+        node.digest = digest;
         let mut reports = Vec::new();
         for (instance, wanted) in assignments {
             match wanted {
@@ -172,10 +181,14 @@ fn no_packet_passes_both_nodes_unless_its_instances_share_a_network() {
         expected.apply(NetworkBook::default().follow(&run.cluster.state).update_since(None).unwrap());
         for node in Vec::from_iter(run.nodes.keys().copied()) {
             (0..STEPS).for_each(|_| run.deliver(node));
-            assert_eq!(
-                run.nodes[&node].view, expected,
-                "seed {seed}: the changes add up to the complete view"
-            );
+            let view = &run.nodes[&node].view;
+            let local = Vec::from_iter(expected.members.values().filter(|member| member.node == node));
+            let members = expected.members.clone().into_iter().filter(|(address, _)| {
+                view.members.contains_key(address)
+                    || local.iter().any(|own| expected.connects(own.address, *address))
+            });
+            let needed = NetworkView { members: members.collect(), ..expected.clone() };
+            assert_eq!(*view, needed, "seed {seed}: the changes add up to the node's networks");
         }
         assert!(
             run.verdicts().iter().all(|(shares, passes)| *passes == 2 * usize::from(*shares)),

@@ -144,7 +144,8 @@ fn a_declared_hostname_stays_in_its_stack_without_an_instance() {
         ("", "postgres", "postgres", "40"),
     ] {
         let mut view = view();
-        view.members.retain(|_, member| member.service != ServiceId::from_random(2));
+        view.members =
+            view.members.into_iter().filter(|(_, one)| one.service != ServiceId::from_random(2)).collect();
         for (service, hostname) in [(2, own), (4, foreign)] {
             view.services.get_mut(&ServiceId::from_random(service)).unwrap().hostname = hostname.to_owned();
         }
@@ -213,10 +214,12 @@ fn ports_and_reverse_lookups() {
 #[test]
 fn the_shared_network_keeps_qualified_names_and_its_uses_are_reported() {
     let mut view = view();
-    view.services
-        .values_mut()
-        .for_each(|service| service.networks.extend([(SHARED_NETWORK.to_owned(), vec![])]));
-    view.members.values_mut().for_each(|member| member.networks.extend([SHARED_NETWORK.to_owned()]));
+    for id in view.services.clone().keys() {
+        view.services[id].networks.insert(SHARED_NETWORK.to_owned(), vec![]);
+    }
+    for address in view.members.clone().keys() {
+        view.members[address].networks.insert(SHARED_NETWORK.to_owned());
+    }
     let zone = RoutedZone::new(&Arc::new(view));
     check(&zone, ZoneQueryType::A, &[(PROXY, "db.shop", "2"), (PROXY, "ring", "unknown")]);
     for (name, used) in [("db.shop", Some(2)), ("tasks.shop_ring", Some(5)), ("web", None)] {
@@ -244,7 +247,7 @@ fn no_fuzzed_query_reveals_an_address_in_another_network() {
 #[test]
 fn a_container_of_a_project_finds_itself_and_services_that_are_not_ready() {
     let mut view = view();
-    view.services.values_mut().for_each(|service| service.in_project = true);
+    view.services.clone().keys().for_each(|id| view.services[id].in_project = true);
     view.members.get_mut(&at(50)).unwrap().state = MemberState::Fallback;
     let cases =
         [(22, "db", "22"), (20, "store", "20"), (52, "ring", "52"), (WEB, "db", "2"), (WEB, "ring", "51")];

@@ -53,15 +53,16 @@ fn random_view(seed: u64) -> NetworkView {
             .random_bool(0.5)
             .then(|| "10.252.0.0/15".parse::<skein_common::network::Ipv4Network>().unwrap()),
     );
-    view.members.retain(|_, _| random.random_bool(0.7));
-    for member in view.members.values_mut() {
+    view.members = view.members.into_iter().filter(|_| random.random_bool(0.7)).collect();
+    for address in view.members.clone().keys() {
+        let member = &mut view.members[address];
         member.networks =
             ["default", "a.b", "c-d"].into_iter().filter(|_| random.random()).map(str::to_owned).collect();
         member.internal = random.random();
         member.state = if random.random_bool(0.8) { MemberState::Serving } else { MemberState::Lost };
     }
-    for service in view.services.values_mut() {
-        service.proxied =
+    for id in view.services.clone().keys() {
+        view.services[id].proxied =
             [(Protocol::Tcp, 80), (Protocol::Udp, 53)].into_iter().filter(|_| random.random()).collect();
     }
     view
