@@ -19,7 +19,7 @@ use skein_common::InstanceId;
 use crate::{
     flows::{Flow, FlowAction, FlowState},
     netlink::{Netlink, unless},
-    table::ASKING,
+    table::ANSWERED,
     tcp_reset,
 };
 
@@ -88,7 +88,7 @@ fn read(entry: NetfilterMessage, full_timeout: Option<u32>) -> Option<(Flow, Vec
     }
     let ([client, dialed], [server, _]) = (ends(&original), ends(&reply?));
     let is_quiet = full_timeout.is_some_and(|full| full.saturating_sub(timeout) >= IDLE_SECONDS);
-    let is_idle = is_quiet && timeout > UNACKNOWLEDGED_SECONDS && mark & ASKING == 0;
+    let is_idle = is_quiet && timeout > UNACKNOWLEDGED_SECONDS && mark & ANSWERED != 0;
     Some((Flow { state, client, dialed, server, is_idle }, original))
 }
 

@@ -4,6 +4,7 @@
 //!
 //! See `rules` for the content.
 
+mod requests;
 mod rules;
 
 use std::{
@@ -18,8 +19,8 @@ use crate::{links::instance_link, plan::difference};
 pub(crate) const NAME: &str = "skein";
 /// The packet mark bit that routing rules and other firewalls accept.
 pub(crate) const ALLOWED: u32 = 0x2000_0000;
-/// The connection mark bit that is set while the client of a service has sent data more recently than the server.
-pub(crate) const ASKING: u32 = 0x1000_0000;
+/// The connection mark bit that is set while the client of a service is known not to wait for a response.
+pub(crate) const ANSWERED: u32 = 0x1000_0000;
 /// Declaring a table first makes its deletion succeed even if it does not exist.
 pub(crate) const DELETE: &str =
     "table ip skein\ndelete table ip skein\ntable ip6 skein\ndelete table ip6 skein\n";

@@ -105,6 +105,7 @@ fn regular_tests() -> Vec<MachineTest> {
         outages::power::a_node_that_returns_in_time_restarts_its_instances_in_place,
         outages::power::a_frozen_node_is_replaced_and_removes_its_containers_later,
         network::routed::connections_survive_restarts_and_are_reset_when_their_node_is_lost,
+        network::routed::drain::only_a_visible_response_lets_a_connection_become_idle,
         network::routed::host::init_join_and_removal_leave_the_machine_working,
         network::routed::table::a_machine_that_becomes_another_node_gives_up_its_address,
         network::routed::table::incremental_changes_give_the_same_table_as_a_reload,
@@ -151,6 +152,7 @@ fn data_tests() -> Vec<MachineTest> {
         data::a_lost_node_treats_mounts_as_documented,
         data::backups_cover_all_writers_and_notice_a_deleted_volume,
         postgres::a_database_fails_over_with_all_rows_of_its_backup,
+        postgres::a_dependent_waits_until_the_database_has_initialized,
         volumes::a_volume_is_restored_and_moves_to_another_node,
     ]
 }

@@ -193,3 +193,48 @@ pub async fn a_database_fails_over_with_all_rows_of_its_backup() -> Result<()> {
     cluster.no_containers(LIMIT).await?;
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
 }
+
+/// The official image's entrypoint runs the initialization scripts on a temporary server, which listens only on the Unix
+/// socket and passes `pg_isready`. Docker's own check is not due during this test, so the agent's checks decide.
+const INITIALIZING: &str = r#"services:
+  db:
+    image: skein-postgres:v1
+    stop_signal: SIGINT
+    ports: ['5432:5432']
+    volumes: ['data:/var/lib/postgresql/data']
+    healthcheck: { test: [CMD, pg_isready], interval: 1h }
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        initdb --auth=trust --no-locale --no-sync
+        echo 'host all all all trust' >>"$$PGDATA/pg_hba.conf"
+        pg_ctl -o "-c listen_addresses=''" -w start
+        pg_isready
+        psql -c 'CREATE DATABASE shop'
+        psql -d shop -c 'SELECT pg_sleep(6)' # // polls: nothing, this stands for a slow script
+        psql -d shop -c 'CREATE TABLE orders (number int)'
+        pg_ctl -m fast -w stop
+        exec postgres -c 'listen_addresses=*'
+  migrate:
+    image: skein-postgres:v1
+    restart: 'no'
+    entrypoint: [psql, -h, db, -d, shop, -c, 'INSERT INTO orders VALUES (1)']
+    depends_on: { db: { condition: service_healthy } }
+volumes:
+  data:
+"#;
+
+pub async fn a_dependent_waits_until_the_database_has_initialized() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    cluster.agents[0].machine.load_images("postgres").await?;
+    fs::write(cluster.directory().join("compose.yaml"), INITIALIZING)?;
+    cluster.skein(&["compose", "-p", "shop", "up", "-d"]).await?;
+    // The dependent has only one attempt.
+    cluster.skein(&["compose", "-p", "shop", "wait", "migrate"]).await?;
+    let mut database = connect(&format!("{}:5432", cluster.ingresses()[0])).await?;
+    ensure!(database.ask("SELECT count(*) FROM orders").await? == "1");
+    cluster.skein(&["compose", "-p", "shop", "down", "-v"]).await?;
+    cluster.no_containers(LIMIT).await?;
+    cluster.finish(&[]).await
+}

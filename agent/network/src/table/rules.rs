@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 use ring::digest::{SHA256, digest};
 use skein_common::{network::Ipv4Network, routed::TUNNEL_PORT};
 
-use super::{ALLOWED, ASKING, Chain, Element, Set, Table};
+use super::{ALLOWED, Chain, Element, Set, Table, requests};
 use crate::{
     keys::hex,
     links::TUNNEL,
@@ -150,20 +150,15 @@ impl Table {
         let internal = plan.local.values().filter(|member| member.internal);
         self.set("internal", "ipv4_addr", internal.map(|member| Element::Address(member.address)));
         let rules = format!(
-            "tcp flags & psh == psh ct status dnat ct original ip daddr {services} jump note_sender
+            "meta l4proto tcp ct status dnat ct original ip daddr {services} jump note_sender
              iifname \"skv*\" goto from_instance
              iifname \"{TUNNEL}\" goto from_tunnel
              udp dport {TUNNEL_PORT} fib daddr type local goto allow
              ip daddr {instances} ct status snat,dnat goto allow"
         );
         self.hook("check", "filter hook prerouting priority -95", rules);
-        // The last segment of each write has PSH, and bare acknowledgments do not. See `flows` for the use of the mark.
-        let rules = format!(
-            "ct direction original ct mark set ct mark | {ASKING:#x}
-             ct direction reply ct mark set ct mark & {:#x}",
-            !ASKING
-        );
-        self.chain("note_sender", rules);
+        self.chain("note_sender", requests::note_sender());
+        self.chain("note_protocol", requests::note_protocol());
         let rules = format!(
             "ct state invalid counter drop
              meta mark set 0
