@@ -1,9 +1,10 @@
 //! Brings an image into the engine: from its registry, or, for a pushed image, from the blob stores of other nodes.
 
 use std::{
+    collections::BTreeMap,
     io::{self, BufWriter, Write},
     path::Path,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -16,7 +17,7 @@ use skein_common::{
 use skein_images::{BlobStore, loaded_layers, write_load_archive};
 use skein_proto::v1::{self, agent_service_client::AgentServiceClient};
 use tokio::{
-    sync::{Mutex, mpsc, watch},
+    sync::{Mutex, OwnedMutexGuard, mpsc, watch},
     task,
     time::timeout,
 };
@@ -42,7 +43,9 @@ pub(crate) struct ImagePuller {
     node: NodeId,
     leader: watch::Receiver<LeaderSessionStatus>,
     /// Pushed images are fetched one at a time, so that a shared layer is transferred once.
-    fetching: Arc<Mutex<()>>,
+    queue: Arc<Mutex<()>>,
+    /// The images that are being fetched from any queue.
+    fetching: Arc<parking_lot::Mutex<BTreeMap<String, Weak<Mutex<()>>>>>,
 }
 
 impl ImagePuller {
@@ -53,7 +56,25 @@ impl ImagePuller {
         leader: watch::Receiver<LeaderSessionStatus>,
     ) -> Self {
         let store = data_dir.map(|directory| Arc::new(BlobStore::new(directory.join(DIRECTORY))));
-        Self { tracker, data_dir: data_dir.map(Arc::from), store, node, leader, fetching: Arc::default() }
+        let (queue, fetching) = Default::default();
+        Self { tracker, data_dir: data_dir.map(Arc::from), store, node, leader, queue, fetching }
+    }
+
+    /// Returns a puller whose pulls delay those of this one only if they are for the same image.
+    pub(crate) fn with_own_queue(self) -> Self {
+        Self { queue: Arc::default(), ..self }
+    }
+
+    pub(super) async fn take_turn(&self, image: &str) -> [OwnedMutexGuard<()>; 2] {
+        let turn = Arc::clone(&self.queue).lock_owned().await;
+        let lock = {
+            let mut all = self.fetching.lock();
+            all.retain(|_, lock| lock.strong_count() > 0);
+            let lock = all.get(image).and_then(Weak::upgrade).unwrap_or_default();
+            all.insert(image.to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        [turn, lock.lock_owned().await]
     }
 
     pub(crate) fn data_dir(&self) -> io::Result<&Path> {
@@ -86,7 +107,7 @@ impl ImagePuller {
     }
 
     async fn load_pushed(&self, runtime: &dyn ContainerRuntime, image: &str) -> Result<(), RuntimeError> {
-        let _turn = self.fetching.lock().await;
+        let _turn = self.take_turn(image).await;
         if runtime.has_image(image).await? {
             return Ok(());
         }

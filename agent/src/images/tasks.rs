@@ -52,6 +52,8 @@ impl ImageTaskServer {
         stop: &CancellationToken,
     ) -> Self {
         let streams = LeaderStreams::new(MAX_STREAMS, tracker.clone(), stop.clone());
+        // The leader's pulls are for services that still run. An instance that waits for its image may replace a lost one.
+        let puller = puller.with_own_queue();
         Self { streams, runner: TaskRunner { runtime: Arc::clone(runtime), puller, written: Arc::default() } }
     }
 
@@ -159,11 +161,25 @@ fn to_wire(blobs: &[BlobStatus]) -> Vec<v1::StoredBlob> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use skein_common::NodeId;
     use tokio::sync::watch;
 
     use super::*;
     use crate::{connection::LeaderSessionStatus, images::PulledImageTracker, runtime::fake::FakeRuntime};
+
+    #[tokio::test]
+    async fn a_prefetch_delays_the_pull_of_an_instance_only_for_the_same_image() {
+        let leader = watch::channel(LeaderSessionStatus::default()).1;
+        let worker = ImagePuller::new(PulledImageTracker::default(), None, NodeId::from_random(1), leader);
+        let runtime: Arc<dyn ContainerRuntime> = Arc::new(FakeRuntime::new());
+        let server =
+            ImageTaskServer::new(&runtime, worker.clone(), &TaskTracker::new(), &CancellationToken::new());
+        let _prefetch = server.runner.puller.take_turn("next").await;
+        let may_start = |puller: &ImagePuller, image| puller.take_turn(image).now_or_never().is_some();
+        assert!(may_start(&worker, "other"));
+        assert!(!may_start(&worker, "next") && !may_start(&server.runner.puller, "other"));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_chunk_waits_briefly_for_its_predecessor() {
