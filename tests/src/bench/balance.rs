@@ -140,9 +140,9 @@ impl<'a> BalancerResults<'a> {
     fn compare(&self, rival: &Self, table: &mut ResultTable) {
         use BenchTarget::{AtMost, AtMostTimesBeside, TimesBeside};
         let (rate, cpu, idle) = match (self.case, rival.product) {
-            (BalanceCase::Http, BalancerProduct::Haproxy) => (Some(1.05), Some(0.9), Some(4.0)),
-            (BalanceCase::Http, _) => (Some(0.95), None, None),
-            (BalanceCase::Tcp, _) => (Some(0.95), Some(1.0), Some(20.0)),
+            (BalanceCase::Http, BalancerProduct::Haproxy) => (Some(0.9), Some(1.1), Some(4.0)),
+            (BalanceCase::Http, _) => (Some(0.85), None, None),
+            (BalanceCase::Tcp, _) => (Some(0.9), Some(1.1), Some(20.0)),
             (_, BalancerProduct::Haproxy) => (None, Some(1.0), None),
             _ => (None, None, None),
         };

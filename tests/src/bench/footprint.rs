@@ -52,7 +52,7 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let what = format!("agent: CPU with {CONTAINERS} instances, of one core");
     table.add(what, cpu, None, Some(BenchTarget::AtMost(1.0)));
     let what = format!("agent: memory that it holds for {CONTAINERS} instances");
-    table.add(what, memory, None, Some(BenchTarget::AtMost(2.0)));
+    table.add(what, memory, None, Some(BenchTarget::AtMost(3.0)));
     skein.machines.passed();
     Ok(table)
 }

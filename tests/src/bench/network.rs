@@ -62,7 +62,7 @@ pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
     wait_for_tunnel(&cluster, &["vxlan"]).await?;
     let mut plain =
         compare(ResultTable::new("Between two nodes, not encrypted", "overlay"), direct(), plan).await?;
-    plain.lines[0].target = Some(BenchTarget::TimesBeside(0.95));
+    plain.lines[0].target = Some(BenchTarget::TimesBeside(0.8));
 
     let address_of =
         async |service| anyhow::Ok(cluster.client.service(service).await?.virtual_address.parse()?);

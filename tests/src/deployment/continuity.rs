@@ -160,7 +160,7 @@ async fn deploy(cluster: &Deployment, tag: &str, order: &str) -> Result<()> {
     stop_grace_period: 10s
     deploy:
       replicas: {REPLICAS}
-      update_config: {{ parallelism: 3, order: {order}, monitor: 500ms }}
+      update_config: {{ parallelism: 3, order: {order} }}
     x-skein:
       probes: {{ readiness: {{ http: {{ port: 8080, path: /healthz }}, interval: 500ms, timeout: 1s }} }}
       balance: {{ mode: http }}
