@@ -8,7 +8,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use skein_common::service::{Protocol, ServiceSpec, UpdatePolicy, rollout::RolloutPhase};
+use skein_common::{
+    Revision,
+    instance::DesiredState,
+    service::{Protocol, ServiceSpec, UpdatePolicy, rollout::RolloutPhase},
+};
 
 use crate::{ClusterState, feature_level::FeatureLevel, state::Service};
 
@@ -24,18 +28,23 @@ pub fn policy(service: &Service) -> &UpdatePolicy {
     service.spec.rollback.as_ref().filter(|_| is_rollback).unwrap_or(&service.spec.update)
 }
 
-/// Whether the rollout may continue as soon as a batch is ready, once it has monitored its first batch.
+/// Once it has monitored its first batch, the rollout may continue at the readiness of instances that were created after
+/// this revision. `None` = it must monitor every batch.
 #[must_use]
-pub fn continues_at_readiness(state: &ClusterState, service: &Service) -> bool {
+pub fn readiness_counts_after(state: &ClusterState, service: &Service) -> Option<Revision> {
     let spec = &service.spec;
     // Below this level, an explicit `monitor` can look like the default.
-    if state.level() < FeatureLevel::FIFTH || !policy(service).has_default_monitor() {
-        return false;
-    }
+    let is_default = state.level() >= FeatureLevel::FIFTH && policy(service).has_default_monitor();
     // A replica with data may listen, and pass its check, long before it has rejoined its peers.
-    !spec.has_local_volumes()
-        && (spec.container.has_readiness_check()
-            || listened(state, service).is_some_and(|ports| !ports.is_empty() || spec.ports.is_empty()))
+    if !is_default || spec.has_local_volumes() {
+        return None;
+    }
+    if spec.container.has_readiness_check() {
+        return Some(Revision::default());
+    }
+    // With `start-first`, further batches can start before the first predecessor has stopped. They need not listen.
+    let (ports, reported) = listened(state, service)?;
+    (!ports.is_empty() || spec.ports.is_empty()).then_some(reported)
 }
 
 /// Whether a command may already have reported the rollout as ready, because only its default monitoring remains. A
@@ -58,18 +67,41 @@ pub(crate) fn is_only_monitored(state: &ClusterState, service: &Service) -> bool
         && reachable().all(|one| !state.is_current(one) || one.failed_revision <= rollout.since)
 }
 
+/// Whether a deployment resumes a rollout that a failure has paused. Compose users repeat `up` after a failure. That is
+/// safe, and its success true, unless an instance of the new generation is still failing.
+pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
+    let has_failed = service
+        .rollout
+        .as_ref()
+        .is_some_and(|one| one.phase == RolloutPhase::Paused && !one.is_paused_by_user());
+    let period = policy(service).monitoring_period().max(STARTUP_PERIOD);
+    let mut new = state
+        .instances_of(service.id)
+        .filter(|one| one.desired == DesiredState::Run && !one.lost && state.is_current(one));
+    state.level() >= FeatureLevel::FIFTH
+        && has_failed
+        && service.spec.is_in_project()
+        && service.pending_steps.is_none()
+        && service.lifecycle.failed.is_empty()
+        && new.all(|one| {
+            one.has_completed()
+                || state.is_serving(one)
+                    && one.ready_since.is_some_and(|since| since + period <= state.time())
+        })
+}
+
 /// The ports on one of which a new instance must listen to be ready; empty = any. `None` = it need not listen.
 pub(crate) fn awaited_ports(state: &ClusterState, service: &Service) -> Option<Vec<u16>> {
     if !policy(service).has_default_monitor() {
         return None;
     }
-    let listened = listened(state, service).filter(|ports| !ports.is_empty())?;
+    let (listened, _) = listened(state, service).filter(|(ports, _)| !ports.is_empty())?;
     let declared = service.spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     Some(declared.map(|port| port.container_port).filter(|port| listened.contains(port)).collect())
 }
 
-/// The ports on which the instances that the rollout has stopped were listening; `None` = not known.
-fn listened(state: &ClusterState, service: &Service) -> Option<BTreeSet<u16>> {
+/// The ports on which the instances that the rollout has stopped were listening, and since when that is known.
+fn listened(state: &ClusterState, service: &Service) -> Option<(BTreeSet<u16>, Revision)> {
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress())?;
     // In the node's network, the listeners of other processes are visible.
     if service.spec.networking.uses_host() {
@@ -77,11 +109,10 @@ fn listened(state: &ClusterState, service: &Service) -> Option<BTreeSet<u16>> {
     }
     let reports = state.instances_of(service.id).take(MOST_INSPECTED).filter_map(|one| {
         let ports = one.observed.listened.as_ref().filter(|_| one.generation >= rollout.from)?;
-        is_same_program(state.spec_of(one)?, &service.spec).then_some(ports)
+        is_same_program(state.spec_of(one)?, &service.spec).then_some((ports, one.modified_revision))
     });
-    let mut reports = reports.peekable();
-    reports.peek()?;
-    Some(reports.flatten().copied().collect())
+    let (ports, revisions): (Vec<_>, Vec<_>) = reports.unzip();
+    Some((ports.into_iter().flatten().copied().collect(), revisions.into_iter().min()?))
 }
 
 fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {

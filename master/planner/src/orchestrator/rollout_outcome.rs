@@ -200,13 +200,16 @@ fn monitored_since(
     slots: &ServiceSlots<'_>,
     policy: &UpdatePolicy,
 ) -> Option<Timestamp> {
-    if policy.parallelism == 0 || !rollout_readiness::continues_at_readiness(draft.state, slots.service) {
+    let counts_after = rollout_readiness::readiness_counts_after(draft.state, slots.service);
+    let Some(after) = counts_after.filter(|_| policy.parallelism > 0) else {
         return newest_ready(draft, slots);
-    }
-    let current = slots.live().filter(|instance| draft.state.is_current(instance));
-    let mut times: Vec<_> = current.filter_map(|instance| instance.ready_since).collect();
+    };
+    let current = || slots.live().filter(|instance| draft.state.is_current(instance));
+    let unchecked =
+        current().filter(|one| one.created_revision <= after).filter_map(|one| one.ready_since).max();
+    let mut times: Vec<_> = current().filter_map(|instance| instance.ready_since).collect();
     times.sort_unstable();
-    times.into_iter().take(policy.parallelism as usize).next_back()
+    times.into_iter().take(policy.parallelism as usize).next_back().max(unchecked)
 }
 
 /// Agents pass a health check before its first interval. A replica with data still gets that time to rejoin its peers.

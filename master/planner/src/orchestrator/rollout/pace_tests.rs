@@ -7,7 +7,7 @@ use skein_common::{
     instance::{DesiredState, InstancePhase, assignment::AssignmentContent},
     service::{
         DEFAULT_MONITOR, Generation, HealthTest, Healthcheck, Mount, MountKind, MountOptions, PortPublishing,
-        Probe, ProbeTest, ServiceSpec, rollout::RolloutPhase,
+        Probe, ProbeTest, ServiceSpec, UpdateOrder, rollout::RolloutPhase,
     },
 };
 use skein_master_state::{
@@ -118,6 +118,37 @@ fn a_successor_must_listen_if_its_predecessor_did() {
         test.advance();
         assert_eq!(test.awaited, [awaited]);
     }
+}
+
+#[test]
+fn a_batch_that_started_before_its_ports_were_known_is_monitored() {
+    let mut spec = server();
+    spec.update.order = UpdateOrder::StartFirst;
+    let mut test = Test::new(spec, FeatureLevel::NEWEST, Some(&[80]));
+    // Two batches become ready while the first predecessor is still stopping.
+    for _ in 0..2 {
+        test.cluster.pass(DEFAULT_MONITOR);
+        test.cluster.plan_out();
+        for new in test.cluster.live(test.id).iter().filter(|one| !one.is_ready()) {
+            test.cluster.report(new.id, InstancePhase::Ready);
+        }
+        test.cluster.plan_out();
+    }
+    assert_eq!([test.advance(), test.after_monitoring()], [2, 4]);
+    assert_eq!(test.awaited, [Some(vec![80]), Some(vec![80])]);
+}
+
+#[test]
+fn a_monitor_that_was_stored_like_the_default_is_restored_without_a_rollout() {
+    let mut test = Test::new(worker(|_| {}), FeatureLevel::NEWEST, Some(&[]));
+    assert_eq!(test.advance(), 1);
+    let explicit = worker(|spec| {
+        spec.update.set_monitor(DEFAULT_MONITOR);
+        spec.balance.timeouts.set_drain(spec.balance.timeouts.drain);
+    });
+    test.cluster.update(test.id, with_image(explicit, "sample:2"));
+    assert_eq!(test.after_monitoring(), 2);
+    assert_eq!(test.cluster.state.service(test.id).unwrap().generation, Generation(2));
 }
 
 #[test]
