@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{InstanceId, NodeId, Revision, ServiceId, Timestamp};
+use crate::{InstanceId, NodeId, Revision, ServiceId, Timestamp, instance::InstanceCause};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
@@ -27,6 +27,9 @@ pub struct Event {
     /// The stack that the event is about; empty = none, or the event predates version 0.4.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub stack: String,
+    /// Why the instance that is the subject has failed or has a warning, if that has a type. `None` before version 0.5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<InstanceCause>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

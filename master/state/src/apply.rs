@@ -21,7 +21,9 @@ mod completions;
 mod config;
 mod data_locations;
 mod deployment;
+mod early_success;
 mod generation;
+mod history;
 mod idempotent_requests;
 mod images;
 mod job;
@@ -53,7 +55,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId,
     event::{Event, EventSeverity, EventSubject},
-    instance::{Instance, InstanceTransition, TransitionAuthor},
+    instance::{Instance, InstanceCause, InstanceTransition, TransitionAuthor},
     node::Node,
     pool::Pool,
 };
@@ -177,7 +179,7 @@ impl ApplyContext<'_> {
         deployment::handover::check_removal(self.state, id)?;
         service::delete(self, id, expected).inspect(|_| {
             deployment::handover::cancel(self, id);
-            deployment::history::forget_removed_stack(self.state, id);
+            history::forget_removed_stack(self.state, id);
         })
     }
 
@@ -309,7 +311,14 @@ impl ApplyContext<'_> {
         subject: EventSubject,
         message: String,
     ) {
+        let instance = match &subject {
+            EventSubject::Instance { id, .. } if self.state.level >= crate::FeatureLevel::FIFTH => {
+                self.state.instance(*id)
+            }
+            _ => None,
+        };
         let event = Arc::new(Event {
+            cause: instance.map(|one| one.observed.known_cause()).filter(|one| *one != InstanceCause::Other),
             stack: if self.state.level >= crate::FeatureLevel::FOURTH {
                 stack.to_owned()
             } else {

@@ -5,24 +5,27 @@
 
 pub(super) mod files;
 pub(super) mod handover;
-pub(super) mod history;
 
 use std::sync::Arc;
 
 use skein_common::{
     ServiceId, Violations,
     random::SplitMix64,
-    service::{RESTARTED_LABEL, ServiceSpec, rollout::Rollout},
+    service::{
+        RESTARTED_LABEL, ServiceSpec,
+        rollout::{Rollout, RolloutControl},
+    },
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, precondition,
+    ApplyCommandResult, ApplyContext, history, precondition, rollout,
     service::{self, SpecOrigin},
     stops,
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, validation},
     deployments::{DeployStack, DeployedService, DeploymentVerdict, ServiceChange, add_under},
+    rollout_readiness,
     state::{ClusterState, Service},
 };
 
@@ -181,6 +184,9 @@ fn store_service(
         // Only now, because the ports of its previous spec may belong to another service.
         if let Some(service) = step.state.service(id).filter(|service| service.pruned).cloned() {
             step.put_service(Service { pruned: false, ..Service::clone(&service) });
+        }
+        if step.state.service(id).is_some_and(|one| rollout_readiness::may_be_retried(step.state, one)) {
+            rollout::control(step, id, None, RolloutControl::Resume)?;
         }
         match (known.deleting, has_changed) {
             (true, _) => ServiceChange::Created,

@@ -175,11 +175,14 @@ fn cause(observed: &ObservedState) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skein_common::instance::{AttemptProgress, ReportedRestarts};
+    use skein_common::{
+        ClusterId,
+        instance::{AttemptProgress, InstanceCause, ReportedRestarts},
+    };
 
     use super::*;
     use crate::{
-        CommandKind,
+        CommandKind, FeatureLevel,
         testing::{Cluster, spec},
     };
 
@@ -210,6 +213,27 @@ mod tests {
             assert_eq!(told, [("InstanceRestarted", severity)]);
         }
     }
+
+    #[test]
+    fn an_event_has_the_reported_cause_whatever_the_message_says() {
+        for (reported, message, expected) in [
+            (InstanceCause::OutOfMemory, "killed", Some(InstanceCause::OutOfMemory)),
+            (InstanceCause::Other, "out of memory (exit code 137)", None),
+        ] {
+            let mut cluster = Cluster::new(1);
+            let (id, level) = (ClusterId::from_random(1), FeatureLevel::NEWEST);
+            cluster.accept(CommandKind::FormCluster { id, level, routed: false });
+            let service = cluster.create(spec("web"));
+            cluster.settle();
+            cluster.report_change(cluster.live(service)[0].id, |observed| {
+                observed.progress.phase = InstancePhase::Failed;
+                (observed.reported_cause, observed.message) = (Some(reported), message.to_owned());
+            });
+            let event = cluster.state.events_after(0).find(|event| event.reason == "InstanceFailed").unwrap();
+            assert_eq!(event.cause, expected);
+        }
+    }
+
     #[test]
     fn warning_is_reported_once() {
         let mut cluster = Cluster::new(1);

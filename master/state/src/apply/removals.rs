@@ -10,9 +10,7 @@ use std::time::Duration;
 use skein_common::{config::DEPLOYED_LABEL, image::with_tag};
 
 use super::{
-    ApplyCommandResult, ApplyContext, access, config,
-    deployment::{handover, history},
-    images, service, stops,
+    ApplyCommandResult, ApplyContext, access, config, deployment::handover, history, images, service, stops,
 };
 use crate::{
     access::AccessCommand,

@@ -10,6 +10,7 @@ use skein_common::{
     cause::recorded::PAUSED_BY_USER,
     cluster::NetworkMode,
     event::EventSeverity,
+    instance::Instance,
     service::{
         Generation, ServiceSpec, lost_access_rules,
         rollout::{Rollout, RolloutControl, RolloutPhase},
@@ -17,7 +18,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, generation, precondition,
+    ApplyCommandResult, ApplyContext, early_success, generation, precondition,
     service::{changeable, check_no_run, check_published, retry_failed_step},
 };
 use crate::{
@@ -169,6 +170,9 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &RolloutStep) {
     if stale || overruled {
         return;
     }
+    if matches!(conclusion.verdict, RolloutVerdict::Pause | RolloutVerdict::RollBack) {
+        early_success::withdraw(step, &service, &conclusion.reason);
+    }
     let refused = match conclusion.verdict {
         RolloutVerdict::RollBack => {
             match roll_back_to(step, &service, rollout.from, Some(&conclusion.reason)) {
@@ -223,8 +227,12 @@ fn decide(
 /// A rollout cannot replace an instance that is bound to an unavailable node, so that time is no lack of progress.
 pub(super) fn restart_deadlines(step: &mut ApplyContext<'_>, node: NodeId) {
     let state = &*step.state;
-    let outdated =
-        state.instances_on(node).filter(|one| state.guards_data() && one.is_live() && !state.is_current(one));
+    let is_bound = |one: &Instance| {
+        state.spec_of(one).is_some_and(|spec| spec.mode.is_per_node() || spec.data_group().next().is_some())
+            || !state.data_of(one).is_empty()
+    };
+    let live = state.instances_on(node).filter(|one| state.guards_data() && one.is_live());
+    let outdated = live.filter(|one| !state.is_current(one) && is_bound(one));
     for id in outdated.map(|one| one.service).collect::<BTreeSet<_>>() {
         let Some(mut service) = step.state.service(id).map(|one| Service::clone(one)) else { continue };
         if let Some(rollout) = service.rollout.as_mut().filter(|one| one.phase == RolloutPhase::Running) {

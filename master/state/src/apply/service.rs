@@ -17,8 +17,8 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, autoscale, check_etag, completions, config, generation, networks,
-    precondition, stops,
+    ApplyCommandResult, ApplyContext, autoscale, check_etag, completions, config, early_success, generation,
+    networks, precondition, stops,
 };
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -145,6 +145,7 @@ pub(super) fn replace(
     if service.spec == *spec && service.autoscale == autoscale && !retries {
         return false;
     }
+    early_success::accept(step, service.id);
     let service = Service { autoscale, blocked_by: None, ..service };
     let at = step.state.time;
     let (updated, message) = if service.spec.can_reuse_instances(spec) {
@@ -226,6 +227,7 @@ pub(super) fn delete(
     check_etag(ObjectKind::Service, expected, service.modified_revision)?;
     let service = Service { deleting: true, updated_at: step.state.time, ..Service::clone(service) };
     let message = format!("service {} is being deleted", service.spec.name);
+    early_success::accept(step, id);
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, "ServiceDeleting", &service, message);
     // The runs of a schedule are deleted with it.

@@ -130,7 +130,7 @@ pub(super) fn store(state: &mut ClusterState, deployment: Deployment) {
 }
 
 /// Deletes the history once a user has removed the last service of the stack.
-pub(in crate::apply) fn forget_removed_stack(state: &mut ClusterState, service: ServiceId) {
+pub(super) fn forget_removed_stack(state: &mut ClusterState, service: ServiceId) {
     let Some(spec) = state.service(service).map(|service| service.spec.clone()) else { return };
     if state.deployments.contains_key(spec.stack()) && state.services_of_stack(spec.stack()).next().is_none()
     {

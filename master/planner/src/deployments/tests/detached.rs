@@ -1,0 +1,93 @@
+//! Tests what follows `up -d`, which returns while the masters still monitor its rollouts.
+
+use skein_common::service::rollout::{RolloutControl, RolloutPhase};
+
+use super::*;
+
+fn up(web: &str, worker: &str) -> DeployStack {
+    let mut deploy = stack([("web", web), ("worker", worker)].map(|(name, image)| {
+        let mut spec = service(name, image);
+        spec.container.change_options(|options| options.volume_epoch = Some(0));
+        spec
+    }));
+    deploy.info.monitor = Some(Duration::ZERO);
+    deploy
+}
+
+impl Test {
+    /// The second deployment has been ready for this long.
+    fn updated(deploy: DeployStack, seconds: u32) -> Self {
+        let mut test = Self::deployed(up("v1", "v1"));
+        test.deploy(deploy).unwrap();
+        test.run(seconds);
+        test
+    }
+
+    fn crash(&mut self, name: &str) {
+        let instance = self.cluster.live(self.service(name).id)[0].id;
+        self.cluster.report_crash(instance, "exit code 1", Duration::ZERO);
+        self.cluster.plan_out();
+    }
+
+    fn phase(&self, name: &str) -> RolloutPhase {
+        self.service(name).rollout.as_ref().unwrap().phase
+    }
+
+    fn target(&self) -> u64 {
+        self.cluster.state.stack_rollback_target(STACK).unwrap().number
+    }
+}
+
+#[test]
+fn a_deployment_that_was_reported_as_ready_stays_a_target() {
+    let mut waiting = up("v2", "v1");
+    waiting.info.monitor = None;
+    for (second, seconds, target) in
+        [(up("v2", "v1"), 2, 2), (up("v2", "v1"), 0, 1), (up("v2", BROKEN), 2, 1), (waiting, 2, 1)]
+    {
+        let mut test = Test::updated(second, seconds);
+        assert_eq!(test.outcomes(), [Succeeded, InProgress]);
+        assert_eq!((test.finish(up("v3", "v1")), test.target()), (Succeeded, target));
+    }
+}
+
+#[test]
+fn the_removal_of_a_ready_service_does_not_supersede_its_deployment() {
+    let mut test = Test::updated(up("v2", "v1"), 2);
+    let id = test.service("worker").id;
+    test.cluster.accept(CommandKind::DeleteService { id, expected: None });
+    test.run(10);
+    assert_eq!(test.outcomes(), [Succeeded; 2]);
+}
+
+#[test]
+fn a_crash_in_the_rest_of_the_monitoring_withdraws_the_success() {
+    let mut test = Test::updated(up("v2", "v1"), 2);
+    test.deploy(up("v2", "v2")).unwrap();
+    assert_eq!(test.target(), 2);
+    test.crash("web");
+    assert_eq!((test.outcomes()[1], test.target()), (Failed, 1));
+}
+
+#[test]
+fn up_resumes_a_failed_rollout_once_its_instances_have_recovered() {
+    let mut test = Test::updated(up("v2", "v1"), 2);
+    test.crash("web");
+    test.run(2);
+    assert_eq!((test.finish(up("v2", "v1")), test.phase("web")), (Failed, RolloutPhase::Paused));
+    assert_eq!((test.finish(up("v2", "v1")), test.phase("web")), (Succeeded, RolloutPhase::Completed));
+}
+
+#[test]
+fn up_resumes_neither_a_version_that_keeps_failing_nor_the_pause_of_a_user() {
+    let mut test = Test::updated(up(BROKEN, "v1"), 60);
+    test.deploy(up(BROKEN, "v1")).unwrap();
+    assert_eq!(test.phase("web"), RolloutPhase::Paused);
+
+    let mut test = Test::updated(up("v2", "v1"), 2);
+    let (id, control) = (test.service("web").id, RolloutControl::Pause);
+    test.cluster.accept(CommandKind::ControlRollout { id, expected: None, control });
+    test.run(60);
+    test.deploy(up("v2", "v1")).unwrap();
+    assert_eq!(test.phase("web"), RolloutPhase::Paused);
+}

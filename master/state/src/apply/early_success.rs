@@ -1,0 +1,91 @@
+//! Settles a deployment that a user changes after `up -d` has returned, while the masters still monitor it.
+//!
+//! The command has reported success, so the user expects a rollback to return to that deployment.
+//!
+//! Invariant: such a success is withdrawn if one of the deployment's rollouts fails in the rest of its monitoring.
+
+use std::{sync::Arc, time::Duration};
+
+use skein_common::{
+    ServiceId,
+    instance::DesiredState,
+    service::{JobPhase, rollout::Rollout},
+};
+
+use super::{ApplyContext, history};
+use crate::{
+    deployments::{Deployment, DeploymentOutcome, DeploymentResult},
+    feature_level::FeatureLevel,
+    rollout_readiness::is_only_monitored,
+    state::{ClusterState, Service},
+};
+
+/// Call this before a user changes, stops or deletes a service.
+pub(super) fn accept(step: &mut ApplyContext<'_>, id: ServiceId) {
+    let Some(service) = step.state.service(id) else { return };
+    let open = unmonitored_deployments(step.state, service).filter(|one| one.is_in_progress());
+    let ready: Vec<_> = open.filter(|one| is_ready(step.state, one)).cloned().collect();
+    for deployment in ready {
+        let result =
+            DeploymentResult { outcome: DeploymentOutcome::Succeeded, ..DeploymentResult::default() };
+        history::finish(step, &deployment.stack, deployment.number, result);
+    }
+}
+
+/// Call this when the rollout of a service's current generation has failed.
+pub(super) fn withdraw(step: &mut ApplyContext<'_>, service: &Service, cause: &str) {
+    let all = unmonitored_deployments(step.state, service);
+    let accepted: Vec<_> = all.filter(|one| one.is_good()).cloned().collect();
+    for deployment in accepted {
+        let reason = format!("{}: {cause}", service.spec.name);
+        let result = DeploymentResult { outcome: DeploymentOutcome::Failed, reason, failures: Vec::new() };
+        history::finish(step, &deployment.stack, deployment.number, result);
+    }
+}
+
+/// The deployments of the service's current generation whose commands do not wait for the monitoring.
+fn unmonitored_deployments<'a>(
+    state: &'a ClusterState,
+    service: &'a Service,
+) -> impl Iterator<Item = &'a Arc<Deployment>> {
+    state.deployments(service.spec.stack()).iter().filter(move |deployment| {
+        state.level >= FeatureLevel::FIFTH
+            && deployment.info.monitor == Some(Duration::ZERO)
+            && deployment.info.restores.is_none()
+            && deployment.declared().any(|one| (one.id, one.generation) == (service.id, service.generation))
+    })
+}
+
+/// Whether only the default monitoring of rollouts keeps the deployment from succeeding.
+fn is_ready(state: &ClusterState, deployment: &Deployment) -> bool {
+    let mut is_monitored = false;
+    for deployed in deployment.declared() {
+        let service = state.service(deployed.id).filter(|one| {
+            one.generation == deployed.generation
+                && !(one.deleting || one.is_stopped() || state.is_held_for_handover(one.id))
+                && state.handovers_to(one.id).next().is_none()
+        });
+        match service {
+            Some(service) if is_only_monitored(state, service) => is_monitored = true,
+            Some(service) if is_settled(state, service) => {}
+            _ => return false,
+        }
+    }
+    is_monitored
+}
+
+fn is_settled(state: &ClusterState, service: &Service) -> bool {
+    if service.waits || service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
+        return false;
+    }
+    if let Some(run) = &service.job {
+        return run.phase == JobPhase::Completed;
+    }
+    let reachable = state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
+    let wanted: Vec<_> = reachable.filter(|one| one.desired == DesiredState::Run).collect();
+    let replicas = service.spec.replicas().unwrap_or_default() as usize;
+    service.spec.schedule.is_some()
+        || wanted.iter().all(|one| one.is_ready() || one.has_completed())
+            && wanted.iter().filter(|one| one.is_ready()).count() + service.lifecycle.completed.len()
+                >= replicas
+}
