@@ -6,10 +6,7 @@
 //!
 //! See `node_data` in `master/state` for where data is.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     NodeId, Resources, ServiceId, Timestamp,
@@ -20,7 +17,7 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataNeed, DataRecord, Service},
+    state::{DataRecord, Service},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -60,7 +57,7 @@ impl<'a> Replica<'a> {
             .or_else(|| self.pin_in_project(planned, now))
     }
 
-    /// The node on which a partner has continued with all of this replica's data, since the replica last started.
+    /// The node on which a partner has continued with all of this replica's data, while the replica was not running.
     fn pin_to_moved_data(self, generation: Generation, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
         let own = state.latest_data(service, generation, slot)?;
@@ -69,9 +66,11 @@ impl<'a> Replica<'a> {
         let partners = self.partners().filter(|_| slot == FIRST || keeps_replicas_together(&service.spec));
         partners.filter(|other| !conflict(&service.spec, &other.spec)).find_map(|other| {
             let latest = state.latest_data(other, other.generation, FIRST)?;
+            // What this replica has written after the partner left exists only here.
             let has_left = |record: &DataRecord| {
-                let mut earlier = state.data_records(other, FIRST).iter();
-                earlier.any(|old| old.node == own.node && Path::new(&record.source).starts_with(&old.source))
+                let mut earlier = state.data_records(other, FIRST).iter().filter(|old| old.node == own.node);
+                latest.source == record.source
+                    && earlier.any(|old| old.source == record.source && record.used_at <= old.used_at)
             };
             let has_moved =
                 latest.node != own.node && latest.instance > own.instance && records.clone().all(has_left);
@@ -159,16 +158,10 @@ impl<'a> Replica<'a> {
         let only_reads = |one: &Service| one.spec.data_mounts().next().is_none();
         let is_reader =
             has_project_data(&service.spec) && only_reads(service) && self.partners().all(only_reads);
-        let nodes = is_reader.then(|| state.nodes()).into_iter().flatten();
-        let has_path = move |node: NodeId| {
-            state.data_on(node, now).iter().any(|data| {
-                (data.kind, data.need) == (DataKind::BindMount, DataNeed::Removed)
-                    && data.owner.strip_prefix(service.spec.stack()).is_some_and(|rest| rest.starts_with('_'))
-                    && service.spec.data_group().any(|source| sources_overlap(source, &data.source))
-            })
-        };
-        nodes
-            .filter(move |node| has_path(node.id))
+        let paths = is_reader.then(|| state.removed_paths(service.spec.stack())).into_iter().flatten();
+        paths
+            .filter(move |path| service.spec.data_group().any(|source| sources_overlap(source, &path.source)))
+            .filter_map(move |path| state.node(path.node))
             .filter_map(move |node| self.pin_while_available(node, now))
     }
 

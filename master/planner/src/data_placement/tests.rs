@@ -276,9 +276,13 @@ fn replicas_that_a_node_rejects_stay_together() {
 fn a_reader_finds_the_host_path_of_a_writer_that_was_removed() {
     for node in ["n1", "n2", "n3"] {
         let mut cluster = cluster_at(FeatureLevel::NEWEST);
-        let worker = cluster.create(on(node, project("shop_worker", &["/srv"])));
-        cluster.settle();
-        remove(&mut cluster, worker);
+        let mut unrelated = on("n2", project("shop_2_worker", &["/srv"]));
+        unrelated.labels.insert(STACK_LABEL.to_owned(), "shop_2".to_owned());
+        for writer in [unrelated, on(node, project("shop_worker", &["/srv"]))] {
+            let writer = cluster.create(writer);
+            cluster.settle();
+            remove(&mut cluster, writer);
+        }
         let mut reader = project("proxy", &[]);
         reader.labels.insert(DATA_GROUP_LABEL.to_owned(), "/srv".to_owned());
         let reader = cluster.create(reader);

@@ -55,6 +55,7 @@ fn adopt(state: &mut ClusterState, found: &FoundData) {
             used_at,
             origin: None,
             recreated_at: None,
+            stack: None,
         });
     }
 }

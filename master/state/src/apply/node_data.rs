@@ -141,6 +141,7 @@ pub(super) fn record_existing(step: &mut ApplyContext<'_>) {
                 used_at: state.time,
                 origin: None,
                 recreated_at: None,
+                stack: None,
             });
         }
     }
@@ -199,7 +200,7 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
             "{name} starts without its data in {target}, which remains in {kind} {source} on {node}{duration}"
         ));
     }
-    if messages.is_empty() {
+    if messages.is_empty() && step.state.guards_data() {
         messages.extend(shared_paths_left_behind(step.state, instance));
     }
     for message in messages {
@@ -209,16 +210,24 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
 
 /// The host paths that another service of the instance's project has written last, on another node.
 fn shared_paths_left_behind(state: &ClusterState, instance: &Instance) -> Vec<String> {
-    let spec = state.spec_of(instance).filter(|spec| spec.is_in_project() && !spec.mode.is_per_node());
-    let paths: BTreeSet<_> = spec.iter().flat_map(|spec| spec.data_group()).collect();
+    let service = state.service(instance.service);
+    let Some((service, spec)) = service.zip(state.spec_of(instance)) else { return Vec::new() };
+    let (own, prefix) = (state.data_owner(service, instance.slot), format!("{}_", spec.stack()));
     let describe = |path: &str| {
-        let records = state.data.iter().filter(|((_, slot), _)| *slot > 0).flat_map(|(_, records)| records);
-        let written =
-            records.filter(|one| one.kind == DataKind::BindMount && sources_overlap(path, &one.source));
-        let is_here = |one: &DataRecord| Some(one.node) == instance.node;
-        let latest = written.max_by_key(|one| (one.instance, one.used_at)).filter(|one| !is_here(one))?;
+        let project =
+            state.data.range((prefix.clone(), 0)..).take_while(|((name, _), _)| name.starts_with(&prefix));
+        let writers = project.filter(|(owner, _)| **owner == own || owner.0 != own.0 && owner.1 == 1);
+        let written = writers.flat_map(|(_, records)| records).filter(|one| {
+            one.kind == DataKind::BindMount
+                && one.stack.as_ref().is_none_or(|stack| stack == spec.stack())
+                && sources_overlap(path, &one.source)
+        });
+        let latest = written.max_by_key(|one| (one.instance, one.used_at))?;
         let (name, node) = (state.instance_name(instance), state.node_name(latest.node));
-        Some(format!("{name} starts without the data that remains in bind mount {} on {node}", latest.source))
+        (Some(latest.node) != instance.node).then(|| {
+            format!("{name} starts without the data that remains in bind mount {} on {node}", latest.source)
+        })
     };
-    paths.into_iter().filter_map(describe).collect()
+    let paths = spec.data_group().filter(|_| spec.is_in_project() && !spec.mode.is_per_node());
+    paths.collect::<BTreeSet<_>>().into_iter().filter_map(describe).collect()
 }

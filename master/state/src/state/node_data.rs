@@ -15,7 +15,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, Service};
-use crate::{data_locations::DataKind, feature_level::FeatureLevel};
+use crate::{data_locations::DataKind, feature_level::FeatureLevel, owners::has_prefix};
 
 /// A service's name and a replica's number, which is 0 for a global service. Unlike IDs, it survives a redeployment.
 pub(crate) type DataOwner = (String, u32);
@@ -37,6 +37,9 @@ pub struct DataRecord {
     pub origin: Option<String>,
     /// When the volume turned out to have been deleted or rolled back outside Skein.
     pub recreated_at: Option<Timestamp>,
+    /// The stack of the service that has mounted this host path. `None` before version 0.5, and for other kinds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
 }
 
 /// Who needs data, most urgent first.
@@ -150,6 +153,20 @@ impl ClusterState {
         found
     }
 
+    /// The host paths that a stack's services have written, and that those no longer mount.
+    pub fn removed_paths<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a DataRecord> {
+        self.data.iter().flat_map(move |(owner, records)| {
+            records.iter().filter(move |record| {
+                // The name is ambiguous: `shop_2_db` may belong to `shop` or to `shop_2`.
+                let is_in_stack =
+                    record.stack.as_ref().map_or_else(|| has_prefix(&owner.0, stack), |own| own == stack);
+                record.kind == DataKind::BindMount
+                    && is_in_stack
+                    && self.need_of(owner, record) == DataNeed::Removed
+            })
+        })
+    }
+
     /// The data that a placed instance has on its node.
     #[must_use]
     pub fn data_of(&self, instance: &Instance) -> Vec<DataRecord> {
@@ -177,6 +194,8 @@ impl ClusterState {
             instance: if service.purpose.is_some() { Revision::default() } else { instance.created_revision },
             used_at: self.time,
             recreated_at: None,
+            stack: (kind == DataKind::BindMount && self.guards_data())
+                .then(|| service.spec.stack().to_owned()),
         };
         mounts.chain(anonymous).filter(|(.., target)| service.spec.protects(target)).map(record).collect()
     }
