@@ -9746,7 +9746,7 @@ pub struct EndpointsUpdate {
     #[prost(bool, tag = "7")]
     pub more: bool,
 }
-/// A NetworkUpdate and an EndpointsUpdate, whose content the leader encodes once for all nodes.
+/// A NetworkUpdate and an EndpointsUpdate, whose content the leader encodes once for all nodes that need it.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -13449,6 +13449,9 @@ pub struct Hello {
     /// Set if the agent supports RoutingUpdate: the digest of the last one that it has applied, or else empty.
     #[prost(bytes = "bytes", optional, tag = "57")]
     pub routing_digest: ::core::option::Option<::prost::bytes::Bytes>,
+    /// With routing_digest: the agent needs only the instances in its own networks, and the endpoints that it uses.
+    #[prost(bool, tag = "58")]
+    pub scoped_routing: bool,
     /// Other owners of containers in the agent's container engine. An agent that lost its data directory has a new ID and
     /// finds its predecessor here. On a machine with several agents, it finds the other agents.
     #[prost(message, repeated, tag = "9")]
@@ -17957,6 +17960,10 @@ pub struct Event {
     /// The stack that the event is about, if any. Empty for events from before version 0.4.
     #[prost(string, tag = "9")]
     pub stack: ::prost::alloc::string::String,
+    /// Why the instance that the event is about has failed or has a warning. Unspecified for other causes, and for events
+    /// from before version 0.5.
+    #[prost(enumeration = "InstanceCause", tag = "10")]
+    pub cause: i32,
 }
 /// The object that an event is about, with its name at the time of the event.
 #[derive(Debug)]

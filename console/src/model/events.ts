@@ -1,5 +1,6 @@
 // Picks the events that can explain a chart.
 import { type Event, Severity } from '$proto/event_pb';
+import { InstanceCause } from '$proto/instance_pb';
 import type { Tone } from './state';
 
 export const CAUSES = {
@@ -22,19 +23,15 @@ const CHANGES: Record<string, Cause> = {
 };
 const FAILURES = ['InstanceRestarted', 'InstanceFailed', 'InstanceWarning', 'JobFailed'];
 const SCALING = ['ServiceScaled', 'PoolGrows', 'PoolShrinks'];
-/**
- * Events have only text. These are the agents' fixed phrases in `common/src/cause/recorded.rs`; a shorter one would
- * also match the output of a failed health check.
- */
-const OOM_KILL = /out of memory \(exit code \d+\)|(process|node) ran out of memory/;
+const OOM_KILLS = [InstanceCause.OUT_OF_MEMORY, InstanceCause.NODE_OUT_OF_MEMORY];
 
 /** Each group is listed separately, so that a crash loop cannot push its deployment off the page. */
 export const REASON_GROUPS = [Object.keys(CHANGES), SCALING, FAILURES];
 
-export function causeOf({ reason, message, severity }: Event): Cause | undefined {
+export function causeOf({ reason, cause, severity }: Event): Cause | undefined {
   if (SCALING.includes(reason)) return 'Scaling';
   if (reason === 'AlertFiring' && severity !== Severity.WARNING) return undefined;
   if (!FAILURES.includes(reason)) return CHANGES[reason];
-  if (OOM_KILL.test(message)) return 'OOM kill';
+  if (OOM_KILLS.includes(cause)) return 'OOM kill';
   return reason !== 'InstanceWarning' && severity === Severity.WARNING ? 'Failure' : undefined;
 }

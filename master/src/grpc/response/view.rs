@@ -349,6 +349,7 @@ pub fn event(event: &Event) -> v1::Event {
         message: event.message.clone(),
         actor: event.actor.clone(),
         stack: event.stack.clone(),
+        cause: event.cause.map(v1::InstanceCause::from).unwrap_or_default().into(),
     }
 }
 
