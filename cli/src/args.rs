@@ -1,4 +1,4 @@
-//! The command-line definition: global options and the top-level help.
+//! The command-line definition: global options and exit codes. See `help` for the list of commands.
 //!
 //! Invariant: an invalid flag or value exits with code 64 and a message that lists what is allowed. Help exits with
 //! code 0.
@@ -10,43 +10,6 @@ use clap_complete::ArgValueCompleter;
 use skein_output::OutputFormat;
 
 use crate::{command::Command, completion};
-
-/// The text that `skein` prints without arguments.
-pub const OVERVIEW: &str = "\
-skein runs containers on a cluster of machines.
-
-Common commands:
-  skein init                             create a cluster on this machine
-  skein join TOKEN@HOST:PORT             add this machine to a cluster
-  skein doctor                           check this machine and the cluster
-  skein compose up -d                    run a project of docker compose on the cluster
-  skein apply -f compose.yaml            create or update services from a Compose file
-  skein plan -f compose.yaml             preview the changes without applying them
-  skein service ls                       list services and their ready instances
-  skein service ps SERVICE               list a service's instances with node, phase and reason
-  skein service scale SERVICE=5          change the number of instances
-  skein logs -f SERVICE                  follow a service's logs
-  skein exec -it SERVICE -- sh           open a shell in a container
-  skein run SERVICE -- COMMAND           run a one-off command in a new container
-  skein console                          open the web console
-  skein port-forward SERVICE 8080:80     forward a local port to a container
-  skein events -w                        watch cluster events
-  skein job ls                           list jobs with their schedules and last results
-  skein node ls                          list nodes
-  skein node drain NODE                  move all instances to other nodes
-  skein pool ls                          list node pools, which scale with demand
-  skein alert ls                         list alerts
-  skein rebalance                        spread instances evenly across nodes
-  skein cluster status                   show the masters and the current leader
-  skein login TOKEN@HOST:PORT            log in to a cluster
-  skein secret set NAME                  store a password that services read as a file
-  skein top                              show resource usage, highest first
-  skein metrics query EXPRESSION         chart a metric from the last hour
-  skein balance SERVICE                  show how requests are distributed across instances
-  skein stack rm STACK                   remove a stack and all its services
-
-  skein --help           list all commands and global options
-  skein COMMAND --help   show a command's options and examples";
 
 #[derive(Debug, Parser)]
 #[command(

@@ -7,11 +7,17 @@ use std::time::Duration;
 
 use skein_output::{
     instance::has_terminated,
+    service::{is_run, stack},
     text::{printable, shorten, with_reason},
 };
-use skein_proto::v1::{Instance, LocalVolume, Readiness, ReadinessState, Service};
+use skein_proto::v1::{
+    ComposeDialect, Deployment, Instance, LocalVolume, Readiness, ReadinessState, Service,
+};
 
-use crate::failure::{UnmetGoal, UnmetGoalReason};
+use crate::{
+    failure::{UnmetGoal, UnmetGoalReason},
+    images::spec_of,
+};
 
 /// The progress of one goal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,27 +42,68 @@ pub fn line(name: &str, summary: &str) -> String {
     shorten(&printable(&format!("{name} {summary}")), LONGEST)
 }
 
+/// What has failed. It selects the commands that a hint names.
+#[derive(Debug, Clone, Copy)]
+pub enum HintScope<'a> {
+    /// A service outside a Compose project, or a run of a job.
+    Service,
+    /// A change to one service of this project, which a rollback of the project would not undo.
+    ProjectService(&'a str),
+    /// A deployment of this project.
+    ProjectDeployment(&'a str),
+}
+
+impl<'a> HintScope<'a> {
+    pub fn of_deployment(deployment: &'a Deployment) -> Self {
+        if deployment.dialect() == ComposeDialect::Project {
+            Self::ProjectDeployment(&deployment.stack)
+        } else {
+            Self::Service
+        }
+    }
+
+    fn of_service(service: &'a Service) -> Self {
+        let is_in_project = !is_run(service) && spec_of(service).is_some_and(|spec| spec.is_in_project());
+        stack(service).filter(|_| is_in_project).map_or(Self::Service, Self::ProjectService)
+    }
+
+    /// The commands that list the instances of a service, show its logs, and undo the change.
+    fn commands(self, name: &str) -> [String; 3] {
+        let rollback = format!("skein service rollback {name}");
+        let (Self::ProjectService(project) | Self::ProjectDeployment(project)) = self else {
+            return [format!("skein service ps {name}"), format!("skein logs {name}"), rollback];
+        };
+        let key = name.strip_prefix(project).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
+        // With -p, the commands work in any directory.
+        let compose = format!("skein compose -p {project}");
+        let rollback =
+            if matches!(self, Self::ProjectDeployment(_)) { format!("{compose} rollback") } else { rollback };
+        [format!("{compose} ps -a {key}"), format!("{compose} logs {key}"), rollback]
+    }
+}
+
 /// Describes a reason of the API that requires action by the user.
-pub fn unmet_goal(name: &str, reason: &str, message: &str) -> UnmetGoal {
+pub fn unmet_goal(name: &str, reason: &str, message: &str, scope: HintScope<'_>) -> UnmetGoal {
     use UnmetGoalReason as Unmet;
+    let [ps, logs, rollback] = scope.commands(name);
     let (obstacle, next) = match reason {
         "AwaitingPromotion" => {
-            (Unmet::AwaitingPromotion, "skein service promote NAME, or skein service rollback NAME")
+            (Unmet::AwaitingPromotion, format!("skein service promote {name}, or {rollback}"))
         }
-        "RolloutPaused" => (
-            Unmet::RolloutPaused,
-            "skein service ps NAME, then skein service resume NAME or skein service rollback NAME",
-        ),
-        "RolledBack" => (Unmet::RolledBack, "skein events --subject NAME"),
-        "PreStartFailed" => (Unmet::PreStartFailed, "fix the cause and deploy again, which retries the step"),
-        "DependencyFailed" => (Unmet::DependencyFailed, "fix the dependency, then deploy again"),
-        "JobFailed" => (Unmet::JobFailed, "skein service ps NAME, then skein logs NAME"),
-        "RecoveryOpen" => (Unmet::RecoveryOpen, "skein recovery ls, then skein recovery finish"),
-        "Superseded" => (Unmet::Superseded, "skein service history NAME"),
-        _ => (Unmet::InstancesFailed, "skein service ps NAME, then skein logs NAME"),
+        "RolloutPaused" => {
+            (Unmet::RolloutPaused, format!("{ps}, then skein service resume {name} or {rollback}"))
+        }
+        "RolledBack" => (Unmet::RolledBack, format!("skein events --subject {name}")),
+        "PreStartFailed" => {
+            (Unmet::PreStartFailed, "fix the cause and deploy again, which retries the step".to_owned())
+        }
+        "DependencyFailed" => (Unmet::DependencyFailed, "fix the dependency, then deploy again".to_owned()),
+        "JobFailed" => (Unmet::JobFailed, format!("{ps}, then {logs}")),
+        "RecoveryOpen" => (Unmet::RecoveryOpen, "skein recovery ls, then skein recovery finish".to_owned()),
+        "Superseded" => (Unmet::Superseded, format!("skein service history {name}")),
+        _ => (Unmet::InstancesFailed, format!("{ps}, then {logs}")),
     };
-    let message = printable(&format!("{name}: {message}"));
-    UnmetGoal { name: name.to_owned(), obstacle, message, next: next.replace("NAME", name) }
+    UnmetGoal { name: name.to_owned(), obstacle, message: printable(&format!("{name}: {message}")), next }
 }
 
 /// Masters before 0.4 send no summary, and those of 0.1 only the numbers.
@@ -87,7 +134,8 @@ pub fn of_running(name: &str, generation: u64, service: &Service) -> GoalStatus 
         }
         ReadinessState::Healthy => status.reached = is_settled,
         ReadinessState::Failed | ReadinessState::AwaitingPromotion => {
-            status.stuck = Some(unmet_goal(name, &readiness.reason, &readiness.message));
+            let scope = HintScope::of_service(service);
+            status.stuck = Some(unmet_goal(name, &readiness.reason, &readiness.message, scope));
         }
         ReadinessState::Converging | ReadinessState::Unspecified => {
             status.startup_period = readiness.remaining_startup();
@@ -169,6 +217,25 @@ mod tests {
             let waiting = if found.reached { "reached" } else { "waits" };
             assert_eq!(found.stuck.map_or(waiting, |stuck| stuck.obstacle.name()), expected, "{reason}");
         }
+    }
+
+    #[test]
+    fn a_hint_names_the_commands_that_fit_the_stack() {
+        let next = |reason, scope| unmet_goal("shop_web", reason, "", scope).next;
+        let [project, swarm] = [ComposeDialect::Project, ComposeDialect::Swarm].map(|dialect| Deployment {
+            stack: "shop".to_owned(),
+            dialect: dialect.into(),
+            ..Default::default()
+        });
+        let (project, swarm) = (HintScope::of_deployment(&project), HintScope::of_deployment(&swarm));
+        assert_eq!(next("JobFailed", swarm), "skein service ps shop_web, then skein logs shop_web");
+        assert_eq!(
+            next("JobFailed", project),
+            "skein compose -p shop ps -a web, then skein compose -p shop logs web"
+        );
+        assert!(next("RolloutPaused", project).ends_with("or skein compose -p shop rollback"));
+        let one_service = HintScope::ProjectService("shop");
+        assert!(next("RolloutPaused", one_service).ends_with("or skein service rollback shop_web"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     app::App,
-    convergence::{line, unmet_goal},
+    convergence::{HintScope, line, unmet_goal},
     failure::{Failure, UnmetGoal, UnmetGoalReason},
     progress::{ProgressPrinter, StartupWatch, WaitArgs, not_converged},
 };
@@ -155,6 +155,7 @@ fn of_stack(deployment: &Deployment, obstacle: UnmetGoalReason, message: String)
 /// Empty if the deployment has succeeded.
 fn unmet_goals(deployment: &Deployment) -> Vec<UnmetGoal> {
     let Deployment { stack, number, reason, .. } = deployment;
+    let scope = HintScope::of_deployment(deployment);
     if deployment.outcome() == DeploymentOutcome::InProgress {
         let open = deployment.services.iter().filter_map(|one| Some((&one.name, one.readiness.as_ref()?)));
         let mut unmet: Vec<_> = open
@@ -167,7 +168,7 @@ fn unmet_goals(deployment: &Deployment) -> Vec<UnmetGoal> {
                     message: line(name, &readiness.summary),
                     next: format!("skein service ps {name} --watch"),
                 }),
-                _ => Some(unmet_goal(name, &readiness.reason, &readiness.message)),
+                _ => Some(unmet_goal(name, &readiness.reason, &readiness.message, scope)),
             })
             .collect();
         let waiting =
@@ -181,8 +182,11 @@ fn unmet_goals(deployment: &Deployment) -> Vec<UnmetGoal> {
             (!reason.is_empty()).then(|| of_stack(deployment, UnmetGoalReason::Superseded, message)),
         );
     }
-    let mut unmet: Vec<_> =
-        deployment.failures.iter().map(|one| unmet_goal(&one.service, &one.reason, &one.message)).collect();
+    let mut unmet: Vec<_> = deployment
+        .failures
+        .iter()
+        .map(|one| unmet_goal(&one.service, &one.reason, &one.message, scope))
+        .collect();
     if deployment.rolled_back_by > 0 {
         unmet.iter_mut().for_each(|goal| goal.next.clear());
     } else if deployment.rollback_on_failure {

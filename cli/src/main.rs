@@ -18,6 +18,7 @@ mod docker_compat;
 mod failure;
 mod files;
 mod formation;
+mod help;
 mod host;
 mod images;
 mod leaving;

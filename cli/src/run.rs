@@ -7,14 +7,14 @@ use clap::{CommandFactory as _, Parser as _};
 use crate::{
     api::ApiClient,
     app::App,
-    args::{Cli, GlobalOptions, OVERVIEW},
+    args::{Cli, GlobalOptions},
     command::{
         self, Command, cluster, completions, compose::ComposeCommand, context, doctor, init, join, leave,
         login, manual, simulate, up,
     },
     contexts, docker_compat,
     failure::{EXIT_FAILED, EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
-    formation,
+    formation, help,
     masters::{FailoverClient, NoticeCallback},
     stop_timeout, target,
     terminal::Terminal,
@@ -40,7 +40,8 @@ pub async fn run() -> u8 {
         target::named(cli.global.master, cli.global.context, &environment);
     let terminal = Terminal::new(cli.global.quiet);
     let Some(command) = cli.command else {
-        return finish(terminal.print_line(OVERVIEW).map_err(Failure::from), &terminal);
+        let text = help::grouped().render_help().to_string();
+        return finish(terminal.print(&text).map_err(Failure::from), &terminal);
     };
     match command {
         Command::Init(_) | Command::Join(_) | Command::Leave(_) | Command::Up(_) | Command::Down(_)
@@ -152,7 +153,10 @@ fn explain(error: &clap::Error, arguments: &[OsString], terminal: &Terminal) -> 
         }
         return EXIT_USAGE;
     }
-    finish(terminal.print(&error.render().to_string()).map_err(Failure::from), terminal)
+    // The groups are added only here, so that other commands do not pay for them.
+    let grouped = help::grouped().try_get_matches_from(arguments).err();
+    let text = grouped.as_ref().unwrap_or(error).render().to_string();
+    finish(terminal.print(&text).map_err(Failure::from), terminal)
 }
 
 fn finish(result: Result<(), Failure>, terminal: &Terminal) -> u8 {

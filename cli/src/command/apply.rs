@@ -27,7 +27,7 @@ pub use self::options::DeploymentOptions;
 use self::{reverted::report_reverted_changes, transaction::Submission};
 use crate::{app::App, completion, compose_files, deployment, failure::Failure, images, transfer};
 
-/// Create or update services from a Compose file
+/// Deploy a stack as stack deploy does, with an optional name
 ///
 /// skein reads the file the same way as `docker stack deploy`. Services are named STACK_SERVICE. The stack name is
 /// taken from --name, then from `name:` in the file, then from the name of the file's directory. Unchanged services

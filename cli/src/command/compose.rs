@@ -32,7 +32,7 @@ use self::{
 use super::stack::history;
 use crate::{app::App, failure::Failure};
 
-/// Run a project of docker compose on the cluster
+/// Deploy and manage a Docker Compose project
 ///
 /// Files, variables and commands mean what they mean to `docker compose`. The files and directories that services
 /// mount are sent to the cluster. The project becomes a stack of the same name.

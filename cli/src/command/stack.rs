@@ -25,7 +25,7 @@ use crate::{
     progress::WaitArgs,
 };
 
-/// Manage stacks (groups of services deployed from a Compose file)
+/// Deploy a Docker Swarm stack, and manage stacks and their history
 #[derive(Debug, clap::Subcommand)]
 pub enum StackCommand {
     Deploy(DeployArgs),

@@ -41,7 +41,7 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Start a cluster on this machine, or join an existing cluster
+/// Start or join a cluster without the package; to deploy, use compose up
 ///
 /// Runs a master and an agent in the background and stores their data in ~/.local/state/skein. Docker must be running,
 /// and you need permission to use it. To start the cluster at boot, install the package instead.
@@ -285,7 +285,10 @@ pub async fn up(
     contexts.log_in(Some(CONTEXT), ClusterContext { masters: vec![local], ..ClusterContext::default() });
     contexts::save(&path, &contexts)?;
     terminal.print_line(&format!("a cluster is running on this machine; its API is at {address}"))?;
-    terminal.note("next: skein stack deploy -c compose.yaml NAME, or skein down");
+    terminal.note(
+        "next: run skein compose up -d in your project, or skein stack deploy -c compose.yaml NAME; skein down \
+         stops the cluster",
+    );
     Ok(())
 }
 

@@ -58,6 +58,18 @@ async fn commands_exit_silently_when_stdout_closes() {
     }
 }
 
+#[tokio::test]
+async fn the_help_starts_with_the_common_commands() {
+    for line in ["", "-h", "--help"] {
+        let (code, out, _) = run(line.to_owned(), true, &[]).await;
+        let first = out.split("\n\n").find(|block| block.contains("ommands:\n")).unwrap_or_default();
+        assert!(code == 0 && first.starts_with("Common commands:\n  compose "), "{line}: {out}");
+        assert!(out.contains("--master") && out.contains("Exit codes:"), "{line}: {out}");
+    }
+    let (_, out, _) = run("stack --help".to_owned(), true, &[]).await;
+    assert!(out.contains("rollback") && !out.contains("Common commands"), "{out}");
+}
+
 /// A command that changes something completes its work after the first line of output.
 #[tokio::test]
 async fn write_command_completes_after_stdout_closes() {

@@ -15,9 +15,7 @@ pub enum ImageError {
     Failed { node: String, reason: String },
     #[error("no node is ready to store the image: see skein node ls")]
     NoNode,
-    #[error(
-        "no ready node stores the image: send it again with skein stack deploy --build or skein image push"
-    )]
+    #[error("no ready node stores the image: deploy again with --build, or send it with skein image push")]
     NoHolder,
 }
 

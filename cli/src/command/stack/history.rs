@@ -123,7 +123,7 @@ async fn explain_missing(app: &App, stack: &str, failure: Failure) -> Failure {
 }
 
 fn no_history(stack: &str) -> String {
-    format!("stack {stack} has no history yet: it starts with the next skein stack deploy")
+    format!("stack {stack} has no history yet: it starts with its next deployment")
 }
 
 async fn definition(

@@ -50,7 +50,7 @@ impl Stack {
         when: ResolveWhen,
         results: &BTreeMap<ImageQuery, ResolvedImage>,
     ) -> Vec<PinNotice> {
-        let mut notices = Vec::new();
+        let (mut notices, build) = (Vec::new(), self.build_command());
         for service in &mut self.services {
             let result = service_query(service, deployed, when).and_then(|query| results.get(&query));
             for step in &mut service.spec.pre_start {
@@ -62,7 +62,7 @@ impl Stack {
             let current = deployed.get(&service.spec.name);
             if let Some(mut notice) = result.and_then(|result| apply(&mut service.spec, current, result)) {
                 if service.build.is_some() {
-                    notice.message.push_str("; to build it, run skein stack deploy with --build");
+                    notice.message = format!("{}; to build it, run {build}", notice.message);
                 }
                 notices.push(notice);
             }
@@ -95,7 +95,11 @@ impl Stack {
             .services
             .iter()
             .filter(|one| has_unnamed_build(one) && !is_pushed(&one.spec.container.image));
-        let message = "the cluster has no image for this service: run skein stack deploy with --build";
-        unbuilt.map(|service| self.diagnostic_for_field(service, "spec", message.to_owned())).collect()
+        let message = format!("the cluster has no image for this service: run {}", self.build_command());
+        unbuilt.map(|service| self.diagnostic_for_field(service, "spec", message.clone())).collect()
+    }
+
+    const fn build_command(&self) -> &'static str {
+        if self.is_project { "skein compose up with --build" } else { "skein stack deploy with --build" }
     }
 }
