@@ -2,6 +2,8 @@
 //!
 //! Invariant: it changes nothing, and a check that could not run is reported as skipped, never as passed.
 
+mod data;
+
 use std::{collections::HashMap, path::Path, time::Duration};
 
 use skein_output::{
@@ -38,8 +40,9 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Check this machine and the cluster, and show how to fix problems
 ///
 /// As root, checks Docker, disk space, file limits, the clock, the firewall, the systemd units and name resolution in
-/// containers. On a master or with a login, also checks the masters, the nodes, the connections between them and
-/// whether alerts have a receiver. Exits with code 1 if a check fails; warnings do not affect the exit code.
+/// containers. On a master or with a login, also checks the masters, the nodes, the connections between them,
+/// whether data is split or left behind, and whether alerts have a receiver. Exits with code 1 if a check fails;
+/// warnings do not affect the exit code.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein doctor\n  skein doctor -o json")]
 pub struct DoctorArgs {}
@@ -151,6 +154,12 @@ async fn cluster(app: &App, results: &mut Vec<CheckResult>) -> Result<(), Failur
     match app.api.volumes().await {
         Ok(listed) => results.extend(skein_output::volume::split_warnings(&listed.volumes)),
         Err(_) => results.push(Skipped.of("volumes", "the volumes could not be listed", "skein volume ls")),
+    }
+    match data::check(app, &nodes).await {
+        Ok(warnings) => results.extend(warnings),
+        Err(_) => {
+            results.push(Skipped.of("data", "the nodes' data could not be listed", "skein node inspect NODE"))
+        }
     }
     results.push(match app.api.alert_config().await {
         Ok((config, _)) => alert_receivers(&config),

@@ -1,0 +1,122 @@
+//! Finds data that a service has stopped using, or that should be one copy and is several.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use skein_output::{
+    check::{CheckResult, CheckStatus::Warning},
+    node, service,
+};
+use skein_proto::v1::{DataKind, DataNeed, Node, NodeData};
+
+use crate::{app::App, failure::Failure, images::spec_of};
+
+const CONCURRENT_CALLS: usize = 16;
+
+/// # Errors
+/// When the nodes or the services cannot be read.
+pub(super) async fn check(app: &App, nodes: &[Node]) -> Result<Vec<CheckResult>, Failure> {
+    // A list of nodes omits their data.
+    let calls = stream::iter(nodes).map(|one| app.api.node(&one.id));
+    let nodes: Vec<Node> = calls.buffered(CONCURRENT_CALLS).try_collect().await?;
+    let services = app.api.services(&[]).await?;
+    let projects = services
+        .iter()
+        .filter(|one| spec_of(one).is_some_and(|spec| spec.is_in_project() && !spec.mode.is_per_node()))
+        .filter_map(|one| Some((service::name(one), service::stack(one)?)))
+        .collect();
+    let data: Vec<_> =
+        nodes.iter().flat_map(|one| one.data.iter().map(move |data| (node::name(one), data))).collect();
+    Ok([left_volumes(&data), split_paths(&data, &projects)].concat())
+}
+
+/// Only named volumes count. Updates routinely leave anonymous ones behind, and no command forgets a host path.
+fn left_volumes(data: &[(&str, &NodeData)]) -> Vec<CheckResult> {
+    let is_left = |node: &str, volume: &str| {
+        let mut uses = data.iter().filter(|(other, one)| *other == node && one.source == volume);
+        uses.all(|(_, one)| one.need() == DataNeed::LeftBehind)
+    };
+    let left = data.iter().filter(|(node, one)| one.kind() == DataKind::Volume && is_left(node, &one.source));
+    left.map(|(node, NodeData { source, owner, .. })| {
+        Warning.of(
+            "data",
+            format!("{owner} has left volume {source} behind on {node}, and uses other storage"),
+            format!("if its data is no longer needed, run skein volume rm {source} --node {node}"),
+        )
+    })
+    .collect()
+}
+
+/// `projects` has the project of each service. Replicas of the same services may have a copy on each node.
+fn split_paths(data: &[(&str, &NodeData)], projects: &BTreeMap<&str, &str>) -> Vec<CheckResult> {
+    let mut paths: BTreeMap<_, BTreeMap<&str, BTreeSet<&str>>> = BTreeMap::new();
+    for (node, one) in data {
+        let service = one.owner.rsplit_once('.').map_or("", |(service, _)| service);
+        if one.kind() == DataKind::BindMount
+            && matches!(one.need(), DataNeed::InUse | DataNeed::Stopped)
+            && let Some(project) = projects.get(service)
+        {
+            paths
+                .entry((*project, one.source.as_str()))
+                .or_default()
+                .entry(node)
+                .or_default()
+                .insert(service);
+        }
+    }
+    let split = paths.into_iter().filter(|(_, users)| users.values().min() != users.values().max());
+    split
+        .map(|((_, path), users)| {
+            let copies = users
+                .into_iter()
+                .map(|(node, services)| format!("{} on {node}", Vec::from_iter(services).join(", ")));
+            let copies = Vec::from_iter(copies).join("; ");
+            Warning.of(
+                "data",
+                format!("{path} is split, so its services see different files: {copies}"),
+                "merge the directories on one node, and constrain the services to it; if the path is a network \
+                 mount, list it in x-skein.data.shared",
+            )
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use DataKind::{AnonymousVolume, BindMount, Volume};
+    use DataNeed::{InUse, LeftBehind, Stopped};
+
+    use super::*;
+
+    fn data(kind: DataKind, source: &str, owner: &str, need: DataNeed) -> NodeData {
+        NodeData { kind: kind.into(), source: source.to_owned(), owner: owner.to_owned(), need: need.into() }
+    }
+
+    #[test]
+    fn a_named_volume_that_every_replica_has_left_is_reported() {
+        let (left, used) = (data(Volume, "pg", "db.1", LeftBehind), data(Volume, "pg", "dump.1", Stopped));
+        let anonymous = data(AnonymousVolume, "db.1.g1", "db.1", LeftBehind);
+        let found = left_volumes(&[("n1", &left), ("n1", &anonymous), ("n2", &used)]);
+        let messages: Vec<_> = found.iter().map(|one| one.message.as_str()).collect();
+        assert_eq!(messages, ["db.1 has left volume pg behind on n1, and uses other storage"]);
+        assert!(left_volumes(&[("n1", &left), ("n1", &used)]).is_empty());
+    }
+
+    #[test]
+    fn a_path_is_split_if_a_project_uses_it_with_different_services_on_two_nodes() {
+        let projects = BTreeMap::from([("a_web", "a"), ("a_cron", "a"), ("b_web", "b")]);
+        let web = data(BindMount, "/srv", "a_web.1", InUse);
+        for (node, owner, need, is_split) in [
+            ("n2", "a_cron.1", Stopped, true),
+            ("n2", "a_cron.1", LeftBehind, false),
+            ("n1", "a_cron.1", InUse, false),
+            ("n2", "a_web.2", InUse, false),
+            ("n2", "b_web.1", InUse, false),
+            ("n2", "swarm_web.1", InUse, false),
+        ] {
+            let other = data(BindMount, "/srv", owner, need);
+            let found = split_paths(&[("n1", &web), (node, &other)], &projects);
+            assert_eq!(found.len(), usize::from(is_split), "{owner} on {node}, {need:?}");
+        }
+    }
+}
