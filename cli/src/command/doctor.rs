@@ -158,7 +158,11 @@ async fn cluster(app: &App, results: &mut Vec<CheckResult>) -> Result<(), Failur
     match data::check(app, &nodes).await {
         Ok(warnings) => results.extend(warnings),
         Err(_) => {
-            results.push(Skipped.of("data", "the nodes' data could not be listed", "skein node inspect NODE"))
+            results.push(Skipped.of(
+                "data",
+                "the nodes' data could not be listed",
+                "skein node inspect NODE",
+            ));
         }
     }
     results.push(match app.api.alert_config().await {
