@@ -9,9 +9,12 @@ use skein_common::routed::NetworkUpdate;
 use skein_master_leader::routing_log::{RoutingChange, RoutingCodec, RoutingKey, RoutingStep};
 use skein_proto::{routing::PackedChanges, v1};
 use skein_security::crypto;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::blocking;
+
+/// A version can change hundreds of topics. A thread for each would take the CPU from Raft and the heartbeats.
+static PACKING_THREADS: Semaphore = Semaphore::const_new(2);
 
 #[derive(Debug, Clone, Default)]
 pub struct WireRouting;
@@ -63,7 +66,11 @@ pub(super) async fn parts(
     let mut packed = Vec::new();
     for changes in step.changes {
         let shared = changes.clone();
-        packed.push(changes.cache.get_or_init(|| blocking::run(move || shared.pack())).await.clone());
+        let pack = || async move {
+            let _thread = PACKING_THREADS.acquire().await;
+            blocking::run(move || shared.pack()).await
+        };
+        packed.push(changes.cache.get_or_init(pack).await.clone());
     }
     PackedChanges::join_into_parts(packed, header, step.digest.into())
 }
