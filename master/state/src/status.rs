@@ -43,8 +43,14 @@ impl ServiceStatus {
         let instances: Vec<_> =
             state.instances_of(service.id).map(|one| (one.as_ref(), RunState::of(state, one))).collect();
         let mut status = Self::default();
-        for (instance, run_state) in &instances {
-            status.count_instance(state, service, instance, *run_state);
+        let crashing = instances.iter().filter(|(one, _)| one.is_live() && consecutive_failures(one) > 1);
+        let crashing: BTreeSet<_> = crashing.map(|(one, _)| one.generation).collect();
+        for (one, run_state) in &instances {
+            status.count_instance(state, service, one, *run_state);
+            let is_suspect = crashing.contains(&one.generation);
+            status
+                .steady_from
+                .extend((*run_state == RunState::Ready).then(|| instance::steady_from(one, is_suspect)));
         }
         // The slot of a finished instance outlasts its record.
         let mut slots = state.completed_slots(service);
@@ -127,7 +133,6 @@ impl ServiceStatus {
         self.completed +=
             u32::from(service.job.is_some() && run_state == RunState::Completed && state.is_current(one));
         self.last_oom_kill = self.last_oom_kill.max(last_oom_kill(one));
-        self.steady_from.extend((run_state == RunState::Ready).then(|| instance::steady_from(one)));
     }
 
     /// `worst` is the most urgent state among the instances.

@@ -67,9 +67,9 @@ pub const fn consecutive_failures(instance: &Instance) -> u32 {
     instance.failures.saturating_add(instance.observed.restarts.streak)
 }
 
-/// From when a ready instance can be trusted to stay ready.
-pub(super) fn steady_from(instance: &Instance) -> Timestamp {
-    let since = instance.ready_since.filter(|_| consecutive_failures(instance) > 1);
+/// From when a ready instance can be trusted to stay ready. `is_suspect`: an instance of its version keeps crashing.
+pub(super) fn steady_from(instance: &Instance, is_suspect: bool) -> Timestamp {
+    let since = instance.ready_since.filter(|_| is_suspect);
     since.map(|since| since + STEADY_AFTER).unwrap_or_default()
 }
 

@@ -81,6 +81,17 @@ fn a_start_in_a_crash_loop_is_neither_a_recovery_nor_another_oom_kill() {
 }
 
 #[test]
+fn a_further_replica_of_a_crashing_version_is_no_recovery() {
+    let (mut cluster, id) = running(None);
+    let service = cluster.state.instance(id).unwrap().service;
+    cluster.scale(service, 2);
+    cluster.settle();
+    (0..3).for_each(|_| cluster.report_crash(id, "exit code 1", Duration::ZERO));
+    let found = status(&cluster);
+    assert!(found.is_unavailable(cluster.now) && !found.is_unavailable(cluster.now + Duration::from_mins(1)));
+}
+
+#[test]
 fn only_the_cause_of_an_exit_makes_it_an_oom_kill() {
     let (mut cluster, id) = running(None);
     cluster.report_crash(id, "unhealthy: the cache is out of memory", Duration::ZERO);
