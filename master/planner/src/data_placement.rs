@@ -181,6 +181,22 @@ impl<'a> Replica<'a> {
         self.project().filter(move |other| self.service.spec.shares_project_data_with(&other.spec))
     }
 
+    /// Whether a stopping container may yet turn out to have created the volumes that this replica shares.
+    #[must_use]
+    pub fn awaits_sharer(self) -> bool {
+        let Self { state, service, slot } = self;
+        let is_undecided = |other: &Service| {
+            let mut unwanted = state.instances_in(other.id, slot).filter(|one| !one.is_live() && !one.lost);
+            state.home(other.id, slot).is_none()
+                && unwanted
+                    .any(|one| one.occupies().is_some() && one.observed.progress.phase < InstancePhase::Ready)
+        };
+        matches!(slot, Slot::Number(_))
+            && service.spec.has_local_volumes()
+            && state.home(service.id, slot).is_none()
+            && self.sharers().any(is_undecided)
+    }
+
     /// The node on which another service has, or is about to create, the volumes of this replica.
     fn shared_node(self, planned: &PlannedNodes) -> Option<NodeId> {
         let Self { state, service, slot } = self;

@@ -124,7 +124,7 @@ fn place<'a>(
     // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
     let needs_empty =
         service.spec.backup.as_ref().is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }));
-    let mut former_copies = if needs_empty { state.former_copies(service.id, slot) } else { BTreeSet::new() };
+    let mut former_copies = if needs_empty { state.stale_copies(service, slot) } else { BTreeSet::new() };
     // The restore would overwrite the data of a replica whose volumes have the same names.
     let names = state.volume_names(service, slot);
     let collides = |other: &Slot| state.volume_names(service, *other).iter().any(|name| names.contains(name));

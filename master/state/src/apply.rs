@@ -32,6 +32,7 @@ mod lost_instances;
 mod maintenance;
 mod networks;
 mod node;
+mod node_available;
 mod node_data;
 mod observe;
 mod plan;

@@ -21,7 +21,7 @@ pub struct ReplicaBackups {
     /// When the latest backup that the replica's data descends from started. `None` = its volumes are new, so they must
     /// not supersede existing backups.
     pub last: Option<Timestamp>,
-    /// Backups exist, but the volumes were rolled back or deleted outside Skein since.
+    /// Backups exist, but the volumes no longer descend from them, as after a return to a snapshot.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub diverged: bool,
     /// The failures since then.

@@ -237,7 +237,8 @@ fn overdue_stop(
     unwanted.filter(|one| one.occupies().is_some() && !state.is_out_of_reach(one)).find_map(|one| {
         let mut steps = one.history.iter().filter(|step| step.desired > DesiredState::Run);
         let since = steps.find(|step| step.progress.phase == InstancePhase::Stopping)?.at;
-        let limit = deadline.saturating_add(state.spec_of(one)?.container.stop_grace);
+        let limit = deadline
+            .saturating_add(state.stop_timeout(one).unwrap_or(state.spec_of(one)?.container.stop_grace));
         let (name, node) = (state.instance_name(one), state.node_name(one.node?));
         (now.since(since.max(deployment.created_at)) >= limit)
             .then(|| format!("{name} has not stopped for {} s: check Docker on {node}", limit.as_secs()))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::{NodeId, instance::Slot, service::MountKind};
+use skein_common::{NodeId, instance::Slot, node::Availability, service::MountKind};
 use skein_master_state::{ClusterState, Rejection, data_locations::FoundData, state::DataKind};
 
 use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, data_owner, describe};
@@ -148,7 +148,7 @@ fn copies<'a>(
 ) -> Option<KnownCopies<'a>> {
     let (slot, source) = (Slot::Number(of.slot), std::slice::from_ref(&of.source));
     let mut tracked: BTreeSet<_> = state.retained_homes(slot, source).collect();
-    let mut excluded = state.former_copies(of.service.id, slot);
+    let mut excluded = state.stale_copies(of.service, slot);
     let mut note =
         |user: u32, node| if user == of.slot { tracked.insert(node) } else { excluded.insert(node) };
     for one in adopted.iter().filter(|one| one.source == of.source) {
@@ -172,7 +172,10 @@ fn copies<'a>(
     // If this checkout lacks a project path, only its volume has what was deployed earlier.
     let is_prepared =
         of.mount.kind == MountKind::Volume && of.mount.options.files.as_ref().is_none_or(String::is_empty);
-    let empty = reports.filter(|(_, one)| one.exists && is_prepared).map(|(node, _)| node).collect();
+    let is_drained =
+        |id: &NodeId| state.node(*id).is_some_and(|node| node.availability == Availability::Drained);
+    let empty = reports.filter(|(node, one)| one.exists && is_prepared && !is_drained(node));
+    let empty = empty.map(|(node, _)| node).collect();
     let all =
         [(CopyEvidence::Tracked, tracked), (CopyEvidence::HasData, with_data), (CopyEvidence::Empty, empty)];
     let mut all: Vec<_> = all.into_iter().filter(|(_, nodes)| !nodes.is_empty()).collect();

@@ -299,3 +299,12 @@ fn a_confirmed_move_takes_all_users_of_a_host_path_along() {
     cluster.scale(ids[1], 1);
     assert_eq!(node_of(cluster, ids[1]), Some(request.to));
 }
+
+#[test]
+fn an_empty_volume_does_not_bind_a_service_to_a_drained_node() {
+    let mut test = SurveyedCluster::with_data(&[]);
+    test.disks.insert(("n2", "rows".to_owned()), StorageReport { exists: true, ..StorageReport::default() });
+    test.cluster.set_availability(test.cluster.node("n2"), Availability::Drained);
+    let db = test.deploy(project("db", &["rows"])).unwrap();
+    assert!(node_of(&mut test.cluster, db).is_some());
+}

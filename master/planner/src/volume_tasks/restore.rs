@@ -162,7 +162,8 @@ impl VolumePlanner {
                 "this backup is a dump, which the container of {name} must load: start its service first"
             ));
         }
-        if is_dump && moves && known.former_copies.contains(&task.node) {
+        let stale = self.state.service(restore.service).map(|one| self.state.stale_copies(one, restore.slot));
+        if is_dump && moves && stale.is_some_and(|nodes| nodes.contains(&task.node)) {
             return Err(format!(
                 "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \
                  volumes. Find the copy with skein volume ls --node {node}, then delete it with skein volume rm"

@@ -14,7 +14,7 @@ use skein_common::{
     },
 };
 
-use super::{ApplyCommandResult, ApplyContext, node};
+use super::{ApplyCommandResult, ApplyContext, node_available};
 use crate::{
     FeatureLevel,
     command::CommandOutcome,
@@ -51,7 +51,7 @@ fn change(step: &mut ApplyContext<'_>, id: NodeId, edit: impl FnOnce(&mut ApplyC
         step.put_node(node);
     }
     if is_activated {
-        node::on_available(step, id, "takes instances again");
+        node_available::apply(step, id, "takes instances again");
     }
 }
 

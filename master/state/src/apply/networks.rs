@@ -14,7 +14,7 @@ use skein_common::{
     service::ServiceSpec,
 };
 
-use super::{ApplyCommandResult, ApplyContext, node, precondition};
+use super::{ApplyCommandResult, ApplyContext, node_available, precondition};
 use crate::{
     ClusterState,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -117,7 +117,7 @@ fn report(
     let is_available = had_problem && node.network.problem().is_none() && step.state.routes_new_specs();
     step.put_node(node);
     if is_available {
-        node::on_available(step, id, "has set up its network");
+        node_available::apply(step, id, "has set up its network");
     }
     Ok(())
 }

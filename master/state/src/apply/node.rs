@@ -18,9 +18,9 @@ use skein_common::{
 use super::{
     ApplyCommandResult, ApplyContext,
     access::node_keys,
-    check_etag, job, lost_data, maintenance, networks,
+    check_etag, job, lost_data, maintenance, networks, node_available,
     observe::progress::{self, ProgressEvent, ProgressOutcome},
-    pool_verification, precondition, rebalance,
+    pool_verification, precondition,
 };
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -100,7 +100,7 @@ fn join(step: &mut ApplyContext<'_>, id: NodeId, description: &NodeDescription, 
     step.put_node(node.clone());
     step.node_event(EventSeverity::Info, "NodeJoined", &node, message);
     lost_data::on_node_joined(step, &node);
-    on_available(step, id, "joined");
+    node_available::apply(step, id, "joined");
 }
 
 /// The same machine has a new id. User settings for the node and its local volumes are kept. Its instances are
@@ -133,7 +133,7 @@ fn replace_node(
         description.name, description.address
     );
     step.node_event(EventSeverity::Warning, "NodeJoined", &node, message);
-    on_available(step, id, "joined");
+    node_available::apply(step, id, "joined");
 }
 
 fn rejoin(step: &mut ApplyContext<'_>, before: &Node, description: &NodeDescription, incarnation: u64) {
@@ -152,7 +152,7 @@ fn rejoin(step: &mut ApplyContext<'_>, before: &Node, description: &NodeDescript
         step.node_event(EventSeverity::Info, "NodeReady", &node, message);
         if before.liveness == Liveness::Down {
             super::lost_instances::on_node_return(step, node.id);
-            on_available(step, node.id, "is back");
+            node_available::apply(step, node.id, "is back");
         }
     }
 }
@@ -191,7 +191,7 @@ pub(super) fn update(
         let message = format!("node {} {does}", node.description.name);
         step.node_event(EventSeverity::Info, reason, &node, message);
         if node.availability == Availability::Active {
-            on_available(step, id, "takes instances again");
+            node_available::apply(step, id, "takes instances again");
         }
     }
     if node.labels != before.labels {
@@ -302,12 +302,6 @@ fn check_name_is_free(state: &ClusterState, id: NodeId, name: &str) -> Result<()
 
 fn not_found(id: NodeId) -> Rejection {
     Rejection::NotFound { kind: ObjectKind::Node, id: id.to_string() }
-}
-
-/// The node can take instances again, or for the first time.
-pub(super) fn on_available(step: &mut ApplyContext<'_>, id: NodeId, what: &str) {
-    super::rollout::restart_deadlines(step, id);
-    rebalance::on_node_available(step, id, what);
 }
 
 #[cfg(test)]

@@ -3,14 +3,13 @@
 //! Invariant: a rollout belongs to one generation of its service. A rollback creates a new generation with an earlier
 //! spec and the current replica count, so generations only increase.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use skein_common::{
-    NodeId, Revision, ServiceId,
+    Revision, ServiceId,
     cause::recorded::PAUSED_BY_USER,
     cluster::NetworkMode,
     event::EventSeverity,
-    instance::Instance,
     service::{
         Generation, ServiceSpec, lost_access_rules,
         rollout::{Rollout, RolloutControl, RolloutPhase},
@@ -222,22 +221,4 @@ fn decide(
         }
     };
     (severity, event, Rollout { phase, reason, ..rollout })
-}
-
-/// A rollout cannot replace an instance that is bound to an unavailable node, so that time is no lack of progress.
-pub(super) fn restart_deadlines(step: &mut ApplyContext<'_>, node: NodeId) {
-    let state = &*step.state;
-    let is_bound = |one: &Instance| {
-        state.spec_of(one).is_some_and(|spec| spec.mode.is_per_node() || spec.data_group().next().is_some())
-            || !state.data_of(one).is_empty()
-    };
-    let live = state.instances_on(node).filter(|one| state.guards_data() && one.is_live());
-    let outdated = live.filter(|one| !state.is_current(one) && is_bound(one));
-    for id in outdated.map(|one| one.service).collect::<BTreeSet<_>>() {
-        let Some(mut service) = step.state.service(id).map(|one| Service::clone(one)) else { continue };
-        if let Some(rollout) = service.rollout.as_mut().filter(|one| one.phase == RolloutPhase::Running) {
-            rollout.changed_at = step.state.time;
-            step.put_service(service);
-        }
-    }
 }

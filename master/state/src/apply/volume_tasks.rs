@@ -45,7 +45,10 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             volume_backups::put(step, service.id, *slot, ReplicaBackups { failed_restore, ..known });
         }
         VolumeEffect::RestoreDismissed { service, slot } => {
-            let known = step.state.backups_of(*service, *slot);
+            let mut known = step.state.backups_of(*service, *slot);
+            if known.lacks_data() && step.state.guards_data() {
+                known.diverge();
+            }
             let last = known.last.filter(|_| !known.lacks_data());
             volume_backups::put(
                 step,

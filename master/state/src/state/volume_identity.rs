@@ -281,6 +281,9 @@ impl ClusterState {
         if !self.tracks_volumes() {
             return;
         }
+        if self.guards_data() && successor.is_some() {
+            self.diverge_volumes(node, |_| true);
+        }
         self.change_data(
             |_, record| record.node == node,
             |record| Some(DataRecord { node: successor?, ..record }),

@@ -84,13 +84,31 @@ fn no_replica_starts_on_the_stale_copy_of_another() {
 }
 
 #[test]
+fn a_drain_during_the_first_start_does_not_split_a_shared_volume() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let services = ["db", "worker"].map(|name| cluster.create(mounting(name, &["data"])));
+    cluster.plan_out();
+    let [db, worker] = services.map(|service| cluster.live(service).remove(0));
+    cluster.set_availability(db.node.unwrap(), Availability::Drained);
+    cluster.plan_out();
+    cluster.report(db.id, InstancePhase::Stopped);
+    cluster.plan_out();
+    cluster.report(worker.id, InstancePhase::Running);
+    assert_eq!(services.map(|service| node_of(&mut cluster, service)), [None, None]);
+    cluster.set_availability(db.node.unwrap(), Availability::Active);
+    assert_eq!(services.map(|service| node_of(&mut cluster, service)), [db.node, db.node]);
+}
+
+#[test]
 fn a_stopped_service_follows_the_partner_that_has_moved_with_all_of_its_data() {
-    for (sources, follows) in [(&["/srv"][..], true), (&["/srv", "/own"], false)] {
+    let cases = [(&["/srv"][..], true), (&["/srv", "/own"], false), (&["/srv/db"], false)];
+    for (sources, follows) in cases {
         let mut cluster = cluster_at(FeatureLevel::NEWEST);
         let [worker, tools] =
             [project("worker", &["/srv"]), project("tools", sources)].map(|one| cluster.create(one));
         let old = node_of(&mut cluster, tools).unwrap();
         cluster.scale(tools, 0);
+        cluster.settle();
         for availability in [Availability::Drained, Availability::Active] {
             cluster.set_availability(old, availability);
             cluster.settle();
@@ -99,6 +117,22 @@ fn a_stopped_service_follows_the_partner_that_has_moved_with_all_of_its_data() {
         cluster.scale(tools, 1);
         assert_eq!(node_of(&mut cluster, tools), Some(if follows { new } else { old }));
     }
+}
+
+#[test]
+fn a_service_that_has_run_after_its_partner_left_stays_with_its_data() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let [db, sidecar] =
+        [project("db", &["/srv"]), on("n1", project("sidecar", &["/srv"]))].map(|one| cluster.create(one));
+    let node = node_of(&mut cluster, db);
+    cluster.update(sidecar, on("n2", project("sidecar", &["/srv"])));
+    assert_ne!(node_of(&mut cluster, sidecar), node);
+    cluster.pass(Duration::from_mins(1));
+    cluster.update(db, with_image(project("db", &["/srv"]), "skein-sample:2"));
+    cluster.plan_out();
+    let old = cluster.state.instances_of(db).find(|one| !one.is_live()).unwrap().id;
+    cluster.report_exit(old, InstancePhase::Stopped, Some(0), "");
+    assert_eq!(node_of(&mut cluster, db), node);
 }
 
 #[test]

@@ -8,6 +8,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
 use skein_common::{
@@ -39,6 +40,8 @@ use crate::{
     },
 };
 
+/// The end of another service's container does not retry this one.
+const SHARER_RECHECK: Duration = Duration::from_secs(2);
 const WAITS_FOR_PREDECESSOR: &str = "waiting for its predecessor to stop";
 
 /// An instance that needs a node, from the state or created by this plan.
@@ -98,7 +101,11 @@ impl QueuedInstance {
             Slot::Node(node) => Some(node),
         };
         let service = state.service(self.service).filter(|_| follows);
-        let former_copies = service.map(|one| state.stale_copies(one, self.slot)).unwrap_or_default();
+        let former_copies = match service {
+            Some(service) if pinned.is_none() => state.stale_copies(service, self.slot),
+            Some(service) => state.former_copies(service.id, self.slot),
+            None => BTreeSet::new(),
+        };
         let others = state.instances_in(self.service, self.slot).filter(|other| other.has_failed());
         let mut failed: Vec<_> =
             others.filter(|other| now.since(other.observed.at) < BACKOFF_TRUST).collect();
@@ -268,9 +275,18 @@ impl<'a> PlanDraft<'a> {
             self.explain(waiting, &cause.to_string());
             return false;
         }
+        if waiting.replica(self.state).is_some_and(Replica::awaits_sharer) {
+            self.explain(waiting, "waiting for a service that shares its volumes to stop");
+            self.wake(self.now + SHARER_RECHECK);
+            return false;
+        }
         // After a scale-down, the predecessor of the only replica can have any number.
-        let others = run
-            .filter(|run| run.spec.replicas() == Some(1) && run.spec.update.order == UpdateOrder::StopFirst);
+        let others = run.filter(|run| {
+            let spec = &run.spec;
+            spec.replicas() == Some(1)
+                && spec.autoscale.is_none()
+                && spec.update.order == UpdateOrder::StopFirst
+        });
         let others =
             others.into_iter().flat_map(|run| self.state.instances_of(run.id)).filter(|one| !one.is_live());
         let vacating = self

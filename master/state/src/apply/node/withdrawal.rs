@@ -3,7 +3,7 @@
 use skein_common::{NodeId, event::EventSeverity, node::Node};
 
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, node},
+    apply::{ApplyCommandResult, ApplyContext, node_available},
     command::CommandOutcome,
 };
 
@@ -21,7 +21,7 @@ pub(crate) fn apply(step: &mut ApplyContext<'_>, id: NodeId, cause: Option<&str>
     } else {
         let message = format!("node {name} receives instances and traffic again");
         step.node_event(EventSeverity::Info, "NodeRestored", &node, message);
-        node::on_available(step, id, "was restored");
+        node_available::apply(step, id, "was restored");
     }
     Ok(CommandOutcome::Done)
 }
