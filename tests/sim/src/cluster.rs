@@ -9,6 +9,7 @@ mod autoscale;
 mod availability;
 mod backups;
 mod balancers;
+mod bindings;
 mod chaos;
 mod check;
 mod containers;
@@ -226,6 +227,7 @@ pub struct SimCluster {
     /// The state before each step of the story.
     state_backups: Vec<ClusterState>,
     data: DataLedger,
+    bindings: bindings::Bindings,
     project: projects::ProjectLedger,
     snapshot: Option<snapshots::MachineSnapshot>,
     interruptions: InterruptionLedger,
@@ -278,6 +280,7 @@ impl SimCluster {
             repository: Vec::new(),
             state_backups: Vec::new(),
             data: DataLedger::default(),
+            bindings: bindings::Bindings::default(),
             project: projects::ProjectLedger::default(),
             snapshot: None,
             interruptions: InterruptionLedger::default(),
@@ -475,7 +478,7 @@ impl SimCluster {
 /// The part of the simulation that waits for the result of a proposal.
 #[derive(Debug, Clone)]
 pub enum ProposalOrigin {
-    Nobody,
+    Unawaited,
     Controller { index: usize },
     Volumes { call: Option<Arc<VolumeTask>> },
     Registration { stream: StreamId },

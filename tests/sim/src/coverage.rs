@@ -15,7 +15,7 @@ pub enum Excuse {
     Maintenance,
     /// The container is outdated, and its service does not declare `start-first`.
     StopFirstUpdate,
-    /// The container is outdated, and has not served.
+    /// The container has not served, and is outdated or was started next to one that serves.
     NeverServed,
     /// The node would run out of memory, and kill this container.
     OutOfMemory,
@@ -51,6 +51,12 @@ pub enum Excuse {
     MassOutage,
     /// The containers on the node really use nearly all of its memory.
     Overload,
+    /// Another replica of the service runs on the same node.
+    SharedNode,
+    /// The user has requested or enabled rebalancing, and a run is in progress.
+    Rebalancing,
+    /// A pool drains one of its machines.
+    PoolDrain,
     /// The replica replaces one that was lost with its node.
     LostReplica,
     /// The instance is outdated, or the other one in its slot takes over.

@@ -46,7 +46,7 @@ impl SimCluster {
         });
         let join = AccessCommand::JoinNode { token: digest, node, name, key: Digest(key_from(node.get())) };
         for command in [AccessCommand::CreateToken { token }, join] {
-            self.propose_as("join", master, term, CommandKind::Access(command), ProposalOrigin::Nobody);
+            self.propose_as("join", master, term, CommandKind::Access(command), ProposalOrigin::Unawaited);
         }
     }
 
@@ -59,6 +59,6 @@ impl SimCluster {
         let status =
             NetworkStatus { key, port: TUNNEL_PORT, behind_nat: false, mtu: 1_500, error: String::new() };
         let report = NetworkCommand::Report { node, incarnation: known.incarnation, status: Some(status) };
-        self.propose_as("networks", master, term, CommandKind::Network(report), ProposalOrigin::Nobody);
+        self.propose_as("networks", master, term, CommandKind::Network(report), ProposalOrigin::Unawaited);
     }
 }

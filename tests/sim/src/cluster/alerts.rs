@@ -2,13 +2,12 @@
 //!
 //! Invariant: outages and health are read from the simulated engines, never from the status that the rules use.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use skein_common::{
     ServiceId,
     alert::{Alert, NO_SEVERITY, SEVERITY},
-    instance::Instance,
-    service::{Generation, ServiceMode},
+    service::ServiceMode,
 };
 use skein_master_leader::controller::Signal;
 use skein_master_metrics::{
@@ -19,14 +18,20 @@ use skein_master_metrics::{
 use skein_master_planner::disruption::relief_blockers;
 use skein_master_state::state::Service;
 
-use super::{SimCluster, SimEvent, engine::is_seed, pool::is_precious, sizing::memory_of, user::is_bad};
+use super::{
+    SimCluster, SimEvent,
+    engine::is_seed,
+    pool::is_precious,
+    sizing::{OVERLOAD_PERCENT, memory_of},
+    user::is_bad,
+};
 use crate::{coverage::Excuse, promise::Promise};
 
 const PERIOD: u64 = RECORD_EVERY.as_secs() * 1_000;
 const OUTAGE_LIMIT: u64 = 10 * 60_000;
 const OUTAGE_RULE: &str = "ServiceUnavailable";
-/// An overload ends below this share of the memory.
-const OVERLOAD_PERCENT: u64 = 82;
+/// The five minutes of that rule, and the first few crashes of a new version.
+const RULE_DELAY: u64 = 6 * 60_000;
 const HOUR: u64 = 60 * 60_000;
 
 #[derive(Debug, Default)]
@@ -111,16 +116,12 @@ impl SimCluster {
 
     /// Rules need a leader, and a new version counts as working until it has failed.
     fn cause_of_late_alert(&self, service: &Service) -> Option<Excuse> {
-        let is_new = |one: &Arc<Instance>| {
-            one.failures == 0
-                && self.interruptions.started.contains(&one.id)
-                && self.wall(0).since(one.created_at) < Duration::from_millis(OUTAGE_LIMIT)
-        };
         if self.now < self.outages.masters_out_at + OUTAGE_LIMIT {
             return Some(Excuse::MastersOut);
         }
-        let updated = self.raft.state.instances_of(service.id).filter(|one| one.generation > Generation(1));
-        updated.into_iter().any(is_new).then_some(Excuse::NewContainer)
+        let first_tries = self.raft.state.instances_of(service.id).filter(|one| one.failures == 0);
+        let mut starts = first_tries.filter_map(|one| self.interruptions.started.get(&one.id));
+        starts.any(|at| self.is_within(*at, RULE_DELAY)).then_some(Excuse::NewContainer)
     }
 
     /// Every node works, and every service has its containers.
@@ -147,7 +148,7 @@ impl SimCluster {
             "PoolDrainBlocked" => {
                 machines.any(|one| one.is_outdated && is_precious(one)).then_some(Excuse::PreciousMachine)
             }
-            "PoolMachinesUnverified" => machines.any(|one| one.omitted_until > 0).then_some(Excuse::Unlisted),
+            "PoolMachinesUnverified" => machines.any(|one| one.was_delisted).then_some(Excuse::Unlisted),
             _ => None,
         }
     }
@@ -199,7 +200,7 @@ mod tests {
         let master = cluster.raft.leader.unwrap();
         let kind = CommandKind::ConfigureAlerts { expected: None, config: config.into() };
         let command = Command { at: cluster.master_time(master), ..Command::by(Actor::User, kind) };
-        cluster.propose(master, cluster.raft.term, command, ProposalOrigin::Nobody);
+        cluster.propose(master, cluster.raft.term, command, ProposalOrigin::Unawaited);
         cluster.wait(10_000);
         cluster.watch_alerts();
         cluster

@@ -12,7 +12,7 @@ use skein_common::{
 use skein_master_planner::orchestrator::readiness::readiness;
 use skein_master_state::state::Service;
 
-use super::{SimCluster, SimEvent, engine, node::SimNode, user::is_bad};
+use super::{SimCluster, SimEvent, engine, interruptions::is_singleton, node::SimNode, user::is_bad};
 use crate::{coverage::Excuse, promise::Promise};
 
 const PERIOD: u64 = 1_000;
@@ -135,7 +135,7 @@ impl SimCluster {
         let is_due = |one: &&Arc<Instance>| {
             let mut others = state.instances_of(service.id).filter(|other| {
                 let is_predecessor =
-                    other.slot == one.slot || service.spec.replicas() == Some(1) && !other.is_live();
+                    other.slot == one.slot || is_singleton(&service.spec) && !other.is_live();
                 is_predecessor && Some(other.id) != one.beside
             });
             one.node.is_none()

@@ -185,6 +185,7 @@ impl SimCluster {
                 let from = self.nodes.iter().position(|node| Some(node.id) == home);
                 from.into_iter().for_each(|from| _ = self.nodes[from].stale.insert(volume.clone()));
                 self.nodes[node].stale.remove(volume);
+                self.bindings.record_restore(from, node, volume);
                 self.data.record_restore(from, node, volume, &rows);
                 self.nodes[node].engine.disk.insert(volume.clone(), rows);
             }

@@ -4,10 +4,7 @@ use skein_agent_core::{
     ActionOutput, ContainerCheck, ContainerHealth, ContainerList, ContainerStatus, EngineAction,
     FinishedAction, ProbeOutcome, ProbeResult, ProbeRun, RuntimeError,
 };
-use skein_common::{
-    InstanceId,
-    service::{MountKind, ProbeKind},
-};
+use skein_common::{InstanceId, service::ProbeKind};
 
 use super::{SimCluster, SimEvent, engine::storage_of, trace};
 
@@ -108,8 +105,14 @@ impl SimCluster {
         if let EngineAction::Create { assignment, .. } = action {
             let storage = storage_of(&assignment.service_name, &assignment.container);
             self.nodes[node].stored.extend(storage.map(str::to_owned));
-            let is_named = assignment.container.mounts.iter().any(|mount| mount.kind == MountKind::Volume);
-            self.nodes[node].volume_users.extend(is_named.then_some(assignment.service));
+            self.bindings.record(assignment, node, false);
+        }
+        if let EngineAction::Start { container, .. } = action
+            && let Some(assignment) =
+                self.nodes[node].engine.assignments.get(container).filter(|_| has_succeeded)
+            && self.raft.state.instance(assignment.instance).is_some_and(|one| one.is_live() && !one.lost)
+        {
+            self.bindings.record(assignment, node, true);
         }
         // A job that a shutdown interrupts has not done its work.
         if let EngineAction::Stop { instance, .. } = action

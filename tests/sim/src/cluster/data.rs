@@ -154,6 +154,7 @@ impl SimCluster {
         self.nodes.iter().all(|one| !one.stored.contains(name)).then_some(())?;
         let kind = if name.starts_with('/') { DirectoryKind::BindMount } else { DirectoryKind::Volume };
         self.nodes[node].stored.insert(name.to_owned());
+        self.bindings.record_restore(None, node, name);
         self.data.writers.insert(format!("foreign {name}"));
         let directory = Directory { kind, name: name.to_owned(), is_read_only: false };
         self.write_row(node, (name.to_owned(), 1), directory, None);

@@ -117,7 +117,7 @@ impl SimCluster {
         for kind in output.commands {
             self.check_command(master, &kind);
             let origin =
-                if times_out { ProposalOrigin::Nobody } else { ProposalOrigin::Controller { index } };
+                if times_out { ProposalOrigin::Unawaited } else { ProposalOrigin::Controller { index } };
             self.propose_as(policy.name, master, term, kind, origin);
         }
         for effect in output.effects {

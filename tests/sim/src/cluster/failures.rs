@@ -224,7 +224,7 @@ mod tests {
                 cluster.raft.leader.unwrap(),
                 cluster.raft.term,
                 plan,
-                ProposalOrigin::Nobody,
+                ProposalOrigin::Unawaited,
             );
             cluster.wait(3_000);
             assert_eq!(cluster.coverage.checked(Promise::FailuresHaveCauses), 1);

@@ -26,8 +26,8 @@ use crate::{
 pub struct InterruptionLedger {
     /// Instances that the masters have given up, and why each may stop as the last container of its service.
     given_up: BTreeMap<InstanceId, Option<Excuse>>,
-    /// Instances that have had a running container.
-    pub started: BTreeSet<InstanceId>,
+    /// When each instance first had a running container.
+    pub started: BTreeMap<InstanceId, u64>,
     /// The latest placed instance of each slot.
     placed: BTreeMap<(ServiceId, Slot), InstanceId>,
     /// Instances whose direct successor is on the same node.
@@ -94,7 +94,7 @@ impl SimCluster {
                 ledger.replicated.insert(instance.id);
             }
             if let Some(old) = old.filter(|old| old.is_live() && !instance.is_live()) {
-                let is_unused = !old.is_ready() && is_outdated(before, old);
+                let is_unused = !old.is_ready() && (is_outdated(before, old) || old.beside.is_some());
                 ledger.given_up.insert(instance.id, is_unused.then_some(Excuse::NeverServed));
             } else if old.is_some() && instance.is_live() {
                 ledger.given_up.remove(&instance.id);
@@ -157,7 +157,7 @@ impl SimCluster {
             (EngineAction::Start { .. }, false) => {
                 self.check_started(&process);
                 self.check_runs_once(node, &process);
-                self.interruptions.started.insert(process.instance);
+                self.interruptions.started.entry(process.instance).or_insert(self.now);
             }
             (EngineAction::Stop { .. }, true) if !is_bad(&process.container.image) => {
                 self.check_stopped(&process);
@@ -255,7 +255,7 @@ impl SimCluster {
         let restarting = others.filter(|one| {
             one.desired == DesiredState::Run && one.node.is_some() || one.beside == Some(instance.id)
         });
-        let mut failed = restarting.filter(|one| self.interruptions.started.contains(&one.id));
+        let mut failed = restarting.filter(|one| self.interruptions.started.contains_key(&one.id));
         let cause = failed.find_map(|one| self.cause_of_failure(one.service, one.generation));
         cause.or_else(|| self.is_hit_by_outage(instance.service).then_some(Excuse::NodeOutage))
     }

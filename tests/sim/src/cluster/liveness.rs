@@ -63,8 +63,11 @@ impl SimCluster {
         let services = self.raft.state.services().filter(|service| service.spec.stack() == stack);
         let mut excuses =
             services.flat_map(|service| self.findings_of(service)).filter_map(|(_, excuse)| excuse);
-        excuses
-            .find(|excuse| matches!(excuse, Excuse::Dependency | Excuse::BrokenEngine | Excuse::MassOutage))
+        let is_removal = self.raft.state.removal(stack).is_some_and(|one| !one.is_finished());
+        excuses.find(|excuse| {
+            matches!(excuse, Excuse::Dependency | Excuse::MassOutage)
+                || is_removal && *excuse == Excuse::BrokenEngine
+        })
     }
 
     fn unhealthy_node(&self, node: usize) -> Option<String> {

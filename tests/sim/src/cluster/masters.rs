@@ -82,11 +82,11 @@ impl SimCluster {
             let id = skein_common::ClusterId::from_random(self.dice.bits());
             let form =
                 CommandKind::FormCluster { id, level: FeatureLevel::NEWEST, routed: !self.settings.legacy };
-            self.propose_as("bootstrap", master, term, form, ProposalOrigin::Nobody);
+            self.propose_as("bootstrap", master, term, form, ProposalOrigin::Unawaited);
         }
         if !self.settings.legacy && !self.raft.state.access().requires_tls {
             let secure = CommandKind::Access(AccessCommand::RequireTls);
-            self.propose_as("bootstrap", master, term, secure, ProposalOrigin::Nobody);
+            self.propose_as("bootstrap", master, term, secure, ProposalOrigin::Unawaited);
         }
         if self.settings.story {
             self.drive_volumes(master, term);
@@ -106,7 +106,7 @@ impl SimCluster {
         self.signal(master, term, Signal::Changes, Some(&applied.changes));
         self.signal(master, term, Signal::Commit, None);
         match origin {
-            ProposalOrigin::Nobody => {}
+            ProposalOrigin::Unawaited => {}
             ProposalOrigin::Controller { index } => self.controller_committed(master, term, index),
             ProposalOrigin::Volumes { call } => {
                 self.transition_committed(master, term, call, applied.outcome.is_ok());

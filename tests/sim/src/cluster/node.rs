@@ -13,7 +13,7 @@ use std::{
 
 use skein_agent_core::{AgentCheckpoint, NodeState, ObservationSequence, machine::MachineState};
 use skein_common::{
-    InstanceId, NodeId, Resources, ServiceId, Timestamp,
+    InstanceId, NodeId, Resources, Timestamp,
     instance::{AttemptProgress, Instance, InstanceReport, ReportedStatus},
     node::{NodeDescription, Platform},
     placement::GenericResource,
@@ -70,8 +70,12 @@ pub struct SimNode {
     pub stored: BTreeSet<String>,
     /// The volumes that were restored on another machine since.
     pub stale: BTreeSet<String>,
-    /// The services whose containers have mounted a named volume.
-    pub volume_users: BTreeSet<ServiceId>,
+    /// Until when a drain by the user applies.
+    pub drained_until: u64,
+    /// The last time at which its containers used nearly all of its CPU or memory.
+    pub overloaded_at: Option<u64>,
+    /// Its node was removed while the provider omitted it.
+    pub was_delisted: bool,
     /// Until when the provider omits the machine from its list.
     pub omitted_until: u64,
     pub revision: SeenRevision,
@@ -147,7 +151,9 @@ impl SimNode {
             is_outdated: false,
             stored: BTreeSet::new(),
             stale: BTreeSet::new(),
-            volume_users: BTreeSet::new(),
+            drained_until: 0,
+            overloaded_at: None,
+            was_delisted: false,
             omitted_until: 0,
             revision: SeenRevision::default(),
             forgotten_lives: 0,

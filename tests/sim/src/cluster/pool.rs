@@ -165,7 +165,7 @@ impl SimCluster {
         })?;
         let removal = CommandKind::DeleteNode { id: lost.id, expected: None, force: true };
         self.narrate(&format!("the user removes {}", lost.name));
-        self.propose_as("operator", leader, self.raft.term, removal, ProposalOrigin::Nobody);
+        self.propose_as("operator", leader, self.raft.term, removal, ProposalOrigin::Unawaited);
         Some(())
     }
 
@@ -201,7 +201,7 @@ impl SimCluster {
         if is_blocked && is_precious(machine) {
             return Some(Excuse::PreciousMachine);
         }
-        if is_blocked && machine.omitted_until > 0 {
+        if is_blocked && machine.was_delisted {
             return Some(Excuse::Unlisted);
         }
         let recent = self.outages.lost_machines.iter().filter(|at| self.calendar() < *at + HOUR);
@@ -232,13 +232,15 @@ impl SimCluster {
             }
             self.coverage.check(Promise::LivingNodesStay);
             let is_long = machine.silence.start + SHORT_OUTAGE <= self.now.min(machine.silence.end);
-            if self.raft.state.node(machine.id).is_none()
-                && !self.coverage.excuses(Promise::LivingNodesStay, is_long.then_some(Excuse::Unlisted))
-            {
+            if self.raft.state.node(machine.id).is_some() {
+                continue;
+            }
+            if !self.coverage.excuses(Promise::LivingNodesStay, is_long.then_some(Excuse::Unlisted)) {
                 let message =
                     format!("{} is removed after {} ms", machine.name, self.now - machine.silence.start);
                 self.violate(Promise::LivingNodesStay, message);
             }
+            self.nodes[node].was_delisted = true;
         }
     }
 

@@ -98,7 +98,13 @@ impl SimCluster {
     }
 
     fn propose_maintenance(&mut self, master: usize, term: u64, command: MaintenanceCommand) {
-        self.propose_as("reboots", master, term, CommandKind::Maintenance(command), ProposalOrigin::Nobody);
+        self.propose_as(
+            "reboots",
+            master,
+            term,
+            CommandKind::Maintenance(command),
+            ProposalOrigin::Unawaited,
+        );
     }
 
     pub(super) fn follow_orders(&mut self, node: usize, orders: Option<MachineOrders>) {

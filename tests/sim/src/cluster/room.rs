@@ -101,13 +101,10 @@ impl SimCluster {
         let is_full = |node: usize| !self.takes(node, instance, spec, 1);
         let storage = storage_of(&spec.name, &spec.container);
         let has_data = |node: usize| {
-            let machine = &self.nodes[node];
-            // A replica also stays on its node when its volume gets another name.
-            let is_there = |name| {
-                !machine.stale.contains(name)
-                    && (machine.stored.contains(name) || machine.volume_users.contains(&instance.service))
-            };
-            storage.is_some_and(is_there) && !self.may_leave_data(node, spec)
+            let slot = if let Slot::Number(number) = instance.slot { number } else { 0 };
+            self.bindings.binds(node, &spec.name, &spec.container, slot)
+                && storage.is_some_and(|name| !self.nodes[node].stale.contains(name))
+                && !self.may_leave_data(node, spec)
         };
         let mut members = (0..self.nodes.len()).filter(|node| state.node(self.nodes[*node].id).is_some());
         self.machines().all(is_full) || members.any(|node| has_data(node) && is_full(node))
@@ -117,7 +114,8 @@ impl SimCluster {
     fn may_leave_data(&self, node: usize, spec: &ServiceSpec) -> bool {
         let machine = &self.nodes[node];
         let is_named = spec.container.mounts.iter().any(|mount| mount.kind == MountKind::Volume);
-        let limit = if machine.system.is_in_maintenance() { REBOOT_WAIT } else { DATA_WAIT };
+        let has_rebooted = machine.system.rebooted_at.is_some_and(|at| self.is_within(at, REBOOT_WAIT));
+        let limit = if machine.system.is_in_maintenance() || has_rebooted { REBOOT_WAIT } else { DATA_WAIT };
         let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
         !is_named && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
     }
@@ -145,10 +143,21 @@ impl SimCluster {
         let state = &self.raft.state;
         let mut earlier = state.instances_in(instance.service, instance.slot);
         let is_new = earlier.all(|one| one.node.is_none() || one.desired == DesiredState::Remove);
+        let pending = state.instances_of(instance.service).filter(|one| one.is_live() && one.node.is_none());
+        let replacements =
+            pending.filter(|one| state.instances_in(one.service, one.slot).any(|old| old.lost)).count();
+        // Skein chooses the drain for a reboot.
+        let is_chosen = state.instances_in(instance.service, instance.slot).any(|one| {
+            self.host_of(one).is_some_and(|host| {
+                self.nodes[host].system.is_in_maintenance() && !self.user.has_drained(self.nodes[host].id)
+            })
+        });
         let has_instance = state.instances_of(instance.service).any(|one| one.occupies().is_some());
         self.settings.story
             && has_instance
-            && (instance.beside.is_some() || is_new && self.missing_replicas(state, instance.service) == 0)
+            && (instance.beside.is_some()
+                || is_chosen
+                || is_new && self.missing_replicas(state, instance.service) <= replacements)
     }
 }
 

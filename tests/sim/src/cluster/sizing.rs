@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
-    InstanceId, NodeId, ServiceId, Timestamp, instance::Instance, metric::usage::InstanceUsage,
+    InstanceId, NodeId, Resources, ServiceId, Timestamp, instance::Instance, metric::usage::InstanceUsage,
 };
 use skein_master_planner::{PlanScope, plan};
 use skein_master_state::{ClusterState, command::Plan};
@@ -16,6 +16,8 @@ use crate::{coverage::Excuse, promise::Promise, story::AUTOSCALED};
 
 /// At its target, a replica uses over a third of a machine.
 const CPU_PER_DEMAND: u64 = 300;
+/// An overload ends below this share of the memory.
+pub const OVERLOAD_PERCENT: u64 = 82;
 /// After this many seconds, the masters know a container's usage: a report, a pass and their commits.
 const MEASURED_AFTER: u64 = 10;
 
@@ -40,6 +42,14 @@ fn placed_replicas(state: &ClusterState, service: ServiceId) -> usize {
 impl SimCluster {
     /// Call this once per second.
     pub(super) fn record_measurements(&mut self) {
+        let limit = self.settings.capacity.percent(OVERLOAD_PERCENT);
+        for node in 0..self.nodes.len() {
+            // The masters assume the usual size for a container that is restarting.
+            let wanted = self.raft.state.instances_on(self.nodes[node].id).filter(|one| one.is_live());
+            if limit.lacking(wanted.filter_map(|one| self.demand_of(&self.raft.state, one)).sum()).is_some() {
+                self.nodes[node].overloaded_at = Some(self.now);
+            }
+        }
         let sources =
             self.machines().filter(|node| self.nodes[*node].is_connected() && !self.is_disturbed(*node));
         let processes = sources.flat_map(|node| self.nodes[node].engine.processes()).map(|(_, one)| one);
@@ -131,12 +141,16 @@ impl SimCluster {
     ) -> Option<InstanceUsage> {
         let state = &leader.state;
         leader.sessions.keys().find(|node| self.settings.story && Some(self.nodes[**node].id) == one.node)?;
-        let serving = state.instances_of(one.service).filter(|other| state.is_serving(other)).count();
+        let Resources { cpu_millis, memory_bytes } = self.demand_of(state, one)?;
+        Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, now) })
+    }
+
+    fn demand_of(&self, state: &ClusterState, one: &Instance) -> Option<Resources> {
+        let serving = || state.instances_of(one.service).filter(|other| state.is_serving(other)).count();
         let cpu_millis = match state.spec_of(one)?.name.as_str() {
-            AUTOSCALED => (self.scaling.demand * CPU_PER_DEMAND / serving.max(1) as u64).min(8_000),
+            AUTOSCALED => (self.scaling.demand * CPU_PER_DEMAND / serving().max(1) as u64).min(8_000),
             _ => one.service.get() % 1_000,
         };
-        let memory_bytes = memory_of(one.service);
-        Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, now) })
+        Some(Resources { cpu_millis, memory_bytes: memory_of(one.service) })
     }
 }

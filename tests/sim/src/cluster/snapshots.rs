@@ -44,6 +44,10 @@ pub struct MachineSnapshot {
 impl SimCluster {
     /// The part of a heartbeat and its response that concerns revisions.
     pub(super) fn exchange_revisions(&mut self, master: usize, term: u64, node: usize) {
+        // The response to a heartbeat that was in flight reaches no agent.
+        if self.nodes[node].agent.is_none() {
+            return;
+        }
         if !self.nodes[node].revived.is_empty() && !self.is_disturbed(node) {
             self.nodes[node].revived.clear();
         }
@@ -59,7 +63,7 @@ impl SimCluster {
             (seen.saved, seen.saved_at) = (seen.latest, now);
         }
         if let Some(mark) = mark {
-            self.propose_as("sessions", master, term, CommandKind::Recovery(mark), ProposalOrigin::Nobody);
+            self.propose_as("sessions", master, term, CommandKind::Recovery(mark), ProposalOrigin::Unawaited);
         }
     }
 
@@ -77,7 +81,7 @@ impl SimCluster {
         let reset = self.masters[master].leads.as_ref().and_then(|leader| {
             agent.reset(&leader.state, leader.state.node(machine.id)?, leader.sessions.contains_key(&node))
         });
-        reset.map(|kind| self.propose_as("sessions", master, term, kind, ProposalOrigin::Nobody)).is_some()
+        reset.map(|kind| self.propose_as("sessions", master, term, kind, ProposalOrigin::Unawaited)).is_some()
     }
 
     /// Whether the machine works, and runs no master.

@@ -172,30 +172,28 @@ impl SimCluster {
         is_false.then(|| format!("{deployment} of {release} has the result {:?}", deployment.result))
     }
 
-    /// The cause must be in a service that the result names.
+    /// Each service that the result names needs a cause, unless it depends on one that has.
     pub(super) fn cause_of_failed_deployment(
         &self,
         before: &ClusterState,
         deployment: &Deployment,
     ) -> Option<Excuse> {
-        let is_named = |name: &str| deployment.result.failures.iter().any(|one| one.service == name);
-        let named = deployment.services.iter().filter(|one| is_named(&one.spec.name));
-        // A deployment that leaves a service unchanged does not resume its rollout.
-        let was_paused = |id| {
-            let rollout = before.service(id).and_then(|service| service.rollout.as_ref());
-            rollout.is_some_and(|one| one.phase == RolloutPhase::Paused && one.since < deployment.revision)
+        let cause_of = |name: &str| {
+            let service = before.service_by_name(name)?;
+            let deployed = deployment.services.iter().find(|one| one.id == service.id);
+            let is_deployed =
+                deployed.is_none_or(|one| service.spec == one.spec || service.spec.is_restart_of(&one.spec));
+            // `FailuresHaveCauses` has judged the pause.
+            let is_paused = service.rollout.as_ref().is_some_and(|one| one.phase == RolloutPhase::Paused);
+            deployed
+                .and_then(|one| self.cause_of_failure(one.id, one.generation))
+                .or_else(|| self.cause_of_failure(service.id, service.generation).filter(|_| is_deployed))
+                .or(is_paused.then_some(Excuse::GivenUp))
+                .or((!service.spec.depends_on.is_empty()).then_some(Excuse::Dependency))
         };
-        let causes = named.filter_map(|one| {
-            let restarted = before.service(one.id).filter(|now| now.spec.is_restart_of(&one.spec));
-            let of_restart = restarted.and_then(|now| self.cause_of_failure(one.id, now.generation));
-            self.cause_of_failure(one.id, one.generation)
-                .or(of_restart)
-                .or(was_paused(one.id).then_some(Excuse::GivenUp))
-        });
-        let pruned = deployment.pruned.iter().filter(|(_, name)| is_named(name));
-        let of_pruned =
-            pruned.filter_map(|(id, _)| self.cause_of_failure(*id, before.service(*id)?.generation));
-        causes.chain(of_pruned).min()
+        let causes: Option<Vec<_>> =
+            deployment.result.failures.iter().map(|one| cause_of(&one.service)).collect();
+        causes?.into_iter().filter(|cause| *cause != Excuse::Dependency).min()
     }
 }
 

@@ -36,7 +36,7 @@ impl SimCluster {
         let update = VolumeUpdate { sequence: state.volume_tasks().sequence, task: None, effects };
         let record = (!update.effects.is_empty()).then_some(CommandKind::VolumeTask(update));
         for kind in record.into_iter().chain(verdicts) {
-            self.propose_as("volumes", master, term, kind, ProposalOrigin::Nobody);
+            self.propose_as("volumes", master, term, kind, ProposalOrigin::Unawaited);
         }
     }
 

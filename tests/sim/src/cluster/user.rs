@@ -104,6 +104,8 @@ pub struct PendingCommand {
 
 #[derive(Debug, Default)]
 pub struct SimUser {
+    /// Whether the user has requested or enabled rebalancing.
+    pub wants_balance: bool,
     pub open: Option<PendingCommand>,
     pub asked: u64,
     pub answered: u64,
@@ -152,6 +154,14 @@ impl SimUser {
 
 impl SimCluster {
     pub(super) fn ask(&mut self, command: UserCommand) {
+        match command {
+            UserCommand::DrainWithin { node, .. }
+            | UserCommand::Allow { node, availability: Availability::Drained } => {
+                self.nodes[node].drained_until = u64::MAX;
+            }
+            UserCommand::Rebalance { .. } | UserCommand::Rebalancing(true) => self.user.wants_balance = true,
+            _ => {}
+        }
         self.user.asked += 1;
         self.note(format!("user wants {command:?}"));
         let sequence = self.user.asked;
@@ -329,6 +339,10 @@ impl SimCluster {
             }
             UserCommand::Allow { node, availability } => {
                 self.user.availability.insert(self.nodes[node].id, availability);
+                if availability != Availability::Drained {
+                    // A plan may still be based on the state before the response.
+                    self.nodes[node].drained_until = self.nodes[node].drained_until.min(self.now + 10_000);
+                }
             }
             UserCommand::DrainWithin { node, .. } => {
                 self.user.availability.insert(self.nodes[node].id, Availability::Drained);
