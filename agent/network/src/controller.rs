@@ -36,7 +36,8 @@ const ETHERNET_MTU: u16 = 1500;
 /// Limits the writes for changes on other nodes. A large view waits this long for each `MEMBERS_PER_PAUSE`.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 const MEMBERS_PER_PAUSE: usize = 1_000;
-const MAX_PAUSES: u32 = 30;
+/// After a crash, the agent applies the saved view until a master responds.
+const MAX_PAUSES: u32 = 5;
 /// Shorter failures, such as during a firewall reload, are only retried.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
@@ -330,6 +331,6 @@ mod tests {
 
     #[test]
     fn a_larger_view_is_saved_less_often() {
-        assert_eq!([0, 1_999, 20_000, 150_000].map(|members| save_delay(members).as_secs()), [1, 1, 20, 30]);
+        assert_eq!([0, 1_999, 3_000, 150_000].map(|members| save_delay(members).as_secs()), [1, 1, 3, 5]);
     }
 }

@@ -1,9 +1,14 @@
 //! The file with which a node restores its network without masters. It contains the tunnel's private key.
 
-use std::{collections::BTreeMap, fs, io, net::IpAddr, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+};
 
 use serde::{Deserialize, Serialize};
-use skein_common::routed::NetworkView;
+use skein_common::routed::{MemberState, NetworkView};
 use skein_os::durable_file::{self, FileFormat};
 
 use crate::keys::TunnelKeys;
@@ -11,12 +16,30 @@ use crate::keys::TunnelKeys;
 const FILE: &str = "network";
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINNET", version: 1 };
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(crate) struct SavedNetwork {
     pub(crate) keys: TunnelKeys,
     pub(crate) view: NetworkView,
     /// The addresses of nodes that advertise a host name, in case the name server runs in the cluster.
     pub(crate) hosts: BTreeMap<String, IpAddr>,
+}
+
+/// Agents of 0.4 must be able to read the file, and do not know [`MemberState::Fallback`].
+#[derive(Serialize, Deserialize)]
+struct Stored<Keys> {
+    keys: Keys,
+    view: NetworkView,
+    hosts: BTreeMap<String, IpAddr>,
+    /// The members that `view` lists as unready instead.
+    #[serde(default)]
+    fallbacks: Vec<Ipv4Addr>,
+}
+
+fn with_state(mut view: NetworkView, addresses: &[Ipv4Addr], state: MemberState) -> NetworkView {
+    for address in addresses {
+        view.members.get_mut(address).into_iter().for_each(|member| member.state = state);
+    }
+    view
 }
 
 impl SavedNetwork {
@@ -26,17 +49,56 @@ impl SavedNetwork {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             bytes => bytes?,
         };
-        let saved = FORMAT.decode(&bytes).ok().and_then(|content| rmp_serde::from_slice(content).ok());
+        let saved: Option<Stored<TunnelKeys>> =
+            FORMAT.decode(&bytes).ok().and_then(|content| rmp_serde::from_slice(content).ok());
         if saved.is_none() {
             tracing::warn!(
                 "the network checkpoint is corrupt; keeping the kernel's state until a master responds"
             );
         }
-        Ok(saved)
+        Ok(saved.map(|Stored { keys, view, hosts, fallbacks }| Self {
+            keys,
+            view: with_state(view, &fallbacks, MemberState::Fallback),
+            hosts,
+        }))
     }
 
     pub(crate) fn save(&self, directory: &Path) -> io::Result<()> {
-        let content = rmp_serde::to_vec_named(self).map_err(io::Error::other)?;
+        let fallbacks = self.view.members.values().filter(|member| member.state == MemberState::Fallback);
+        let fallbacks: Vec<_> = fallbacks.map(|member| member.address).collect();
+        let view = with_state(self.view.clone(), &fallbacks, MemberState::Unready);
+        let stored = Stored { keys: &self.keys, view, hosts: self.hosts.clone(), fallbacks };
+        let content = rmp_serde::to_vec_named(&stored).map_err(io::Error::other)?;
         durable_file::replace_private(directory, FILE, &FORMAT.encode(&content))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::{InstanceId, NodeId, ServiceId, routed::NetworkMember};
+
+    use super::*;
+
+    #[test]
+    fn a_fallback_is_saved_in_a_form_that_earlier_agents_can_read() {
+        let member = NetworkMember {
+            address: Ipv4Addr::new(10, 248, 0, 2),
+            instance: InstanceId::from_random(1),
+            service: ServiceId::from_random(2),
+            node: NodeId::from_random(3),
+            slot: 1,
+            hostname: String::new(),
+            networks: [].into(),
+            internal: false,
+            state: MemberState::Fallback,
+        };
+        let mut view = NetworkView::default();
+        view.members.insert(member.address, member);
+        let saved = SavedNetwork { keys: TunnelKeys::generate().unwrap(), view, hosts: [].into() };
+        let directory = tempfile::tempdir().unwrap();
+        saved.save(directory.path()).unwrap();
+        let bytes = fs::read(directory.path().join(FILE)).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("Fallback"));
+        assert_eq!(SavedNetwork::load(directory.path()).unwrap().unwrap().view, saved.view);
     }
 }

@@ -167,7 +167,7 @@ impl<C: RoutingCodec> RoutingVersion<C> {
         let (before, is_resumed) = (self.held_scope(position), !position.has_started());
         position.held = HeldVersion::Number(self.topics.number);
         position.used.append(&mut position.newly_used);
-        position.used.retain(|service| self.topics.sampled_from(*service).is_some());
+        position.used.retain(|id| self.topics.entry(&Topic::Common, RoutingKey::Endpoints(*id)).is_some());
         let scope = self.topics.scope(position);
         let before = before.filter(|before| before.is_everything == scope.is_everything);
         let is_full = before.is_none();

@@ -61,6 +61,10 @@ impl<'a> Replica<'a> {
     fn pin_to_moved_data(self, generation: Generation, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
         let own = state.latest_data(service, generation, slot)?;
+        // A running container writes without a report.
+        let mut running =
+            state.instances_in(service.id, slot).filter(|one| one.occupies().is_some() && !one.lost);
+        running.all(|one| one.node != Some(own.node)).then_some(())?;
         let records = state.data_records(service, slot).iter();
         let records = records.filter(|one| one.node == own.node && one.instance == own.instance);
         let partners = self.partners().filter(|_| slot == FIRST || keeps_replicas_together(&service.spec));
@@ -68,9 +72,10 @@ impl<'a> Replica<'a> {
             let latest = state.latest_data(other, other.generation, FIRST)?;
             // What this replica has written after the partner left exists only here.
             let has_left = |record: &DataRecord| {
-                let mut earlier = state.data_records(other, FIRST).iter().filter(|old| old.node == own.node);
-                latest.source == record.source
-                    && earlier.any(|old| old.source == record.source && record.used_at <= old.used_at)
+                let mut copies =
+                    state.data_records(other, FIRST).iter().filter(|one| one.source == record.source);
+                copies.clone().any(|new| (new.node, new.instance) == (latest.node, latest.instance))
+                    && copies.any(|old| old.node == own.node && record.used_at <= old.used_at)
             };
             let has_moved =
                 latest.node != own.node && latest.instance > own.instance && records.clone().all(has_left);

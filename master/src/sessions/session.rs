@@ -443,7 +443,6 @@ impl<'a> Session<'a> {
         self.send_updates(updates).await
     }
 
-    /// Sends the network first, because assignments and endpoints refer to its addresses.
     async fn send_updates(&mut self, updates: SessionUpdates) -> Result<(), SessionCloseReason> {
         if self.sync.reads_routing_log() {
             self.routing.advance(&self.context, self.outbox, &mut self.sync).await?;

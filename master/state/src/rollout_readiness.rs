@@ -82,6 +82,8 @@ pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
         && has_failed
         && service.spec.is_in_project()
         && service.pending_steps.is_none()
+        // Stopped replicas prove nothing, and would all start with the failed version.
+        && (!service.is_stopped() || service.spec.replicas() == Some(1))
         && service.lifecycle.failed.is_empty()
         && new.all(|one| {
             one.has_completed()
@@ -112,7 +114,9 @@ fn listened(state: &ClusterState, service: &Service) -> Option<(BTreeSet<u16>, R
         is_same_program(state.spec_of(one)?, &service.spec).then_some((ports, one.modified_revision))
     });
     let (ports, revisions): (Vec<_>, Vec<_>) = reports.unzip();
-    Some((ports.into_iter().flatten().copied().collect(), revisions.into_iter().min()?))
+    let with_ports = ports.iter().zip(&revisions).filter(|(ports, _)| !ports.is_empty());
+    let since = with_ports.map(|(_, revision)| *revision).min().or(revisions.iter().copied().min())?;
+    Some((ports.into_iter().flatten().copied().collect(), since))
 }
 
 fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {

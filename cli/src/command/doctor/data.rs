@@ -41,7 +41,7 @@ fn left_volumes(data: &[(&str, &NodeData)]) -> Vec<CheckResult> {
         Warning.of(
             "data",
             format!("{owner} has left volume {source} behind on {node}, and uses other storage"),
-            format!("if its data is no longer needed, run skein volume rm {source} --node {node}"),
+            format!("if the service needs that data, mount the volume again; otherwise run skein volume rm {source} --node {node}"),
         )
     })
     .collect()

@@ -18,6 +18,7 @@ use skein_common::{
     routed::{
         MemberState, NetworkEntry, NetworkKey, NetworkMember, NetworkService, NetworkUpdate, NodeLocation,
     },
+    service::BalancingAlgorithm,
 };
 
 use super::{
@@ -217,11 +218,15 @@ fn audience<'a>(networks: impl Iterator<Item = &'a String>, stack: &str) -> Audi
     BTreeSet::from_iter(networks.map(|name| hash(false, name)).chain(stack)).into_iter().collect()
 }
 
-/// `None` = all nodes receive all endpoints, because the service is published or small.
+/// `None` = all nodes receive all endpoints, because the service is published or small, or its policy chooses among
+/// all of them.
 fn sample(service: &ServiceEndpoints) -> Option<ServiceEndpoints> {
     let is_published =
         !service.routes.is_empty() || service.ports.iter().any(|port| port.published.is_some());
-    if is_published || service.ports.iter().all(|port| port.endpoints.len() <= SAMPLE_SIZE) {
+    let policy = &service.policy;
+    let is_selective =
+        policy.prefer.is_some() || matches!(policy.algorithm, BalancingAlgorithm::ConsistentHash { .. });
+    if is_published || is_selective || service.ports.iter().all(|port| port.endpoints.len() <= SAMPLE_SIZE) {
         return None;
     }
     let mut sample = service.clone();

@@ -58,12 +58,22 @@ fn unmonitored_deployments<'a>(
 
 /// Whether only the default monitoring of rollouts keeps the deployment from succeeding.
 fn is_ready(state: &ClusterState, deployment: &Deployment) -> bool {
+    if deployment.pruned.iter().any(|(id, _)| state.service(*id).is_some_and(|one| one.deleting)) {
+        return false;
+    }
+    let is_calm = |id: ServiceId| {
+        state.instances_of(id).filter(|one| !state.is_out_of_reach(one)).all(|one| match one.is_live() {
+            true => !state.is_unconfirmed(one),
+            false => one.desired == DesiredState::Run || one.occupies().is_none(),
+        })
+    };
     let mut is_monitored = false;
     for deployed in deployment.declared() {
         let service = state.service(deployed.id).filter(|one| {
             one.generation == deployed.generation
                 && !(one.deleting || one.is_stopped() || state.is_held_for_handover(one.id))
                 && state.handovers_to(one.id).next().is_none()
+                && is_calm(one.id)
         });
         match service {
             Some(service) if is_only_monitored(state, service) => is_monitored = true,

@@ -26,7 +26,10 @@ pub(super) fn observe(step: &mut ApplyContext<'_>, reports: &[AgentInstanceRepor
             continue;
         }
         // This report may be the last one, and have no container. The retention of anonymous volumes counts from it.
-        if instance.occupies().is_some() && instance.observed.volumes.iter().any(|volume| volume.anonymous) {
+        let is_last = step.state.guards_data() && matches!(report.news, ReportedStatus::Gone);
+        if instance.occupies().is_some()
+            && (is_last || instance.observed.volumes.iter().any(|volume| volume.anonymous))
+        {
             node_data::record(step, &instance);
         }
         match &report.news {

@@ -104,8 +104,8 @@ fn a_stopped_service_follows_the_partner_that_has_moved_with_all_of_its_data() {
     let cases = [(&["/srv"][..], true), (&["/srv", "/own"], false), (&["/srv/db"], false)];
     for (sources, follows) in cases {
         let mut cluster = cluster_at(FeatureLevel::NEWEST);
-        let [worker, tools] =
-            [project("worker", &["/srv"]), project("tools", sources)].map(|one| cluster.create(one));
+        let [worker, tools] = [project("worker", &["/srv", "/var/logs"]), project("tools", sources)]
+            .map(|one| cluster.create(one));
         let old = node_of(&mut cluster, tools).unwrap();
         cluster.scale(tools, 0);
         cluster.settle();
@@ -128,6 +128,10 @@ fn a_service_that_has_run_after_its_partner_left_stays_with_its_data() {
     cluster.update(sidecar, on("n2", project("sidecar", &["/srv"])));
     assert_ne!(node_of(&mut cluster, sidecar), node);
     cluster.pass(Duration::from_mins(1));
+    let service = cluster.state.service(db).unwrap();
+    let replica = Replica { state: &cluster.state, service, slot: FIRST };
+    let pin = replica.pin(service.generation, &PlannedNodes::new(), cluster.now);
+    assert_eq!(pin.map(|pin| pin.node), node, "a successor that starts first");
     cluster.update(db, with_image(project("db", &["/srv"]), "skein-sample:2"));
     cluster.plan_out();
     let old = cluster.state.instances_of(db).find(|one| !one.is_live()).unwrap().id;
