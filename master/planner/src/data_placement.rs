@@ -89,7 +89,7 @@ impl<'a> Replica<'a> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation)?;
         let node = state.node(state.latest_data(service, generation, slot)?.node)?;
-        let is_stale = state.former_copies(service.id, slot).contains(&node.id);
+        let is_stale = state.stale_copies(service, slot).contains(&node.id);
         self.pin_while_available(node, now).filter(|_| node.suits(spec) && !is_stale)
     }
 
@@ -153,7 +153,7 @@ impl<'a> Replica<'a> {
         let placed = others.iter().filter_map(|one| one.placed_at(planned));
         stored.chain(placed).chain(self.paths_of_absent_writers(now)).find(|pin| {
             state.node(pin.node).is_some_and(|node| node.suits(&service.spec))
-                && !state.former_copies(service.id, slot).contains(&pin.node)
+                && !state.stale_copies(service, slot).contains(&pin.node)
         })
     }
 

@@ -81,6 +81,15 @@ fn no_replica_starts_on_the_stale_copy_of_another() {
     cluster.settle();
     let nodes: Vec<_> = cluster.live(db.service).iter().filter_map(|one| one.node).collect();
     assert!(nodes.len() == 3 && !nodes.contains(&old), "{:?}", cluster.describe_instances(db.service));
+
+    // Nor does a host path that it shares draw a service there, whose constraint excludes the current copy.
+    cluster.create(on(&cluster.state.node_name(old), project("proxy", &["/shared"])));
+    cluster.settle();
+    let mut worker = project("worker", &["data", "/shared"]);
+    let constraint = format!("node.hostname != {}", cluster.state.node_name(node));
+    worker.placement.constraints.push(constraint.parse().unwrap());
+    let worker = cluster.create(worker);
+    assert_ne!(node_of(&mut cluster, worker), Some(old));
 }
 
 #[test]
