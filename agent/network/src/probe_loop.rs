@@ -1,6 +1,6 @@
 //! Keeps the container probe attached while the node's network changes.
 
-use std::{mem, time::Duration};
+use std::time::Duration;
 
 use skein_common::NodeId;
 use tokio::time::sleep;
@@ -13,11 +13,13 @@ use crate::{
 };
 
 const RETRY_SETUP_AFTER: Duration = Duration::from_secs(10);
+/// systemd starts a process for each attempt, which can fail once on a busy machine.
+const QUIET_FAILURES: u32 = 2;
 
 impl NetworkHandle {
     /// Runs the probe whenever the node is in a routed network. `has_names`: the agent runs a name server.
     pub async fn run_probe(&self, node: NodeId, has_names: bool) {
-        let (view, mut progress, mut has_warned) = (self.view(), self.progress(), false);
+        let (view, mut progress, mut failures) = (self.view(), self.progress(), 0_u32);
         let wanted = || {
             let view = view.borrow();
             let (settings, address) = (view.settings.as_ref()?, probe_address(view.peers.get(&node)?)?);
@@ -27,13 +29,17 @@ impl NetworkHandle {
             if let Some(pair) = wanted() {
                 match ProbeNamespace::create(pair).await {
                     Ok(namespace) => {
+                        failures = 0;
                         self.probe().watch(namespace, has_names, || wanted() == Some(pair)).await;
                     }
                     Err(error) => {
-                        if !mem::replace(&mut has_warned, true) {
+                        if failures == QUIET_FAILURES {
                             tracing::warn!(%error, "failed to start the network probe; check skein-probe.socket");
                         }
-                        sleep(RETRY_SETUP_AFTER).await;
+                        if failures >= QUIET_FAILURES {
+                            sleep(RETRY_SETUP_AFTER).await;
+                        }
+                        failures = failures.saturating_add(1);
                     }
                 }
             }

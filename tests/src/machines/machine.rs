@@ -201,10 +201,11 @@ impl Machine {
         let init = self.init_pid().ok()?;
         let children = fs::read_to_string(format!("/proc/{init}/task/{init}/children")).ok()?;
         let read = |pid: &str, file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        // The network driver is a separate service that runs the agent's binary.
-        let matches = |pid: &&str| {
-            read(pid, "comm").trim_end() == program && !read(pid, "cmdline").contains("network-driver")
+        // These are separate services that run the agent's binary.
+        let is_helper = |pid: &str| {
+            ["network-driver", "probe-namespace"].iter().any(|one| read(pid, "cmdline").contains(one))
         };
+        let matches = |pid: &&str| read(pid, "comm").trim_end() == program && !is_helper(pid);
         children.split_whitespace().find(matches)?.parse().ok()
     }
 
