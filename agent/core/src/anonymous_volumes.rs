@@ -8,7 +8,7 @@ use skein_common::{NodeId, ServiceId, Timestamp, service::Generation};
 
 use crate::balance;
 
-/// The time in which the engine is assumed to have copied the image's files into a new volume.
+/// Without a record of when the engine had copied the image's files into a new volume, it is assumed to take this long.
 const FILLED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The containers that share anonymous volumes.
@@ -31,9 +31,23 @@ impl VolumeScope<'_> {
     }
 }
 
-/// Whether a container wrote a file. The image's files keep their older modification time when the engine copies them.
-/// So do files that a container unpacks, but their inodes change later.
-#[must_use]
-pub fn is_written(volume_created: Timestamp, modified: Timestamp, inode_changed: Timestamp) -> bool {
-    modified >= volume_created || inode_changed >= volume_created + FILLED_WITHIN
+/// The period in which the engine copied the image's files into a new volume.
+#[derive(Debug, Clone, Copy)]
+pub struct InitialCopy {
+    pub began: Timestamp,
+    /// When the first container had been created, which is before its start.
+    pub ended: Option<Timestamp>,
+}
+
+impl InitialCopy {
+    /// Whether a container wrote a file. The image's files keep their older modification time when the engine copies
+    /// them. So do files that a container unpacks, but their inodes change later.
+    #[must_use]
+    pub fn precedes(self, modified: Timestamp, inode_changed: Timestamp) -> bool {
+        let assumed = self.began + FILLED_WITHIN;
+        // An earlier end belongs to a deleted volume of the same name.
+        let ended =
+            self.ended.filter(|ended| *ended >= self.began).map_or(assumed, |ended| ended.min(assumed));
+        modified >= self.began || inode_changed > ended
+    }
 }

@@ -469,14 +469,23 @@ impl ContainerRuntime for DockerRuntime {
         let chosen = image::choose(&self.connection, config).await?;
         let mut body = Box::pin(self.connected_body(owner, config, &chosen.exposed)).await?;
         body.image = Some(chosen.reference);
+        let mut anonymous = Vec::new();
         if self.volume_watch.is_some() {
-            anonymous_volumes::name(&self.connection, owner, config, &chosen.volumes, &mut body).await?;
+            anonymous =
+                anonymous_volumes::name(&self.connection, owner, config, &chosen.volumes, &mut body).await?;
         }
         // Boxed, because the request body makes the future large.
         let answer =
             Box::pin(self.create_with_defaults(&options, body, config.container.logging.as_ref())).await;
         match answer {
-            Ok(created) => Ok(created.id),
+            Ok(created) => {
+                if let Some(watch) = &self.volume_watch {
+                    for name in &anonymous {
+                        watch.record_use(name, true).await;
+                    }
+                }
+                Ok(created.id)
+            }
             Err(error) if error.is(409) => self.adopt(owner, config, &name).await,
             Err(error) => Err(error.on_create(&config.container.image)),
         }

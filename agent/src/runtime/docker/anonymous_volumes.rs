@@ -17,7 +17,7 @@ use bollard::{
     models::{ContainerCreateBody, Mount, MountType},
     query_parameters::ListContainersOptions,
 };
-use skein_agent_core::anonymous_volumes::{VolumeScope, is_written};
+use skein_agent_core::anonymous_volumes::{InitialCopy, VolumeScope};
 use skein_common::Timestamp;
 
 use super::{
@@ -27,19 +27,20 @@ use super::{
 };
 
 /// Names the volumes that have no name in the request, and those at `image_paths` that no mount covers.
+/// Returns the names.
 pub(super) async fn name(
     connection: &EngineConnection,
     owner: Owner,
     config: &ContainerConfig,
     image_paths: &[String],
     body: &mut ContainerCreateBody,
-) -> Result<(), RuntimeError> {
+) -> Result<Vec<String>, RuntimeError> {
     let mounts = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
     let container_labels = body.labels.get_or_insert_default();
     // Only jobs have no service name.
     if config.exposed.is_none() {
         container_labels.insert(labels::ANONYMOUS_VOLUMES.to_owned(), labels::TEMPORARY.to_owned());
-        return Ok(());
+        return Ok(Vec::new());
     }
     let is_bound =
         |path: &String| config.container.mounts.iter().any(|one| Path::new(&one.target) == Path::new(path));
@@ -55,7 +56,7 @@ pub(super) async fn name(
     let is_unnamed = |mount: &&mut Mount| mount.typ == Some(MountType::VOLUME) && mount.source.is_none();
     let unnamed: Vec<_> = mounts.iter_mut().filter(is_unnamed).collect();
     if unnamed.is_empty() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let (identity, mut earlier) = (&config.identity, earlier_volumes(connection, owner, config).await?);
     let scope = VolumeScope {
@@ -76,7 +77,7 @@ pub(super) async fn name(
         );
     }
     container_labels.insert(labels::ANONYMOUS_VOLUMES.to_owned(), names.join(","));
-    Ok(())
+    Ok(names)
 }
 
 /// The volumes of the replica's latest container, by path. Those from before version 0.4 have random names.
@@ -98,32 +99,8 @@ async fn earlier_volumes(
     Ok(mounts.filter_map(|mount| Some((mount.destination?.into(), mount.name?))).collect())
 }
 
-/// Whether a container has written a file to the volume with this content directory. Blocks.
-pub(super) fn has_data(content: &Path) -> io::Result<bool> {
-    let time = |seconds: i64, nanos: i64| {
-        Timestamp::default() + Duration::new(seconds.try_into().unwrap_or(0), nanos.try_into().unwrap_or(0))
-    };
-    // The engine changes the parent directory only when it creates the volume.
-    let volume = content.parent().unwrap_or(content).metadata()?;
-    let (created, mut open) = (time(volume.mtime(), volume.mtime_nsec()), vec![content.to_owned()]);
-    while let Some(directory) = open.pop() {
-        for entry in fs::read_dir(directory)? {
-            let entry = entry?;
-            let file = entry.metadata()?;
-            let (modified, changed) =
-                (time(file.mtime(), file.mtime_nsec()), time(file.ctime(), file.ctime_nsec()));
-            if file.is_dir() {
-                open.push(entry.path());
-            } else if file.is_file() && is_written(created, modified, changed) {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
-}
-
-/// A directory with a file for each anonymous volume. The file is empty until the volume is known to be worth keeping.
-/// All methods block.
+/// A directory with a file for each anonymous volume. The file is empty until the volume is known to be worth keeping,
+/// and dates from the creation of its first container. All methods block.
 #[derive(Debug, Clone)]
 pub(super) struct VolumeLedger(pub PathBuf);
 
@@ -135,10 +112,39 @@ impl VolumeLedger {
     pub fn record_use(&self, name: &str, is_anonymous: bool) -> io::Result<()> {
         let path = self.0.join(name);
         match (fs::read_to_string(&path).ok().as_deref(), is_anonymous) {
-            (Some(ADOPTED), _) | (None, false) => Ok(()),
+            (Some(ADOPTED), _) | (Some(""), true) | (None, false) => Ok(()),
             (Some(_), false) => skein_os::durable_file::replace(&self.0, name, ADOPTED.as_bytes()),
             (_, true) => fs::create_dir_all(&self.0).and_then(|()| fs::write(path, "")),
         }
+    }
+
+    /// Whether a container has written a file or a symbolic link to the volume with this content directory.
+    pub fn has_data(&self, name: &str, content: &Path) -> io::Result<bool> {
+        let time = |seconds: i64, nanos: i64| {
+            Timestamp::default()
+                + Duration::new(seconds.try_into().unwrap_or(0), nanos.try_into().unwrap_or(0))
+        };
+        let modified = |file: &fs::Metadata| time(file.mtime(), file.mtime_nsec());
+        let copy = InitialCopy {
+            // The engine changes the parent directory only when it creates the volume.
+            began: modified(&content.parent().unwrap_or(content).metadata()?),
+            ended: self.0.join(name).metadata().ok().as_ref().map(modified),
+        };
+        let mut open = vec![content.to_owned()];
+        while let Some(directory) = open.pop() {
+            for entry in fs::read_dir(directory)? {
+                let entry = entry?;
+                let file = entry.metadata()?;
+                if file.is_dir() {
+                    open.push(entry.path());
+                } else if (file.is_file() || file.is_symlink())
+                    && copy.precedes(modified(&file), time(file.ctime(), file.ctime_nsec()))
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -154,7 +160,7 @@ impl VolumeLedger {
             return Ok(false);
         }
         // A volume that cannot be read may have data.
-        if volume.mounts.is_none() && has_data(&volume.folder).is_ok_and(|has_data| !has_data) {
+        if volume.mounts.is_none() && self.has_data(name, &volume.folder).is_ok_and(|has_data| !has_data) {
             return Ok(true);
         }
         fs::write(path, ADOPTED).map(|()| false)
@@ -184,6 +190,32 @@ mod tests {
     fn only_written_volumes_are_retained() {
         assert!(is_deleted(SystemTime::UNIX_EPOCH, &[true]), "the file is from the image");
         assert!(!is_deleted(SystemTime::now() + Duration::from_hours(1), &[true]));
+    }
+
+    #[test]
+    fn what_a_container_unpacks_or_links_immediately_is_data() {
+        let unpack = |path| fs::File::create(path)?.set_modified(SystemTime::UNIX_EPOCH);
+        let link = |path| std::os::unix::fs::symlink("/releases/7", path);
+        let writers: [fn(PathBuf) -> io::Result<()>; 2] = [unpack, link];
+        for write in writers {
+            let root = tempfile::tempdir().unwrap();
+            let (ledger, folder) = (VolumeLedger(root.path().join("ledger")), root.path().join("v/_data"));
+            fs::create_dir_all(&folder).unwrap();
+            unpack(folder.join("from-image")).unwrap();
+            ledger.record_use("v", true).unwrap();
+            assert!(!ledger.has_data("v", &folder).unwrap());
+            // The kernel's file times advance in ticks.
+            while write(folder.join("new")).and_then(|()| folder.join("new").symlink_metadata()).is_ok_and(
+                |new| {
+                    let entry = ledger.0.join("v").metadata().unwrap();
+                    (new.ctime(), new.ctime_nsec()) <= (entry.mtime(), entry.mtime_nsec())
+                },
+            ) {
+                fs::remove_file(folder.join("new")).unwrap();
+            }
+            ledger.record_use("v", true).unwrap();
+            assert!(ledger.has_data("v", &folder).unwrap());
+        }
     }
 
     #[test]

@@ -24,7 +24,7 @@ use super::{
         ContainerStatus, ContainerView, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL, RuntimeError, RuntimeEvent,
         VolumeRuntime,
     },
-    anonymous_volumes::{VolumeLedger, has_data},
+    anonymous_volumes::VolumeLedger,
     connection::EngineConnection,
     labels,
     written_volumes::WrittenVolumes,
@@ -136,17 +136,22 @@ impl VolumeWatch {
             .collect())
     }
 
+    /// Records that a container mounts the volume. Call it before the container starts, so that every later change counts
+    /// as data.
+    pub async fn record_use(&self, name: &str, is_anonymous: bool) {
+        let (ledger, entry) = (self.ledger.clone(), name.to_owned());
+        if let Ok(Err(error)) = task::spawn_blocking(move || ledger.record_use(&entry, is_anonymous)).await {
+            tracing::warn!(volume = name, %error, "failed to record the use of an anonymous volume");
+        }
+    }
+
     async fn register(
         &self,
         connection: &EngineConnection,
         volume: &mut ObservedVolume,
     ) -> Result<(), RuntimeError> {
-        let (ledger, entry, name) = (self.ledger.clone(), volume.clone(), volume.name.as_str());
-        if let Ok(Err(error)) =
-            task::spawn_blocking(move || ledger.record_use(&entry.name, entry.anonymous)).await
-        {
-            tracing::warn!(volume = name, %error, "failed to record the use of an anonymous volume");
-        }
+        let name = volume.name.as_str();
+        self.record_use(name, volume.anonymous).await;
         if !volume.anonymous {
             match connection
                 .call(connection.limits.read, |docker| async move { docker.inspect_volume(name).await })
@@ -163,11 +168,14 @@ impl VolumeWatch {
     /// Returns an event if the container has written to another volume.
     async fn scan(&self, id: &str, is_last: bool) -> Option<RuntimeEvent> {
         let watched = self.containers.lock().get(id).filter(|watched| watched.scan_at.is_some())?.clone();
-        let earlier = self.written.clone();
+        let (earlier, ledger) = (self.written.clone(), self.ledger.clone());
         let scan = task::spawn_blocking(move || {
             let started = std::time::Instant::now();
             let written = watched.volumes.into_iter().filter_map(|volume| {
-                let check = if volume.observed.anonymous { has_data } else { has_written_files };
+                let check = |content: &Path| {
+                    let ObservedVolume { name, anonymous, .. } = &volume.observed;
+                    if *anonymous { ledger.has_data(name, content) } else { has_written_files(content) }
+                };
                 volume
                     .unwritten
                     .filter(|content| earlier.check(&volume.observed, || check(content).unwrap_or(false)))
