@@ -1,4 +1,4 @@
-//! The `.gitignore` files that apply to a mounted path. They travel with its files, because a node must also classify
+//! Git's ignore rules for a mounted path. They travel with its files, because a node must also classify
 //! the paths that this checkout does not have.
 
 use std::{
@@ -14,6 +14,8 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = ".gitignore";
+/// The rules of one checkout. Every `.gitignore` takes precedence over them.
+const EXCLUDE: &str = ".git/info/exclude";
 /// A name that only a pattern such as `data/*` matches.
 const ANY_NAME: &str = "\u{1}";
 
@@ -41,6 +43,32 @@ pub(crate) struct IgnoreMatcher<'a> {
     files: BTreeMap<&'a Path, (&'a str, OnceCell<Gitignore>)>,
 }
 
+/// What a checkout says about one of its paths.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathRole {
+    Source,
+    /// It or its content is ignored, or it has no content yet.
+    Data,
+    /// The project does not use Git.
+    Unknown,
+}
+
+/// # Errors
+/// When the ignore rules cannot be read.
+pub fn role_of_path(project: &Path, path: &Path) -> io::Result<PathRole> {
+    let rules = IgnoreRules::read(project, path, [PathBuf::from(FILE)].iter())?;
+    let is_visible = |entry: fs::DirEntry| !entry.file_name().as_bytes().starts_with(b".");
+    let has_content = path.is_file() || fs::read_dir(path).is_ok_and(|all| all.flatten().any(is_visible));
+    let probe = if path.is_dir() { format!("mount/{ANY_NAME}") } else { "mount".to_owned() };
+    Ok(if !has_content || rules.matcher().group(probe.as_ref(), false).is_some() {
+        PathRole::Data
+    } else if rules.exist() {
+        PathRole::Source
+    } else {
+        PathRole::Unknown
+    })
+}
+
 impl IgnoreRules {
     /// Reads the rules above `root`, and those among `paths`, which are relative to it.
     pub(crate) fn read<'a>(
@@ -59,7 +87,7 @@ impl IgnoreRules {
         let mount = root.strip_prefix(top).map_err(io::Error::other)?;
         let mut rules = Self::above(top, mount)?;
         for path in paths.filter(|path| path.ends_with(FILE)) {
-            rules.add(top, mount.join(path).parent().unwrap_or(mount))?;
+            rules.add(top, mount.join(path).parent().unwrap_or(mount), FILE)?;
         }
         if repository.is_some() {
             rules.files.entry(OsString::new()).or_default();
@@ -69,14 +97,16 @@ impl IgnoreRules {
 
     fn above(top: &Path, mount: &Path) -> io::Result<Self> {
         let mut rules = Self { mount: mount.into(), files: BTreeMap::new() };
-        mount.ancestors().skip(1).try_for_each(|directory| rules.add(top, directory))?;
+        rules.add(top, "".as_ref(), EXCLUDE)?;
+        mount.ancestors().skip(1).try_for_each(|directory| rules.add(top, directory, FILE))?;
         Ok(rules)
     }
 
-    fn add(&mut self, top: &Path, directory: &Path) -> io::Result<()> {
-        let file = top.join(directory).join(FILE);
+    fn add(&mut self, top: &Path, directory: &Path, name: &str) -> io::Result<()> {
+        let file = top.join(directory).join(name);
         if file.is_file() {
-            self.files.insert(directory.into(), String::from_utf8_lossy(&fs::read(file)?).into_owned());
+            let (bytes, patterns) = (fs::read(file)?, self.files.entry(directory.into()).or_default());
+            patterns.extend([String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}'), "\n"]);
         }
         Ok(())
     }
@@ -143,4 +173,30 @@ fn stem(name: &OsStr) -> &OsStr {
     let name = name.as_bytes();
     let end = name.iter().skip(1).position(|byte| b".-".contains(byte));
     OsStr::from_bytes(end.map_or(name, |end| &name[..=end]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_source_only_if_git_provides_its_content() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = directory.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        let role = |path: &str| role_of_path(directory.path(), &directory.path().join(path)).unwrap();
+        for path in ["conf/a", "a.db", "data/media/a", "up/a", "cache/a", "own/a", "kept/a", "empty/.gitkeep"]
+        {
+            write(path, "1");
+        }
+        assert_eq!(["conf", "missing"].map(role), [PathRole::Unknown, PathRole::Data]);
+        write(".gitignore", "*.db\ndata/\nup/*\n!kept");
+        write("cache/.gitignore", "*");
+        write(EXCLUDE, "kept\nown");
+        assert_eq!(["conf", "conf/a", "kept"].map(role), [PathRole::Source; 3]);
+        assert_eq!(["a.db", "data/media", "up", "cache", "own", "empty"].map(role), [PathRole::Data; 6]);
+    }
 }

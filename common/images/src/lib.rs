@@ -21,6 +21,7 @@ mod tests;
 #[cfg(target_os = "linux")]
 mod unpacked_files;
 
+pub use ignore_rules::{PathRole, role_of_path};
 pub use load_archive::{loaded_layers, write_load_archive};
 pub use pack_cache::PackCache;
 pub use packed_files::{MAX_PROJECT_BYTES, PackedFiles, VOLUME_RECORD, WritableMount, pack_files};
@@ -29,5 +30,5 @@ pub use saved_image::SavedImage;
 pub use store::{BlobStatus, BlobStore};
 #[cfg(target_os = "linux")]
 pub use unpacked_files::{
-    ProjectCopy, SINGLE_FILE, UnpackedVersion, expire_removed_files, has_written_files,
+    ProjectCopy, SINGLE_FILE, UnpackedVersion, expire_removed_files, has_written_files, last_modified,
 };

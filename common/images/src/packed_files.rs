@@ -43,6 +43,8 @@ pub struct WritableMount {
     pub project: PathBuf,
     /// Replaces the owners of the local files.
     pub owner: Option<(u32, u32)>,
+    /// Identifies the path if it is on a node, where the containers of Docker Compose may have written to it.
+    pub origin: Option<String>,
 }
 
 /// The last layer of a writable path. It does not affect the reference, and starts with an empty archive, so that
@@ -54,6 +56,7 @@ pub(crate) struct CheckoutDetails {
     /// The modification times of the entries, in the byte order of their paths.
     pub times: Vec<Option<i64>>,
     pub owner: Option<(u32, u32)>,
+    pub origin: Option<String>,
 }
 
 impl CheckoutDetails {
@@ -64,6 +67,7 @@ impl CheckoutDetails {
             rules: IgnoreRules::read(&mount.project, root, entries.keys())?,
             times: times.collect::<BTreeMap<_, _>>().into_values().collect(),
             owner: mount.owner,
+            origin: mount.origin.clone(),
         })
     }
 

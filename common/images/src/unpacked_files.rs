@@ -12,6 +12,7 @@ mod removed_files;
 mod survey;
 mod update;
 mod version;
+mod writes;
 
 use std::{
     ffi::OsStr,
@@ -24,13 +25,8 @@ use std::{
 use skein_common::image::ImageManifest;
 use skein_os::clock::now;
 
-pub use self::removed_files::expire_removed_files;
-use self::{
-    place::{MARK_NANOS, PARTIAL},
-    record::Record,
-    update::Update,
-    version::Version,
-};
+use self::{place::PARTIAL, record::Record, update::Update, version::Version};
+pub use self::{removed_files::expire_removed_files, version::last_modified, writes::has_written_files};
 use crate::{
     ignore_rules::IgnoredGroup,
     packed_files::{ROOT, VOLUME_RECORD},
@@ -61,15 +57,6 @@ pub struct UnpackedVersion {
     pub reference: String,
     /// Some of the paths that differ from that version, because they may be data.
     pub conflicts: Vec<String>,
-}
-
-/// Whether this mounted file or directory has anything that another node would not get from the project.
-///
-/// # Errors
-/// When it cannot be read.
-pub fn has_written_files(root: &Path) -> io::Result<bool> {
-    Ok(root.with_file_name(HOLDS_DATA).exists()
-        || survey::has_file(root, |file| !MARK_NANOS.contains(&file.mtime_nsec()))?)
 }
 
 fn is_file(path: &Path) -> bool {
@@ -182,6 +169,14 @@ impl ProjectCopy {
         }
         self.save(&mut plan.record)?;
         Ok((update, plan.record))
+    }
+
+    /// Records the relative paths at which a container has other mounts, before the engine creates them.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn add_mount_points(&self, paths: &[PathBuf]) -> io::Result<()> {
+        self.volume.as_ref().map_or(Ok(()), |volume| writes::add_mount_points(volume, paths))
     }
 
     /// The path to bind; `None` = the volume is mounted as it is.

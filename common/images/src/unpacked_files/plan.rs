@@ -14,8 +14,8 @@ use super::{
     version::{Entries, Entry, parents},
 };
 use crate::{
-    ignore_rules::{IgnoreMatcher, IgnoreRules, IgnoredGroup},
-    packed_files::ROOT,
+    ignore_rules::{IgnoreMatcher, IgnoredGroup},
+    packed_files::{CheckoutDetails, ROOT},
 };
 
 /// Files that only make Git keep an empty directory.
@@ -35,6 +35,7 @@ pub(super) struct Plan {
 struct Planner<'a> {
     before: &'a Record,
     wanted: &'a Entries,
+    checkout: &'a CheckoutDetails,
     found: &'a BTreeMap<OsString, PathState>,
     rules: [IgnoreMatcher<'a>; 2],
     /// The directories in which a container has changed a file that is not ignored.
@@ -50,13 +51,15 @@ struct Planner<'a> {
 pub(super) fn plan(
     before: &Record,
     wanted: &Entries,
-    rules: &IgnoreRules,
+    checkout: &CheckoutDetails,
     found: &BTreeMap<OsString, PathState>,
 ) -> Plan {
+    let rules = &checkout.rules;
     let latest = if rules.exist() { rules } else { &before.rules };
     let mut planner = Planner {
         before,
         wanted,
+        checkout,
         found,
         rules: [rules.matcher(), before.rules.matcher()],
         written: BTreeSet::new(),
@@ -69,15 +72,18 @@ pub(super) fn plan(
     planner.find_disputes();
     planner.remove();
     planner.write();
-    // No other checkout has the content of an ignored mount.
+    // No other checkout has the content of an ignored directory.
     let is_imported = wanted.iter().filter(is_content).any(|(path, _)| {
-        matches!(planner.group(path, false), Some(IgnoredGroup::Directory(top) | IgnoredGroup::Content(top)) if top == ROOT)
+        matches!(planner.group(path, false), Some(IgnoredGroup::Directory(_) | IgnoredGroup::Content(_)))
     });
     let Planner { mut after, written, conflicts, .. } = planner;
     let holds_data = is_imported
         || !written.is_empty()
         || !after.data.is_empty()
         || after.retained.iter().any(|path| !wanted.contains_key(path));
+    if !before.files.iter().any(|file| is_content(&file)) && wanted.iter().any(|file| is_content(&file)) {
+        after.origin = after.origin.take().or_else(|| checkout.origin.clone());
+    }
     // Names of individual files, such as logs, would accumulate.
     after.data.retain(|group| !matches!(group, IgnoredGroup::Files(_)));
     let relative =
@@ -162,16 +168,22 @@ impl<'a> Planner<'a> {
         files.any(|file| file != path && matches!(self.state(file.as_ref()), PathState::Written { .. }))
     }
 
+    /// An ignored mount that was taken over from a node is data for every other checkout, even before a write.
+    fn is_data(&self, group: &IgnoredGroup) -> bool {
+        let is_mount =
+            matches!(group, IgnoredGroup::Directory(top) | IgnoredGroup::Content(top) if top == ROOT);
+        self.after.data.contains(group) || (is_mount && self.before.is_foreign(self.checkout))
+    }
+
     /// Reports a path that must not change, because it is in data or in a diverged directory.
     fn withholds(&mut self, path: &OsStr, entry: &Entry) -> bool {
-        let conflict =
-            match self.group(path, entry.is_directory()).filter(|one| self.after.data.contains(one)) {
-                Some(IgnoredGroup::Directory(data) | IgnoredGroup::Content(data)) => Some((true, data)),
-                Some(IgnoredGroup::Files(_)) => Some((true, path.to_owned())),
-                None if self.has_written_companion(path) => Some((true, path.to_owned())),
-                None => (parents(path).filter(|one| self.has_diverged && self.written.contains(one)).last())
-                    .map(|directory| (false, directory.to_owned())),
-            };
+        let conflict = match self.group(path, entry.is_directory()).filter(|one| self.is_data(one)) {
+            Some(IgnoredGroup::Directory(data) | IgnoredGroup::Content(data)) => Some((true, data)),
+            Some(IgnoredGroup::Files(_)) => Some((true, path.to_owned())),
+            None if self.has_written_companion(path) => Some((true, path.to_owned())),
+            None => (parents(path).filter(|one| self.has_diverged && self.written.contains(one)).last())
+                .map(|directory| (false, directory.to_owned())),
+        };
         conflict.map(|conflict| self.conflicts.insert(conflict)).is_some()
     }
 
@@ -189,8 +201,9 @@ impl<'a> Planner<'a> {
             }
         }
         balances.retain(|directory, balance| {
-            // Git removes a source directory together with its last file.
+            // Git removes a source directory together with its last file, but a server also has untracked ones.
             let is_removed = self.after.rules.exist()
+                && !self.before.is_handover(self.checkout)
                 && *directory != ROOT
                 && !self.wanted.get(*directory).is_some_and(Entry::is_directory);
             (!filled.contains(directory) && !is_removed) || (*balance < 0 && written.contains(directory))

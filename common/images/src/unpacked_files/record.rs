@@ -18,7 +18,10 @@ use serde::{Deserialize, Serialize};
 use skein_os::durable_file::{self, FileFormat};
 
 use super::version::{Entries, Entry};
-use crate::ignore_rules::{IgnoreRules, IgnoredGroup};
+use crate::{
+    ignore_rules::{IgnoreRules, IgnoredGroup},
+    packed_files::CheckoutDetails,
+};
 
 pub(super) const FORMAT: FileFormat = FileFormat { mark: *b"SKEINPRJ", version: 1 };
 /// Several times the size for the largest project.
@@ -51,6 +54,12 @@ pub(super) struct Record {
     /// The changes of an unfinished update; `None` = a removal.
     #[serde(default)]
     pub pending: Vec<(OsString, Option<Entry>)>,
+    /// The checkout on a node that supplied the first content, which may thus be production data.
+    #[serde(default)]
+    pub origin: Option<String>,
+    /// The last complete update came from another checkout than `origin`.
+    #[serde(default)]
+    pub is_handed_over: bool,
 }
 
 /// What a node has at a path. `is_current` = it has the content of the version that is being deployed.
@@ -74,6 +83,15 @@ pub(super) enum PathState {
 }
 
 impl Record {
+    pub fn is_foreign(&self, checkout: &CheckoutDetails) -> bool {
+        self.origin.is_some() && self.origin != checkout.origin
+    }
+
+    /// Whether this checkout follows the one on the node, whose untracked files and local edits it lacks.
+    pub fn is_handover(&self, checkout: &CheckoutDetails) -> bool {
+        self.is_foreign(checkout) && !self.is_handed_over
+    }
+
     /// `None` = it is missing or corrupt. A container may have created the file.
     pub fn read(path: &Path) -> io::Result<Option<Self>> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

@@ -22,6 +22,11 @@ const MAX_OTHER_FILES: usize = 10_000;
 /// Whether any file at or below `root` passes the test. Empty files do not count, because the engine creates them as
 /// mount points.
 pub(super) fn has_file(root: &Path, mut test: impl FnMut(&Metadata) -> bool) -> io::Result<bool> {
+    has_entry(root, |_, found| found.len() > 0 && test(found))
+}
+
+/// Whether anything at or below `root` that is not a directory passes the test.
+pub(super) fn has_entry(root: &Path, mut test: impl FnMut(&Path, &Metadata) -> bool) -> io::Result<bool> {
     let mut open = vec![root.to_owned()];
     while let Some(path) = open.pop() {
         let Some(found) = if_exists(fs::symlink_metadata(&path))? else { continue };
@@ -29,7 +34,7 @@ pub(super) fn has_file(root: &Path, mut test: impl FnMut(&Metadata) -> bool) -> 
             open.extend(
                 if_exists(fs::read_dir(path))?.into_iter().flatten().flatten().map(|child| child.path()),
             );
-        } else if found.len() > 0 && !path.ends_with(PARTIAL) && test(&found) {
+        } else if !path.ends_with(PARTIAL) && test(&path, &found) {
             return Ok(true);
         }
     }

@@ -1,6 +1,8 @@
 //! Tests the way of a project's directory to a node, and its updates there.
 
 mod properties;
+mod takeover;
+mod writes;
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +13,7 @@ use std::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
-    removed_files::{KEPT_FOR, MAX_REMOVED_BYTES},
+    removed_files::{KEPT_FOR, MAX_REMOVED_BYTES, expire},
     *,
 };
 use crate::{MAX_PROJECT_BYTES, PackCache, WritableMount, pack_files};
@@ -22,6 +24,7 @@ struct Test {
     store: BlobStore,
     copy: ProjectCopy,
     owner: Option<(u32, u32)>,
+    origin: Option<String>,
     sent: u64,
 }
 
@@ -32,7 +35,7 @@ impl Test {
         let path = |name| folder.path().join(name);
         ["project", "node", "agent"].into_iter().for_each(|name| fs::create_dir(path(name)).unwrap());
         let copy = ProjectCopy { directory: path("agent"), volume: Some(path("node")) };
-        Self { store: BlobStore::new(path("blobs")), folder, copy, owner: None, sent: 0 }
+        Self { store: BlobStore::new(path("blobs")), folder, copy, owner: None, origin: None, sent: 0 }
     }
 
     /// Writes files, as in `a=1 b/c=2`.
@@ -111,7 +114,11 @@ impl Test {
     }
 
     fn push(&mut self, checkout: &str) -> Option<ImageManifest> {
-        let mount = WritableMount { project: self.folder.path().to_owned(), owner: self.owner };
+        let mount = WritableMount {
+            project: self.folder.path().to_owned(),
+            owner: self.owner,
+            origin: self.origin.clone(),
+        };
         let root = Some(self.path(checkout)).filter(|root| root.exists())?;
         let image =
             pack_files(&root, &[], Some(&mount), &mut PackCache::default(), tempfile::tempfile().unwrap())
@@ -277,20 +284,22 @@ fn the_first_checkout_decides_owners_modes_and_times() {
 }
 
 #[test]
-fn removed_files_are_kept_for_a_week_within_the_limit() {
+fn removed_files_are_kept_for_a_week_unless_they_fill_the_disk() {
     let mut test = Test::new();
     for files in ["a=1 b=2 c=3", "a=1 c=3", "a=1"] {
         test.deploy_only(files);
     }
-    let kept = |after| {
-        expire_removed_files(&test.path("node"), now() + after).unwrap();
+    let kept = |after, is_full| {
+        expire(&test.path("node"), now() + after, || is_full).unwrap();
         test.files("removed-files").into_values().collect::<String>()
     };
-    assert_eq!(kept(KEPT_FOR - Duration::from_hours(1)), "23");
+    assert_eq!(kept(KEPT_FOR - Duration::from_hours(1), true), "23");
     let oldest = test.path("removed-files").join(test.files("removed-files").keys().next().unwrap());
-    File::create(oldest).unwrap().set_len(MAX_REMOVED_BYTES).unwrap();
-    assert_eq!(kept(Duration::ZERO), "3");
-    assert_eq!(kept(KEPT_FOR + Duration::from_hours(1)), "");
+    File::create(&oldest).unwrap().set_len(MAX_REMOVED_BYTES).unwrap();
+    expire(&test.path("node"), now(), || false).unwrap();
+    assert!(oldest.exists());
+    assert_eq!(kept(Duration::ZERO, true), "3");
+    assert_eq!(kept(KEPT_FOR + Duration::from_hours(1), false), "");
 }
 
 #[test]
@@ -457,11 +466,13 @@ fn a_directory_above_the_limit_is_rejected_before_it_is_read() {
 }
 
 #[test]
-fn an_ignored_mount_binds_its_replica_before_any_write() {
-    let mut test = Test::new();
-    test.write(".gitignore", "project");
-    test.deploy_only("photo=1");
-    assert!(test.is_written());
+fn an_ignored_directory_binds_its_replica_before_any_write() {
+    for (rules, binds) in [("project", true), ("uploads", true), (".env", false)] {
+        let mut test = Test::new();
+        test.write(".gitignore", rules);
+        test.deploy_only(".env=1 uploads/photo=1");
+        assert_eq!(test.is_written(), binds, "{rules}");
+    }
 }
 
 #[test]

@@ -43,7 +43,7 @@ impl Update<'_> {
         if was_lost {
             record.retained.extend(record.files.keys().filter(|path| !wanted.contains_key(*path)).cloned());
         }
-        let mut plan = plan(&record, wanted, &self.version.checkout.rules, &found);
+        let mut plan = plan(&record, wanted, &self.version.checkout, &found);
         // The engine has created the directory of a new volume. It gets an owner unless a container has chosen one.
         if let Some(entry) =
             wanted.get(root).filter(|entry| entry.is_directory() && was_lost && found.len() == 1)
@@ -106,7 +106,8 @@ impl Update<'_> {
             _ if !is_expected => Err(changed_concurrently()),
             Some(new) => {
                 // The history may no longer have a version with this content.
-                if place.found.is_some() && !new.is_directory() && record.retained.contains(path) {
+                let is_unique = record.retained.contains(path) || record.is_handover(&self.version.checkout);
+                if place.found.is_some() && !new.is_directory() && is_unique {
                     place.link_to(&self.removed.join(path))?;
                 }
                 let content = &self.version.contents[path];
@@ -156,6 +157,7 @@ impl Update<'_> {
         let is_settled =
             |path: &_| self.version.entries.contains_key(path) && !record.disputed.contains_key(path);
         record.mixed.retain(|path| record.files.contains_key(path) && !is_settled(path));
+        record.is_handed_over = record.is_foreign(&self.version.checkout);
         if !self.sync_individually(&pending)? {
             rustix::fs::syncfs(File::open(self.root.parent().unwrap_or(&self.root))?)?;
         }

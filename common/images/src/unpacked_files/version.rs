@@ -71,6 +71,16 @@ pub(super) fn is_inside(path: &Path) -> bool {
     path.starts_with(ROOT) && path.components().all(|part| matches!(part, Component::Normal(_)))
 }
 
+/// The time of the last edit in the checkout that a writable path came from; `None` = version 0.4 sent it.
+///
+/// # Errors
+/// When a layer is missing or invalid.
+pub fn last_modified(store: &BlobStore, manifest: &ImageManifest) -> io::Result<Option<i64>> {
+    let Some(layer) = manifest.layers.last() else { return Ok(None) };
+    let checkout = CheckoutDetails::read(&store.open(layer)?)?;
+    Ok(checkout.and_then(|checkout| checkout.times.into_iter().flatten().max()))
+}
+
 impl Entry {
     pub fn is_directory(&self) -> bool {
         self.kind == EntryKind::Directory

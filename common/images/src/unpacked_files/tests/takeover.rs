@@ -1,0 +1,52 @@
+//! Tests deployments from another checkout to a volume whose content came from a server.
+
+use super::*;
+
+fn taken_over(rules_file: &str, rules: &str, files: &str) -> Test {
+    let mut test = Test::new();
+    test.write(rules_file, rules);
+    test.origin = Some("server".to_owned());
+    test.deploy_only(files);
+    test.origin = None;
+    test
+}
+
+#[test]
+fn only_the_server_changes_an_ignored_mount_that_came_from_it() {
+    for rules in ["project", "project/*"] {
+        let mut test = taken_over(".gitignore", rules, "a.db=production");
+        for _ in 0..2 {
+            assert_eq!(test.deploy_only("a.db=developer b=1"), [""]);
+            assert_eq!(test.on_node(), "a.db=production");
+        }
+        test.origin = Some("server".to_owned());
+        assert_eq!((test.deploy_only("a.db=edited").len(), test.on_node().as_str()), (0, "a.db=edited"));
+    }
+}
+
+#[test]
+fn ignored_build_output_from_elsewhere_follows_every_checkout() {
+    let mut test = Test::new();
+    test.write(".gitignore", "project");
+    for (origin, files) in [(None, "a=1"), (Some("server"), "a=2"), (None, "a=3")] {
+        test.origin = origin.map(str::to_owned);
+        assert_eq!((test.deploy_only(files).len(), test.on_node().as_str()), (0, files));
+    }
+}
+
+#[test]
+fn the_first_other_checkout_keeps_what_only_the_server_had() {
+    let mut test = taken_over(".gitignore", "vendor", "a=1 old/a=1 up/a=1 vendor/a=1");
+    assert_eq!(test.deploy_only("a=2 old/a=1 vendor/a=2"), ["up"]);
+    assert_eq!(test.files("removed-files").into_values().collect::<String>(), "11");
+    test.deploy_only("a=3 vendor/a=3");
+    assert_eq!(test.on_node(), "a=3 up/a=1 vendor/a=3");
+    assert_eq!(test.files("removed-files").into_values().collect::<String>(), "111");
+}
+
+#[test]
+fn files_that_only_the_servers_repository_excludes_stay() {
+    let mut test = taken_over(".git/info/exclude", "*.jpg", "a=1 b.jpg=1");
+    test.remove(".git/info");
+    assert_eq!((test.deploy_only("a=2").len(), test.on_node().as_str()), (0, "a=2 b.jpg=1"));
+}
