@@ -7,6 +7,8 @@
 //!
 //! See `unpacked_files` in `skein-images` for what an update changes.
 
+mod shared_version;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
@@ -23,6 +25,7 @@ use skein_common::{
 };
 use skein_images::{
     ProjectCopy, SINGLE_FILE, UnpackedVersion, VOLUME_RECORD, expire_removed_files, has_written_files,
+    last_modified,
 };
 use skein_os::clock::now;
 use tokio::{
@@ -31,6 +34,7 @@ use tokio::{
     time::sleep,
 };
 
+use self::shared_version::{VolumeUser, versions_of_others};
 use crate::{
     host::selinux,
     images::puller::ImagePuller,
@@ -77,6 +81,22 @@ fn mounts(assignment: &Assignment) -> impl Iterator<Item = (&Mount, String, &Str
     })
 }
 
+/// See [`versions_of_others`].
+fn shared_versions<'a>(
+    assignment: &'a Assignment,
+    mount: &Mount,
+    all: &'a [Arc<Assignment>],
+) -> BTreeSet<&'a str> {
+    let user = |one: &'a Assignment| {
+        let same =
+            one.container.mounts.iter().find(|own| own.source == mount.source && own.is_node_local())?;
+        let reference = same.options.files.as_deref()?;
+        Some(VolumeUser { service: one.service, generation: one.generation, desired: one.desired, reference })
+    };
+    let users: Vec<_> = all.iter().filter_map(|one| user(one)).collect();
+    user(assignment).map(|own| versions_of_others(own, &users)).unwrap_or_default()
+}
+
 impl ProjectFiles {
     pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>, owner: Owner, puller: ImagePuller) -> Self {
         tokio::spawn(expire(Arc::downgrade(&runtime), owner));
@@ -118,7 +138,7 @@ impl ProjectFiles {
         &self,
         assignment: &Assignment,
         others: &[Arc<Assignment>],
-        ContainerConfig { identity, container, .. }: &mut ContainerConfig,
+        ContainerConfig { identity, container, files, .. }: &mut ContainerConfig,
     ) -> Result<(), RuntimeError> {
         let mut conflicts = BTreeMap::new();
         for (mount, name, reference) in mounts(assignment) {
@@ -126,8 +146,21 @@ impl ProjectFiles {
             let unpacked = async {
                 let copy = self.locate(mount, &name, identity).await?;
                 self.move_into_volume(&copy, &name, others).await?;
-                let version = self.unpack(copy.clone(), reference, identity.attempt > 1).await?;
-                task::spawn_blocking(move || io::Result::Ok((copy.bind_source()?, copy, version))).await?
+                let is_restart = identity.attempt > 1;
+                let in_use =
+                    if is_restart { BTreeSet::new() } else { shared_versions(assignment, mount, others) };
+                let reference = self.choose_version(&copy, reference, &in_use).await?;
+                let version = self.unpack(copy.clone(), &reference, is_restart).await?;
+                let targets = assignment.container.mounts.iter().map(|one| &one.target);
+                let mount_points: Vec<_> = targets
+                    .chain(files.iter().map(|one| &one.target))
+                    .filter_map(|target| Some(Path::new(target).strip_prefix(&mount.target).ok()?.to_owned()))
+                    .collect();
+                task::spawn_blocking(move || {
+                    copy.add_mount_points(&mount_points)?;
+                    io::Result::Ok((copy.bind_source()?, copy, version))
+                })
+                .await?
             };
             let (source, copy, version) = unpacked.await.map_err(|error| {
                 RuntimeError::MissingFile(format!("failed to get the files for {}: {error}", mount.target))
@@ -142,6 +175,34 @@ impl ProjectFiles {
             container.labels.insert(PROJECT_FILES_LABEL.to_owned(), serde_json::json!(conflicts).to_string());
         }
         Ok(())
+    }
+
+    /// Returns `wanted`, unless the copy has a later version that is `in_use` by another service.
+    async fn choose_version(
+        &self,
+        copy: &ProjectCopy,
+        wanted: &str,
+        in_use: &BTreeSet<&str>,
+    ) -> io::Result<String> {
+        if !in_use.is_empty() {
+            let copy = copy.clone();
+            if let Some(UnpackedVersion { reference, .. }) =
+                task::spawn_blocking(move || copy.version()).await??
+                && in_use.contains(reference.as_str())
+                && self.last_modified(wanted).await? < self.last_modified(&reference).await?
+            {
+                return Ok(reference);
+            }
+        }
+        Ok(wanted.to_owned())
+    }
+
+    async fn last_modified(&self, reference: &str) -> io::Result<Option<i64>> {
+        if reference.is_empty() {
+            return Ok(None);
+        }
+        let manifest = self.puller.fetch(reference).await.map_err(io::Error::other)?;
+        self.puller.with_store(move |store| last_modified(store, &manifest)).await
     }
 
     /// Creates the mount's volume if it is missing.
