@@ -1,5 +1,8 @@
 //! Gives the cluster what a project has only on this computer: its images, files and directories.
 
+mod local_node;
+mod path_checks;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -19,6 +22,7 @@ use skein_output::text::{bytes, printable};
 use skein_proto::v1::Service;
 use tokio::task;
 
+pub use self::path_checks::check_paths;
 use crate::{
     app::App,
     failure::Failure,
@@ -132,12 +136,17 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
         return Ok(());
     }
     let deployed = deployed_volumes(app, stack).await?;
-    if stack.paths.iter().any(|path| path.holds_data && !path.is_directory) {
-        let mut nodes = app.api.nodes().await?.into_iter().filter_map(|node| node.description);
-        if nodes.any(|node| node.agent_version.starts_with("0.4.")) {
-            stack.keep_files_outside_volumes(&deployed);
-        }
+    let nodes =
+        if stack.paths.iter().any(|path| path.holds_data) { app.api.nodes().await? } else { Vec::new() };
+    if nodes
+        .iter()
+        .filter_map(|node| node.description.as_ref())
+        .any(|node| node.agent_version.starts_with("0.4."))
+    {
+        stack.keep_files_outside_volumes(&deployed);
     }
+    let node =
+        local_node::find(&nodes).and_then(|node| node.description.as_ref()).map(|node| node.name.as_str());
     for path in stack.paths.clone().into_iter().filter(|path| path.reference.is_none()) {
         if deployed.contains(&path.name) {
             check_mount_point(stack, &path)?;
@@ -147,21 +156,22 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
             continue;
         }
         let reference =
-            Box::pin(settle_path(app, stack, &path, deployed.contains(&path.name), sends)).await?;
+            Box::pin(settle_path(app, stack, &path, node, deployed.contains(&path.name), sends)).await?;
         stack.set_files(&path.name, &reference);
     }
     Ok(())
 }
 
-/// Returns the reference of the path's content.
+/// Returns the reference of the path's content. `node` is this computer's name in the cluster.
 async fn settle_path(
     app: &App,
     stack: &Stack,
     path: &ProjectPath,
+    node: Option<&str>,
     is_deployed: bool,
     sends: bool,
 ) -> Result<String, Failure> {
-    let (writable, mut reads_all) = (writable(app, stack, path, is_deployed), false);
+    let (writable, mut reads_all) = (writable(app, stack, path, node, is_deployed), false);
     loop {
         let packed = pack(app, path, writable.clone(), reads_all).await.map_err(|error| {
             let next = next_step(&error, path, writer(stack, path), is_deployed);
@@ -219,9 +229,17 @@ async fn pack(
     task::spawn_blocking(pack).await?
 }
 
-fn writable(app: &App, stack: &Stack, path: &ProjectPath, is_deployed: bool) -> Option<WritableMount> {
+fn writable(
+    app: &App,
+    stack: &Stack,
+    path: &ProjectPath,
+    node: Option<&str>,
+    is_deployed: bool,
+) -> Option<WritableMount> {
     let writer = writer(stack, path);
-    let mut writable = path.holds_data.then(|| WritableMount { project: path.project.clone(), owner: None });
+    let origin = node.and_then(|node| Some(format!("{node}:{}", path.local.canonicalize().ok()?.display())));
+    let mut writable =
+        path.holds_data.then(|| WritableMount { project: path.project.clone(), owner: None, origin });
     if let Some((mount, (service, own))) = writable.as_mut().zip(writer).filter(|_| HIDES_OWNERS) {
         mount.owner = numeric_owner(&service.spec.container.user);
         if mount.owner.is_none() && !is_deployed {

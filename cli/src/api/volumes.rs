@@ -15,6 +15,19 @@ impl ApiClient {
         call!(self, RetrySafety::Resumable, volumes.list_volumes(v1::ListVolumesRequest {}))
     }
 
+    /// Returns nothing if the node does not respond.
+    pub async fn survey_node(
+        &self,
+        node_id: &str,
+        sources: Vec<String>,
+    ) -> Result<Vec<v1::FoundStorage>, Failure> {
+        let queries = sources.into_iter().map(|source| v1::StorageQuery { source, ..Default::default() });
+        let request =
+            v1::SurveyStorageRequest { queries: queries.collect(), node_ids: vec![node_id.to_owned()] };
+        let response = call!(self, RetrySafety::Resumable, volumes.survey_storage(request))?;
+        Ok(response.nodes.into_iter().flat_map(|node| node.found).collect())
+    }
+
     pub async fn remove_volume(&self, node: &str, name: &str) -> Result<(), Failure> {
         let request = v1::RemoveVolumeRequest { node: node.to_owned(), name: name.to_owned() };
         call!(self, RetrySafety::WhenNotDone, volumes.remove_volume(request)).map(drop)

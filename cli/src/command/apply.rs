@@ -76,6 +76,8 @@ pub async fn deploy(
     let mut stack =
         Box::pin(compose_files::read_in_deployed_dialect(app, files, stack, &options.profiles)).await?;
     let known = adapt(app, &mut stack).await?;
+    Box::pin(transfer::check_paths(app, &stack, &known, options.prune, options.accept_storage_change))
+        .await?;
     if options.dry_run {
         Box::pin(transfer::preview_files(app, &mut stack)).await?;
     } else {
@@ -97,6 +99,7 @@ pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, 
     }
     let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let deployed = images::deployed_specs(&known);
+    stack.check_private_ports(&deployed).map_err(Failure::File)?;
     stack.keep_restarts(&deployed);
     if !known.is_empty() && stack.services.iter().any(|one| !one.spec.balance.loopback_ports.is_empty()) {
         let has_history = match app.api.deployments(&stack.name).await {

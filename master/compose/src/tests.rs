@@ -9,6 +9,7 @@ mod errors;
 mod images;
 mod multiple_files;
 mod networks;
+mod overlapping_paths;
 mod projects;
 mod route_rules;
 mod routes;

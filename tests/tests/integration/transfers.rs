@@ -80,3 +80,22 @@ async fn cached_files_are_sent_to_a_cluster_that_lacks_them() -> Result<()> {
     }
     cluster.stop().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_written_data_must_be_confirmed_once() -> Result<()> {
+    let (cluster, directory) = (InProcessCluster::start(1, 1).await?, tempfile::tempdir()?);
+    let directory = directory.path();
+    fs::create_dir_all(directory.join("data/media"))?;
+    fs::write(
+        directory.join("compose.yaml"),
+        "services: { app: { image: 'a:1', volumes: ['./data:/data'] }, \
+         proxy: { image: 'a:1', volumes: ['./data/media:/media:ro'] } }",
+    )?;
+    let rejection = compose(&cluster, directory, "create").await.unwrap_err().to_string();
+    ensure!(rejection.contains("./data/media is a separate copy"), "{rejection}");
+    for line in ["create --accept-storage-change", "create"] {
+        let output = compose(&cluster, directory, line).await?;
+        ensure!(output.contains("warning: the mount of ./data/media"), "{output}");
+    }
+    cluster.stop().await
+}

@@ -163,6 +163,8 @@ pub async fn prepare(
     dry_run: bool,
 ) -> Result<Vec<Service>, Failure> {
     let known = apply::adapt(app, stack).await?;
+    Box::pin(transfer::check_paths(app, stack, &known, args.remove_orphans, args.accept_storage_change))
+        .await?;
     let is_recovery = app.api.status().await?.recovery_open;
     let build = match args {
         DeployArgs { build: true, .. } => BuildWhen::Always,

@@ -3,7 +3,8 @@
 //! A file or directory that any service can write to, even in an inactive profile, is a volume. Everything else is a
 //! copy that the agent stores.
 //!
-//! Invariant: services that mount the same directory, or a directory around it, see the same data.
+//! Invariant: services that mount the same directory, or a directory around it, see the same data. Only a writable
+//! directory is shared with the mounts around it; see [`ProjectPath::copied_from`] for the other paths.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,15 +15,15 @@ use std::{
 use serde_json::{Value as Json, json};
 use skein_common::{
     image::name_component,
-    service::{Mount, MountKind, MountOptions},
+    service::{Mount, MountKind, MountOptions, ServiceSpec},
 };
 
 use crate::{
     Stack, StackService,
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
-    names::{MAX_PATH_NAME, shorten, volume_name},
+    names::{MAX_PATH_NAME, path_key, shorten, volume_name},
     service::{environment::FileContext, volumes},
-    yaml::YamlNode,
+    yaml::{YamlNode, YamlValue},
 };
 
 /// The top-level key with which an exported file lists the files that the cluster already has.
@@ -43,6 +44,10 @@ pub struct ProjectPath {
     pub holds_data: bool,
     /// The directories inside it that are volumes of their own.
     pub mount_points: Vec<PathBuf>,
+    /// The key of a directory through which a service writes to another copy of this path.
+    pub copied_from: Option<String>,
+    /// A service mounts it by its absolute path.
+    pub is_absolute: bool,
     /// `None` until it is sent; empty if the project does not have it.
     pub reference: Option<String>,
 }
@@ -51,6 +56,19 @@ impl ProjectPath {
     /// The name under which it is pushed.
     pub fn image_name(&self) -> String {
         format!("project-files/{}", shorten(name_component(&self.name), MAX_PATH_NAME))
+    }
+
+    /// Whether a deployed service, which does not mount this path's volume, has a copy of the path.
+    pub fn has_copy_in(&self, spec: &ServiceSpec) -> bool {
+        let around = Path::new(&self.key).ancestors().filter_map(Path::to_str);
+        let names: Vec<_> = around
+            .take(if self.is_directory { usize::MAX } else { 1 })
+            .map(|key| volume_name(spec.stack(), if key == "." { "./" } else { key }))
+            .collect();
+        spec.container
+            .mounts
+            .iter()
+            .any(|mount| mount.options.files.is_some() && names.contains(&mount.source))
     }
 }
 
@@ -64,7 +82,8 @@ pub fn settle(
     report: &mut DiagnosticReport,
 ) -> Vec<ProjectPath> {
     let mut found = BTreeMap::new();
-    for key in other_volumes(inactive, root, files) {
+    let inactive = inactive_mounts(inactive, files);
+    for key in other_volumes(&inactive, root) {
         let (path, exists) = inspect(stack, &key, root, files);
         found.insert(key, (ProjectPath { holds_data: true, ..path }, exists));
     }
@@ -76,6 +95,7 @@ pub fn settle(
                 .or_insert_with(|| inspect(stack, &mount.source, root, files));
             // An export states which files are volumes.
             path.holds_data |= !mount.read_only && (path.is_directory || path.reference.is_none());
+            path.is_absolute |= has_absolute_source(root, &service.key, &path.key, files.folder);
             let origin = service.origins.find(&format!("spec.container.mounts[{position}]"));
             if let Some(origin) = origin.filter(|origin| !*exists && origin.path.ends_with(']')) {
                 let (at, local) = (origin.at, path.local.display());
@@ -97,6 +117,10 @@ pub fn settle(
         found.values().filter(|path| path.holds_data && path.is_directory).cloned().collect();
     for path in found.values_mut() {
         path.mount_points = inside(path, &volumes).map(|(_, relative)| relative.to_owned()).collect();
+        if !(path.holds_data && path.is_directory) {
+            let mut all = services.iter().map(|one| &one.spec.container.mounts).chain(&inactive);
+            path.copied_from = all.find_map(|mounts| writable_around(path, mounts, &volumes));
+        }
     }
     for service in services.iter_mut() {
         let mounts = &mut service.spec.container.mounts;
@@ -119,21 +143,40 @@ pub fn settle(
     found.into_values().filter(|path| mounts().any(|mount| mount.source == path.name)).collect()
 }
 
-/// The keys of the paths that are volumes even if no active service writes to them.
-fn other_volumes(
-    inactive: &BTreeMap<String, YamlNode>,
-    root: &YamlNode,
-    files: &FileContext<'_>,
-) -> Vec<String> {
+fn has_absolute_source(root: &YamlNode, service: &str, key: &str, folder: &Path) -> bool {
+    let written = root.get("services").and_then(|all| all.get(service)?.get("volumes"));
+    let Some(YamlValue::List(items)) = written.map(|node| &node.value) else { return false };
+    let mut sources =
+        items.iter().filter_map(|item| item.get("source").unwrap_or(item).as_str()?.split(':').next());
+    sources.any(|source| source.starts_with('/') && path_key(source, folder).is_some_and(|own| own == key))
+}
+
+/// The key of the directory through which a container with these mounts can write to `path`.
+fn writable_around(path: &ProjectPath, mounts: &[Mount], volumes: &[ProjectPath]) -> Option<String> {
+    let mut writable = mounts.iter().filter(|mount| mount.kind == MountKind::Files && !mount.read_only);
+    writable.find_map(|mount| {
+        let outer = volumes.iter().find(|volume| volume.key == mount.source && volume.local != path.local)?;
+        let target = Path::new(&mount.target).join(path.local.strip_prefix(&outer.local).ok()?);
+        let nearest = target.ancestors().find(|one| mounts.iter().any(|own| Path::new(&own.target) == *one));
+        (nearest == Some(Path::new(&mount.target))).then(|| outer.key.clone())
+    })
+}
+
+/// The mounts of each service whose profiles are not active.
+fn inactive_mounts(inactive: &BTreeMap<String, YamlNode>, files: &FileContext<'_>) -> Vec<Vec<Mount>> {
     // The errors of a service are reported once it is active.
     let (origins, report) = (&mut FieldOrigins::default(), &mut DiagnosticReport::default());
     let sections = inactive.values().filter_map(|service| service.field("").map());
-    let mounts =
-        sections.flat_map(|section| volumes::mounts(&section, &BTreeMap::new(), files, origins, report));
-    let written = mounts.filter(|mount| mount.kind == MountKind::Files && !mount.read_only);
+    sections.map(|section| volumes::mounts(&section, &BTreeMap::new(), files, origins, report)).collect()
+}
+
+/// The keys of the paths that are volumes even if no active service writes to them.
+fn other_volumes(inactive: &[Vec<Mount>], root: &YamlNode) -> Vec<String> {
+    let written =
+        inactive.iter().flatten().filter(|mount| mount.kind == MountKind::Files && !mount.read_only);
     let exported = root.get(EXPORTED).into_iter().flat_map(YamlNode::entries);
     let exported = exported.filter(|path| path.value.flag("volume") == Some(true));
-    written.map(|mount| mount.source).chain(exported.map(|path| path.key.clone())).collect()
+    written.map(|mount| mount.source.clone()).chain(exported.map(|path| path.key.clone())).collect()
 }
 
 /// Also returns whether the path exists.
@@ -159,6 +202,8 @@ fn inspect(stack: &str, key: &str, root: &YamlNode, files: &FileContext<'_>) -> 
             is_directory,
             holds_data: false,
             mount_points: Vec::new(),
+            copied_from: None,
+            is_absolute: false,
             reference,
         },
         exists,

@@ -132,9 +132,8 @@ fn add_definition(
         let current = state.service_by_name(&spec.name).filter(|one| !one.deleting);
         let current = current.map(|one| state.declared_spec(one, one.generation));
         service.spec = Some((&definition(spec)).into());
-        service.has_drifted = current
-            .as_ref()
-            .map_or(spec.job.ttl_after_finished.is_none(), |one| !is_same_definition(one, spec));
+        let may_expire = spec.job.ttl_after_finished.is_some() && spec.schedule.is_none();
+        service.has_drifted = current.as_ref().map_or(!may_expire, |one| !is_same_definition(one, spec));
         service.current_spec = current.filter(|_| service.has_drifted).map(|one| (&definition(&one)).into());
     }
     let known: BTreeSet<_> = recorded.services.iter().map(|one| &one.spec.name).collect();
@@ -181,9 +180,11 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
         let paths: Vec<_> = paths.map(|path| path.trim_end_matches('/').to_owned()).collect();
         format!(
             "{} keeps its own version of {}, which may be data, so the project's changes to it were not merged. List data \
-             in .gitignore; replace a source file with skein cp, then restart the service",
+             in .gitignore, and mount build output with :ro. To update a source file, empty it in the container, then restart \
+             the service. To discard all of the cluster's copy, remove the service, then run skein volume rm {}",
             state.instance_name(one),
-            paths.join(", ")
+            paths.join(", "),
+            volume.name
         )
     });
     warned.filter_map(describe).chain(conflicts).collect()

@@ -1,0 +1,194 @@
+//! Rejects a deployment that would split a project's path into copies, where Docker Compose has one directory.
+//!
+//! Invariant: a mount that the cluster already has is never rejected. The checks run before any path is sent.
+
+use skein_common::{
+    image::with_tag,
+    service::{FOREIGN_WRITERS_LABEL, ServiceSpec},
+};
+use skein_compose::{ProjectPath, Stack};
+use skein_images::{PathRole, role_of_path};
+use skein_output::{service::is_run, text::printable};
+use skein_proto::v1::{FoundStorage, Service};
+use tonic::Code;
+
+use super::{local_node, writer};
+use crate::{app::App, failure::Failure, images::spec_of};
+
+/// `known` has the stack's deployed services. `prunes` and `accepts_change` are the flags of the deployment.
+pub async fn check_paths(
+    app: &App,
+    stack: &Stack,
+    known: &[Service],
+    prunes: bool,
+    accepts_change: bool,
+) -> Result<(), Failure> {
+    let deployed: Vec<_> =
+        known.iter().filter(|one| !is_run(one) && !one.deleting).filter_map(spec_of).collect();
+    let mounts = || deployed.iter().flat_map(|spec| &spec.container.mounts);
+    let (mut warnings, mut problems, mut new_volumes) = (Vec::new(), Vec::new(), Vec::new());
+    for path in stack.paths.iter().filter(|path| path.reference.is_none()) {
+        if let Some(outer) = &path.copied_from {
+            let is_known =
+                mounts().any(|mount| mount.source == path.name) || was_sent(app, stack, path).await?;
+            let role = role_of_path(&path.project, &path.local).unwrap_or(PathRole::Data);
+            // Without Git, only a mount of the whole project suggests source files.
+            let is_source = role == PathRole::Source || (role == PathRole::Unknown && outer == "./");
+            match (is_source, is_known) {
+                (true, true) => {}
+                (false, false) => problems.push(separate_copy(path, outer)),
+                _ => warnings.push(separate_copy(path, outer)),
+            }
+        }
+        if path.holds_data && !mounts().any(|mount| mount.source == path.name && mount.is_node_local()) {
+            problems.extend(omitted_user(stack, path, &deployed, prunes));
+            warnings.extend(deliberate_location(path));
+            new_volumes.push(path);
+        }
+    }
+    Box::pin(check_no_local_writer(app, stack, new_volumes)).await?;
+    if !(problems.is_empty() || accepts_change) {
+        let lines: Vec<_> = problems.iter().map(|problem| printable(problem)).collect();
+        return Err(Failure::Failed(format!(
+            "{}\nnext: correct this, or add --accept-storage-change if no service needs those writes",
+            lines.join(";\n")
+        )));
+    }
+    for warning in warnings.iter().chain(&problems) {
+        app.terminal.print_stderr(&printable(&format!("warning: {warning}")));
+    }
+    Ok(())
+}
+
+/// The cluster keeps the files of a project for some time after `down`.
+async fn was_sent(app: &App, stack: &Stack, path: &ProjectPath) -> Result<bool, Failure> {
+    let name = with_tag(&path.image_name());
+    Ok(app.api.images(Some(&stack.name)).await?.iter().any(|image| image.name == name))
+}
+
+fn separate_copy(path: &ProjectPath, outer: &str) -> String {
+    let (key, other) = (&path.key, if path.is_directory { ", or remove :ro" } else { "" });
+    format!(
+        "the mount of {key} is a separate copy, which lacks what containers write there through {outer}: to share \
+         it, mount {outer} instead{other}"
+    )
+}
+
+/// Finds a service that would keep its own copy of a path that gets its first writer.
+fn omitted_user(stack: &Stack, path: &ProjectPath, deployed: &[ServiceSpec], prunes: bool) -> Option<String> {
+    let (service, _) = writer(stack, path)?;
+    let omitted = deployed.iter().filter(|spec| stack.services.iter().all(|own| own.spec.name != spec.name));
+    let kept = stack.kept_names();
+    let other =
+        omitted.filter(|spec| !prunes || kept.contains(&spec.name)).find(|spec| path.has_copy_in(spec))?;
+    Some(format!(
+        "{} has its own copy of {}, which would lack what {} writes there: deploy it too, with the same Compose files",
+        other.name, path.key, service.key
+    ))
+}
+
+/// The user may expect containers to write to such a path itself.
+fn deliberate_location(path: &ProjectPath) -> Option<String> {
+    let physical = path.local.canonicalize().ok();
+    let is_link = physical
+        .as_ref()
+        .is_some_and(|own| path.project.canonicalize().is_ok_and(|top| !own.starts_with(top)));
+    (path.is_absolute || is_link || !path.key.starts_with("./")).then(|| {
+        format!(
+            "containers use the volume {} instead of {}, which stays as it is; to mount a path on the node, set \
+             x-skein.send_files: false",
+            path.name,
+            physical.as_ref().unwrap_or(&path.local).display()
+        )
+    })
+}
+
+/// The masters find the original containers by the project's name, but only this computer knows the local paths.
+async fn check_no_local_writer(
+    app: &App,
+    stack: &Stack,
+    mut paths: Vec<&ProjectPath>,
+) -> Result<(), Failure> {
+    let exclusive = || stack.services.iter().flat_map(|one| one.spec.exclusive_mounts());
+    paths.retain(|path| path.local.exists() && exclusive().any(|mount| mount.source == path.name));
+    let nodes = if paths.is_empty() { Vec::new() } else { app.api.nodes().await? };
+    let Some(node) = local_node::find(&nodes) else { return Ok(()) };
+    let sources =
+        paths.iter().flat_map(|path| [path.local.display().to_string(), path.name.clone()]).collect();
+    let found = match app.api.survey_node(&node.id, sources).await {
+        Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
+            Vec::new()
+        }
+        found => found?,
+    };
+    paths.iter().find_map(|path| local_writer(path, &found)).map_or(Ok(()), |text| Err(Failure::Failed(text)))
+}
+
+fn local_writer(path: &ProjectPath, found: &[FoundStorage]) -> Option<String> {
+    let is_first_use = !found.iter().any(|one| one.source == path.name && one.exists);
+    let local = found.iter().find(|one| is_first_use && path.local.as_os_str() == one.source.as_str())?;
+    Some(format!(
+        "container {} does not belong to the cluster, and can write to {} during and after its copy\nnext: run docker \
+         compose down, or stop and remove the container; if it writes nothing there, add {FOREIGN_WRITERS_LABEL}=true \
+         to deploy.labels",
+        printable(local.foreign_writers.first()?),
+        path.key
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, io, path::Path};
+
+    use skein_compose::{
+        ComposeInput, ComposeSource,
+        project::{self, ProjectOptions},
+    };
+
+    use super::*;
+
+    fn project(service: &str, mount: &str) -> Stack {
+        let text = format!("services: {{ {service}: {{ image: a, volumes: ['{mount}'] }} }}");
+        let input = ComposeInput {
+            files: &[ComposeSource { name: "compose.yaml".to_owned(), text }],
+            folder: Path::new("/srv/shop"),
+            stack: None,
+            environment: &BTreeMap::new(),
+            read_file: &|_| Err(io::ErrorKind::NotFound.into()),
+        };
+        project::read(&input, &ProjectOptions::default()).unwrap()
+    }
+
+    #[test]
+    fn a_first_writer_needs_the_other_users_of_its_path() {
+        let stack = project("renew", "./certs:/c");
+        for (other, prunes, is_rejected) in
+            [("proxy", false, true), ("proxy", true, false), ("renew", false, false)]
+        {
+            let deployed = [project(other, "./certs:/c:ro").services.remove(0).spec];
+            assert_eq!(omitted_user(&stack, &stack.paths[0], &deployed, prunes).is_some(), is_rejected);
+        }
+    }
+
+    #[test]
+    fn a_path_outside_the_project_or_an_absolute_one_gets_a_warning() {
+        let warns = |mount| deliberate_location(&project("a", mount).paths[0]).is_some();
+        assert_eq!(["./data:/d", "../common:/d", "/srv/shop/data:/d"].map(warns), [false, true, true]);
+    }
+
+    #[test]
+    fn a_directory_is_not_copied_while_another_container_can_write_to_it() {
+        let path = project("db", "./data:/d").paths.remove(0);
+        for exists in [false, true] {
+            let found = [
+                FoundStorage {
+                    source: "/srv/shop/data".to_owned(),
+                    foreign_writers: vec!["prod-db-1".to_owned()],
+                    ..Default::default()
+                },
+                FoundStorage { source: path.name.clone(), exists, ..Default::default() },
+            ];
+            assert_eq!(local_writer(&path, &found).is_none(), exists);
+        }
+    }
+}
