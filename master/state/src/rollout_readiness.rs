@@ -14,7 +14,11 @@ use skein_common::{
     service::{Protocol, ServiceSpec, UpdatePolicy, rollout::RolloutPhase},
 };
 
-use crate::{ClusterState, feature_level::FeatureLevel, state::Service};
+use crate::{
+    ClusterState,
+    feature_level::FeatureLevel,
+    state::{Service, completions::may_be_one_shot},
+};
 
 /// How long a process without a check must run to show that it does not crash at startup.
 pub const STARTUP_PERIOD: Duration = Duration::from_secs(1);
@@ -86,7 +90,7 @@ pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
         && (!service.is_stopped() || service.spec.replicas() == Some(1))
         && service.lifecycle.failed.is_empty()
         && new.all(|one| {
-            one.has_completed()
+            one.has_completed() && may_be_one_shot(&service.spec)
                 || state.is_serving(one)
                     && one.ready_since.is_some_and(|since| since + period <= state.time())
         })

@@ -1,7 +1,7 @@
 //! Decides whether a rollout succeeds or fails: canaries, failed instances, the progress deadline, and completion.
 //!
 //! A failure is an instance of the new generation that has failed, could not start or has been restarted since the
-//! rollout started or was last resumed. Failures are counted per slot, not per instance.
+//! rollout started or was last resumed. So is a server that has exited with 0. Failures are counted per slot.
 //!
 //! Invariant: the outcome is a pure function of state and time. Each outcome is emitted once, because `apply` stores
 //! it.
@@ -12,13 +12,14 @@ use skein_common::{
     Timestamp,
     instance::{Instance, InstancePhase},
     service::{
-        FailureAction, HealthTest, UpdatePolicy,
+        FailureAction, HealthTest, RestartCondition, ServiceSpec, UpdatePolicy,
         rollout::{Rollout, RolloutPhase},
     },
 };
 use skein_master_state::{
     command::{RolloutStep, RolloutVerdict},
     rollout_readiness,
+    state::{Service, completions::may_be_one_shot},
 };
 
 use super::{draft::PlanDraft, rollout_survey::RolloutSurvey, slots::ServiceSlots};
@@ -118,8 +119,9 @@ fn verdict(
         return None;
     }
     // Slots that are updated later would get a version that no user has approved yet.
-    let follow_later = survey.away + survey.stranded;
-    if survey.updated >= survey.total && !(canaries && follow_later > 0) {
+    let more_follow =
+        survey.away + survey.stranded > 0 || (!policy.auto_promote && may_grow(slots.service, rollout));
+    if survey.updated >= survey.total && !(canaries && more_follow) {
         return Some((RolloutVerdict::Complete, String::new()));
     }
     match rollout.phase {
@@ -133,6 +135,13 @@ fn verdict(
             Some((RolloutVerdict::CanariesReady, ready))
         }
     }
+}
+
+/// Whether a service that has only canaries may get more instances: it is autoscaled, or was changed during the rollout.
+fn may_grow(service: &Service, rollout: &Rollout) -> bool {
+    rollout.phase == RolloutPhase::AwaitingPromotion
+        || service.autoscale.is_some()
+        || service.updated_at > rollout.started_at
 }
 
 fn failed(policy: &UpdatePolicy, rollout: &Rollout, reason: String) -> Option<(RolloutVerdict, String)> {
@@ -151,9 +160,10 @@ fn too_many_failures(
     survey: &RolloutSurvey,
     rollout: &Rollout,
 ) -> Option<String> {
-    let mut failures = slots
-        .all()
-        .filter_map(|(_, records)| records.iter().rev().find_map(|record| failure(record, rollout)));
+    let mut failures = slots.all().filter_map(|(_, records)| {
+        let spec = &slots.service.spec;
+        records.iter().rev().find_map(|one| failure(one, rollout).or_else(|| clean_exit(one, spec, rollout)))
+    });
     let first = failures.next()?;
     let count = 1 + failures.count();
     let all = (survey.total + survey.stranded).max(1);
@@ -179,6 +189,17 @@ fn failure(instance: &Instance, rollout: &Rollout) -> Option<String> {
         (message, _) => format!(": {message}"),
     };
     concerns.then(|| format!("slot {} {what}{cause}", instance.slot))
+}
+
+/// A server that exits with 0 and is not restarted serves as little as one that crashes.
+fn clean_exit(instance: &Instance, spec: &ServiceSpec, rollout: &Rollout) -> Option<String> {
+    let has_exited = instance.has_completed()
+        && instance.generation == rollout.generation
+        && instance.modified_revision > rollout.since
+        && !instance.lost;
+    (has_exited && spec.restart.condition != RestartCondition::Any && !may_be_one_shot(spec)).then(|| {
+        format!("slot {} exited with code 0, although it publishes a port or a route", instance.slot)
+    })
 }
 
 /// Whether all instances of the new spec have been Ready for the monitoring time.

@@ -1,6 +1,9 @@
 //! Tests what follows `up -d`, which returns while the masters still monitor its rollouts.
 
-use skein_common::service::rollout::{RolloutControl, RolloutPhase};
+use skein_common::service::{
+    RestartCondition,
+    rollout::{RolloutControl, RolloutPhase},
+};
 
 use super::*;
 
@@ -67,6 +70,40 @@ fn a_crash_in_the_rest_of_the_monitoring_withdraws_the_success() {
     assert_eq!(test.target(), 2);
     test.crash("web");
     assert_eq!((test.outcomes()[1], test.target()), (Failed, 1));
+}
+
+#[test]
+fn a_withdrawn_version_leaves_the_deployments_that_omitted_it() {
+    let mut test = Test::updated(up("v2", "v1"), 2);
+    let mut worker = DeployStack { prune: false, ..up("v2", "v2") };
+    worker.services.remove(0);
+    test.deploy(worker).unwrap();
+    let recorded = |test: &Test| test.latest().services[1].spec.container.image.clone();
+    assert_eq!(recorded(&test), "v2");
+    test.crash("web");
+    assert_eq!(recorded(&test), "v1");
+}
+
+#[test]
+fn up_does_not_resume_a_server_that_exits_with_zero() {
+    let server = |image| {
+        let mut deploy = up(image, "v1");
+        let web = ServiceSpec::clone(&deploy.services[0]);
+        let mut web = publishing(web, 80, PortPublishing::Ingress { port: Some(8080) });
+        (web.mode, web.restart.condition) =
+            (ServiceMode::Replicated { replicas: 3 }, RestartCondition::OnFailure);
+        deploy.services[0] = Arc::new(web);
+        deploy
+    };
+    let mut test = Test::deployed(server("v1"));
+    test.deploy(server("v2")).unwrap();
+    test.run(1);
+    let live = test.cluster.live(test.service("web").id);
+    let new = live.iter().find(|one| test.cluster.state.is_current(one)).unwrap().id;
+    test.cluster.report_exit(new, InstancePhase::Stopped, Some(0), "");
+    test.run(60);
+    assert_eq!((test.finish(server("v2")), test.phase("web")), (Failed, RolloutPhase::Paused));
+    assert_eq!(test.running(), ["web=v1", "web=v1", "worker=v1"]);
 }
 
 #[test]

@@ -250,7 +250,11 @@ fn canaries_wait_for_promotion() {
     let service = updated(&mut cluster, rolling(4, update));
     roll(&mut cluster, service);
     assert_eq!(rollout(&cluster, service).phase, RolloutPhase::AwaitingPromotion);
-    assert_eq!((ready(&cluster, service), current(&cluster, service)), (4, 1));
+    for replicas in [4, 1, 4] {
+        cluster.scale(service, replicas);
+        roll(&mut cluster, service);
+        assert_eq!((ready(&cluster, service), current(&cluster, service)), (replicas as usize, 1));
+    }
     control(&mut cluster, service, RolloutControl::Promote);
     roll(&mut cluster, service);
     assert_eq!(rollout(&cluster, service).phase, RolloutPhase::Completed);
