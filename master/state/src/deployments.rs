@@ -232,16 +232,17 @@ impl Deployment {
         self.result.outcome == DeploymentOutcome::Succeeded && self.rolled_back_by.is_none()
     }
 
-    /// Whether both describe the same stack.
+    /// Whether it left some services of the stack alone.
     #[must_use]
-    pub fn has_same_services(&self, other: &Self) -> bool {
-        let sorted = |deployment: &Self| {
-            let mut specs: Vec<_> = deployment.services.iter().map(|one| one.spec.clone()).collect();
-            specs.sort_by(|one, next| one.name.cmp(&next.name));
-            specs
-        };
-        self.services.len() == other.services.len()
-            && sorted(self).iter().zip(sorted(other)).all(|(own, other)| is_same_definition(own, &other))
+    pub fn is_partial(&self) -> bool {
+        self.services.iter().any(|service| service.change == ServiceChange::Omitted)
+    }
+
+    /// Whether it is in progress, and changes only services that a rollback leaves alone.
+    #[must_use]
+    pub fn outlives_rollback(&self, is_kept: impl Fn(&String) -> bool) -> bool {
+        let changed = || self.declared().filter(|one| one.change != ServiceChange::Unchanged);
+        self.is_in_progress() && changed().next().is_some() && changed().all(|one| is_kept(&one.spec.name))
     }
 }
 

@@ -83,7 +83,9 @@ pub struct HistoryArgs {
 pub async fn rollback(app: &App, args: &RollbackArgs) -> Result<(), Failure> {
     let service =
         app.api.control_rollout(&args.service, RolloutControl::Undo, args.to.unwrap_or_default()).await?;
-    let target = args.to.map(|generation| format!(" to generation {generation}")).unwrap_or_default();
+    let restored = service.current_generations.iter().copied().filter(|old| *old < service.generation).max();
+    let target =
+        args.to.or(restored).map(|generation| format!(" to generation {generation}")).unwrap_or_default();
     app.print_done(&service, &format!("{} rolling back{target}", name(&service)))?;
     follow(app, &service, &args.wait).await
 }

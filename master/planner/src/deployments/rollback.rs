@@ -8,7 +8,11 @@ use skein_common::service::{ServiceSpec, lost_access_rules};
 use skein_master_state::{
     ClusterState, Rejection,
     command::{ObjectKind, Precondition},
-    deployments::{DeployStack, Deployment, DeploymentInfo, DeploymentOutcome, ServiceChange, definition},
+    deployments::{
+        DeployStack, DeployedService, Deployment, DeploymentInfo, DeploymentOutcome, ServiceChange,
+        definition,
+    },
+    state::completions::may_be_one_shot,
 };
 
 /// `to`: the number of a deployment; `None` = the last one that has succeeded, before the current one.
@@ -21,29 +25,96 @@ pub fn command(
     to: Option<u64>,
     id_seed: u64,
 ) -> Result<DeployStack, Rejection> {
-    let target = target(state, stack, to)?;
-    let specs = state.origin_of(target).services.iter().map(|service| &service.spec);
-    let has_expired = |spec: &ServiceSpec| {
-        spec.job.ttl_after_finished.is_some() && state.service_by_name(&spec.name).is_none()
+    Ok(build(state, target(state, stack, to)?, None, id_seed))
+}
+
+/// Undoes the latest deployment, and leaves alone what only other commands and deployments have changed.
+pub(super) fn after_failure(
+    state: &ClusterState,
+    failed: &Deployment,
+    id_seed: u64,
+) -> Result<DeployStack, Rejection> {
+    let target = target(state, &failed.stack, None)?;
+    Ok(build(state, target, undone_services(state, target, failed).as_ref(), id_seed))
+}
+
+/// The services that the unsuccessful deployments since the target have declared or pruned; `None` = any.
+fn undone_services<'a>(
+    state: &'a ClusterState,
+    target: &Deployment,
+    failed: &'a Deployment,
+) -> Option<BTreeSet<&'a String>> {
+    let later: Vec<_> =
+        state.deployments(&target.stack).iter().filter(|one| one.number > target.number).collect();
+    let is_trimmed = target.number + later.len() as u64 != failed.number;
+    if is_trimmed || !state.guards_data() {
+        return None;
+    }
+    let names = |one: &'a Deployment| {
+        one.declared().map(|service| &service.spec.name).chain(one.pruned.iter().map(|(_, name)| name))
     };
-    let services: Vec<_> =
-        specs.filter(|spec| !has_expired(spec)).map(|spec| restored(state, spec)).collect();
+    let mut undone: BTreeSet<_> = names(failed).collect();
+    for earlier in later.into_iter().rev() {
+        if !earlier.outlives_rollback(|name| !undone.contains(name)) {
+            undone.extend(names(earlier));
+        }
+    }
+    Some(undone)
+}
+
+/// `scope`: the services that the rollback may change; `None` = all.
+fn build(
+    state: &ClusterState,
+    target: &Deployment,
+    scope: Option<&BTreeSet<&String>>,
+    id_seed: u64,
+) -> DeployStack {
+    let stack = &target.stack;
+    let is_in_scope = |name: &String| scope.is_none_or(|scope| scope.contains(name));
+    let has_expired = |spec: &ServiceSpec| {
+        spec.job.ttl_after_finished.is_some()
+            && spec.schedule.is_none()
+            && state.service_by_name(&spec.name).is_none()
+    };
+    let specs = state.release_of(target).into_iter().map(|service| &service.spec);
+    let (converted, specs): (Vec<_>, Vec<_>) = specs
+        .filter(|spec| is_in_scope(&spec.name) && !has_expired(spec))
+        .partition(|spec| is_converted_one_shot(state, spec));
+    let others = state.services_of_stack(stack).map(|one| &one.spec.name).filter(|name| !is_in_scope(name));
+    let keep: BTreeSet<_> = others.chain(converted.iter().map(|spec| &spec.name)).cloned().collect();
+    let latest = state.deployments(stack).last().map(|latest| state.release_of(latest)).unwrap_or_default();
+    let services: Vec<_> = specs.into_iter().map(|spec| restored(state, target, &latest, spec)).collect();
+    let mut warnings = warnings(state, target, &services, &keep);
+    warnings.extend(converted.iter().map(|spec| {
+        format!("{} keeps its current version, because a rollback cannot change its mode", spec.name)
+    }));
     let info = DeploymentInfo {
         compose_file: target.info.compose_file.clone(),
         restores: Some(target.number),
-        warnings: warnings(state, target, &services),
+        warnings,
         ..DeploymentInfo::default()
     };
-    Ok(DeployStack {
-        stack: stack.to_owned(),
+    DeployStack {
+        stack: stack.clone(),
         stopped: returning_stopped(state, stack, &services),
         services,
         prune: true,
+        keep,
         id_seed,
         unchanged_since: Some(state.revision()),
         info,
         ..DeployStack::default()
-    })
+    }
+}
+
+/// Whether a one-shot service has become a job since, or the reverse. A rollback would not run it again, so its mode
+/// must not block the others.
+fn is_converted_one_shot(state: &ClusterState, recorded: &ServiceSpec) -> bool {
+    let converts = |job: &ServiceSpec, other: &ServiceSpec| {
+        job.mode.is_job() && (may_be_one_shot(other) || other.replicas() == Some(0))
+    };
+    let current = state.service_by_name(&recorded.name).filter(|one| !one.deleting && state.guards_data());
+    current.is_some_and(|one| converts(&one.spec, recorded) || converts(recorded, &one.spec))
 }
 
 /// A rollback starts nothing in a stack that is stopped as a whole, not even the services that it creates again.
@@ -73,28 +144,58 @@ fn target<'a>(state: &'a ClusterState, stack: &str, to: Option<u64>) -> Result<&
     Ok(target)
 }
 
-/// Keeps a number of replicas that a user has set by hand, unless the deployments themselves differ in it.
-fn restored(state: &ClusterState, recorded: &ServiceSpec) -> Arc<ServiceSpec> {
+/// Keeps a number of replicas and a suspension that a user has set by hand, unless the deployments themselves differ in it.
+fn restored(
+    state: &ClusterState,
+    target: &Deployment,
+    latest: &[&DeployedService],
+    recorded: &ServiceSpec,
+) -> Arc<ServiceSpec> {
     let mut spec = definition(recorded);
-    let latest = state
-        .deployments(spec.stack())
-        .last()
-        .into_iter()
-        .flat_map(|latest| &state.origin_of(latest).services);
-    let mut same = latest.filter(|one| one.spec.name == spec.name && one.spec.mode == spec.mode);
-    if let Some(service) = same.find_map(|one| state.service_by_name(&one.spec.name)) {
+    let Some(service) = state.service_by_name(&spec.name) else { return Arc::new(spec) };
+    if latest.iter().any(|one| one.spec.name == spec.name && one.spec.mode == spec.mode) {
         spec.mode = state.declared_spec(service, service.generation).mode;
+    }
+    if let Some((schedule, current)) = spec.schedule.as_mut().zip(service.spec.schedule.as_ref()) {
+        let [then, now] = [target.number, u64::MAX].map(|until| declared_suspension(state, recorded, until));
+        if then.zip(now).is_none_or(|(then, now)| then == now) {
+            schedule.suspend = current.suspend;
+        }
     }
     Arc::new(spec)
 }
 
+/// Whether the schedule was suspended in the last deployment, up to this number, that listed it.
+fn declared_suspension(state: &ClusterState, spec: &ServiceSpec, until: u64) -> Option<bool> {
+    let history = state.deployments(spec.stack()).iter().rev();
+    let valid =
+        history.filter(|one| one.number == until || (one.number < until && one.rolled_back_by.is_none()));
+    let mut records = valid.flat_map(|one| state.release_of(one));
+    let listed = records.find(|one| one.spec.name == spec.name && one.change != ServiceChange::Omitted)?;
+    listed.spec.schedule.as_ref().map(|schedule| schedule.suspend)
+}
+
+/// Whether a user has changed nothing in the service but a suspension that the rollback keeps.
+fn is_only_suspended(state: &ClusterState, restored: &ServiceSpec) -> Option<bool> {
+    let latest = state.deployments(restored.stack()).last()?;
+    let mut recorded = definition(&latest.services.iter().find(|one| one.spec.name == restored.name)?.spec);
+    recorded.schedule.as_mut()?.suspend = restored.schedule.as_ref()?.suspend;
+    Some(recorded == definition(&state.service_by_name(&restored.name)?.spec))
+}
+
 /// What the rollback cannot undo, and the access rules that it removes.
-fn warnings(state: &ClusterState, target: &Deployment, restored: &[Arc<ServiceSpec>]) -> Vec<String> {
+fn warnings(
+    state: &ClusterState,
+    target: &Deployment,
+    restored: &[Arc<ServiceSpec>],
+    keep: &BTreeSet<String>,
+) -> Vec<String> {
     let undone = state.deployments(&target.stack).iter().filter(|one| one.number > target.number);
     let is_undone = |one: &&Arc<Deployment>| one.rolled_back_by.is_none() && one.info.restores.is_none();
     let services = undone.filter(is_undone).flat_map(|one| &one.services);
     let changed: Vec<_> = services
         .filter(|one| matches!(one.change, ServiceChange::Created | ServiceChange::Updated))
+        .filter(|one| !keep.contains(&one.spec.name))
         .collect();
     let names = |has: &dyn Fn(&ServiceSpec) -> bool| {
         let names: BTreeSet<_> =
@@ -109,11 +210,15 @@ fn warnings(state: &ClusterState, target: &Deployment, restored: &[Arc<ServiceSp
         .map(|names| format!("what the runs of {names} have changed is not undone"));
     let volumes = names(&ServiceSpec::has_local_volumes)
         .map(|names| format!("the volumes of {names} keep their current data"));
-    let before = state.services_of_stack(&target.stack).flat_map(|service| &service.spec.routes);
+    let affected = state.services_of_stack(&target.stack).filter(|one| !keep.contains(&one.spec.name));
+    let before = affected.flat_map(|service| &service.spec.routes);
     let rules = lost_access_rules(before, restored.iter().flat_map(|spec| &spec.routes));
-    let by_hand = state.changed_by_hand(&target.stack).into_iter();
+    let by_hand = state.changed_by_hand(&target.stack).into_iter().filter(|name| {
+        let spec = restored.iter().find(|spec| spec.name == *name);
+        !keep.contains(*name) && spec.and_then(|spec| is_only_suspended(state, spec)) != Some(true)
+    });
     let by_hand = by_hand.map(|name| format!("what was changed in {name} with other commands is reverted"));
-    let mounts = target.services.iter().flat_map(|service| &service.spec.container.configs);
+    let mounts = restored.iter().flat_map(|spec| &spec.container.configs);
     let secrets: BTreeSet<_> = (mounts.filter(|mount| mount.secret))
         .filter(|mount| {
             let versions = state

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use skein_common::{
     ServiceId,
     event::{EventSeverity, EventSubject},
+    service::Generation,
 };
 
 use crate::{
@@ -54,7 +55,8 @@ pub(super) fn begin(
     let deployment = Deployment { pruned, ..next(step, stack, deploy.info.clone(), services) };
     let (number, user) = (deployment.number, &deployment.user);
     for earlier in step.state.deployments(stack).to_vec() {
-        let is_undone = deploy.info.restores.is_some_and(|target| earlier.number > target);
+        let is_undone = deploy.info.restores.is_some_and(|target| earlier.number > target)
+            && !earlier.outlives_rollback(|name| deploy.keep.contains(name));
         if earlier.is_in_progress() && (is_undone || earlier.declared().any(|one| changed.contains(&one.id)))
         {
             let reason = format!("deployment {number} by {user} has replaced it");
@@ -119,7 +121,52 @@ pub(super) fn finish(step: &mut ApplyContext<'_>, stack: &str, number: u64, resu
     let message = format!("deployment {number} of stack {stack} {what}{because}");
     step.stack_event(stack, severity, reason, EventSubject::Cluster, message);
     let now = step.state.time;
+    let revises = step.state.guards_data() && result.outcome != DeploymentOutcome::Superseded;
     change(step.state, stack, number, |one| (one.result, one.finished_at) = (result, Some(now)));
+    if let Some(finished) = step.state.deployment(stack, number).filter(|_| revises).cloned() {
+        revise_omitted(step.state, &finished);
+    }
+}
+
+/// Later deployments have recorded the services of this one before its outcome was known.
+fn revise_omitted(state: &mut ClusterState, finished: &Deployment) {
+    let history = state.deployments(&finished.stack).iter();
+    let later: Vec<_> = history.map(|one| one.number).filter(|number| *number > finished.number).collect();
+    for deployed in finished.declared().filter(|_| !later.is_empty()) {
+        let Some(service) = state.service(deployed.id).filter(|one| !one.deleting) else { continue };
+        let proven = proven_generation(state, service, deployed.generation).map(|generation| {
+            let is_own = generation == deployed.generation;
+            let spec = if is_own { deployed.spec.clone() } else { state.declared_spec(service, generation) };
+            DeployedService { id: deployed.id, generation, spec, change: ServiceChange::Omitted }
+        });
+        let is_outdated = |record: &DeployedService| {
+            record.id == deployed.id
+                && record.change == ServiceChange::Omitted
+                && record.generation <= deployed.generation
+                && proven.as_ref().is_none_or(|proven| proven.generation != record.generation)
+        };
+        for number in &later {
+            change(state, &finished.stack, *number, |entry| {
+                entry.services.retain(|record| !is_outdated(record));
+                if entry.services.iter().all(|record| record.id != deployed.id) {
+                    entry.services.extend(proven.clone());
+                }
+            });
+        }
+    }
+}
+
+/// This generation if it has run, or else the last one before it that has.
+fn proven_generation(state: &ClusterState, service: &Service, generation: Generation) -> Option<Generation> {
+    let has_failed = if generation == service.generation {
+        service.has_failed(state) && !crate::rollout_readiness::is_only_monitored(state, service)
+    } else {
+        service.failed.contains(&generation)
+    };
+    if !has_failed {
+        return Some(generation);
+    }
+    service.kept.iter().copied().rfind(|old| *old < generation && !service.failed.contains(old))
 }
 
 /// Inserts or replaces an entry.
@@ -194,9 +241,7 @@ fn next(
 /// The other services of the stack, each with its latest generation that has run.
 fn omitted(state: &ClusterState, stack: &str, listed: &BTreeSet<ServiceId>) -> Vec<DeployedService> {
     let record = |service: &Arc<Service>| {
-        let has_failed =
-            service.has_failed(state) && !crate::rollout_readiness::is_only_monitored(state, service);
-        let generation = if has_failed { service.last_good_generation()? } else { service.generation };
+        let generation = proven_generation(state, service, service.generation)?;
         let spec = state.declared_spec(service, generation);
         Some(DeployedService { id: service.id, generation, spec, change: ServiceChange::Omitted })
     };

@@ -35,7 +35,10 @@ pub fn resulting_spec(state: &ClusterState, kind: &CommandKind) -> Option<Arc<Se
         }
         CommandKind::ControlRollout { id, control: RolloutControl::Undo { to }, .. } => {
             let service = state.service(*id)?;
-            with_mode(state.spec(*id, to.or_else(|| service.rollback_target())?)?, service.spec.mode)
+            with_mode(
+                state.spec(*id, to.or_else(|| state.service_rollback_target(service))?)?,
+                service.spec.mode,
+            )
         }
         _ => None,
     }

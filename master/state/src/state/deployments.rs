@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     Revision, ServiceId,
-    service::{Generation, ServiceMode, ServiceSpec},
+    service::{Generation, ServiceMode, ServiceSpec, sources_overlap},
 };
 
 use super::{ClusterState, Service};
@@ -45,27 +45,6 @@ impl ClusterState {
     #[must_use]
     pub fn last_good_deployment(&self, stack: &str) -> Option<&Arc<Deployment>> {
         self.deployments(stack).iter().rfind(|deployment| deployment.is_good())
-    }
-
-    /// The deployment to which a rollback of the stack returns by default.
-    #[must_use]
-    pub fn stack_rollback_target(&self, stack: &str) -> Option<&Arc<Deployment>> {
-        let good = self.last_good_deployment(stack)?;
-        if self.is_latest(good) { self.good_deployment_before(good) } else { Some(good) }
-    }
-
-    /// The last good deployment with other services. After a rollback, the search continues before its target.
-    pub(crate) fn good_deployment_before(&self, current: &Deployment) -> Option<&Arc<Deployment>> {
-        let (origin, current) = (current.info.restores.unwrap_or(current.number), self.origin_of(current));
-        let earlier = self.deployments(&current.stack).iter().filter(|one| one.number < origin);
-        earlier.rev().find(|one| one.is_good() && !self.origin_of(one).has_same_services(current))
-    }
-
-    /// The deployment that declared these services. A rollback has its own record of what users have scaled by hand.
-    #[must_use]
-    pub fn origin_of<'a>(&'a self, deployment: &'a Deployment) -> &'a Deployment {
-        let target = deployment.info.restores.and_then(|number| self.deployment(&deployment.stack, number));
-        target.map_or(deployment, |target| self.origin_of(target))
     }
 
     /// The services that a user has changed since the latest deployment, other than by scaling them or by sending their files.
@@ -117,12 +96,19 @@ impl ClusterState {
         self.services_of_stack(&deploy.stack).filter(|one| !listed.contains(&one.spec.name)).collect()
     }
 
-    /// The pruned services whose containers still use a volume of this spec. A renamed database must not run twice.
+    /// Whether both mount one local volume, or write to overlapping host paths.
+    pub(crate) fn shares_data(&self, one: &ServiceSpec, other: &ServiceSpec) -> bool {
+        let overlaps = |source: &str| other.data_mounts().any(|mount| sources_overlap(source, &mount.source));
+        one.shares_volume_with(other)
+            || (self.guards_data() && one.data_mounts().any(|own| overlaps(&own.source)))
+    }
+
+    /// The pruned services whose containers still use the data of this spec. A renamed database must not run twice.
     pub fn pruned_sharers<'a>(&'a self, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a Arc<Service>> {
-        let all = spec.has_local_volumes().then(|| self.services()).into_iter().flatten();
+        let all = spec.data_mounts().next().map(|_| self.services()).into_iter().flatten();
         all.filter(move |other| {
             other.pruned
-                && other.spec.shares_volume_with(spec)
+                && self.shares_data(&other.spec, spec)
                 && self.instances_of(other.id).any(|one| one.occupies().is_some() && !one.lost)
         })
     }

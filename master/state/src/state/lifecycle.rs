@@ -169,7 +169,7 @@ impl ClusterState {
     fn deployed_replicas(&self, service: &Service) -> Option<u32> {
         let history = self.deployments(service.spec.stack()).iter().rev();
         let kept = history.filter(|one| one.rolled_back_by.is_none());
-        let records = kept.flat_map(|one| &self.origin_of(one).services);
+        let records = kept.flat_map(|one| self.release_of(one));
         let records: Vec<_> = records.filter(|one| one.spec.name == service.spec.name).collect();
         if records.is_empty() {
             return Some(DEFAULT_REPLICAS);

@@ -4,14 +4,14 @@ use skein_common::{
     ConfigId,
     access::Digest,
     network::cidr::Cidr,
-    service::{RestartCondition, rollout::RolloutControl},
+    service::{RESTARTED_LABEL, RestartCondition, Schedule, rollout::RolloutControl},
 };
 use skein_master_state::access::AccessCommand;
 
 use super::*;
 
 impl Test {
-    fn roll_back(&mut self) -> DeploymentOutcome {
+    pub(super) fn roll_back(&mut self) -> DeploymentOutcome {
         self.finish(rollback::command(&self.cluster.state, STACK, None, 0).unwrap())
     }
 
@@ -22,7 +22,7 @@ impl Test {
     }
 }
 
-fn with_rollback(mut deploy: DeployStack) -> DeployStack {
+pub(super) fn with_rollback(mut deploy: DeployStack) -> DeployStack {
     deploy.info.rollback_on_failure = true;
     deploy
 }
@@ -142,4 +142,112 @@ fn a_service_rollback_skips_generations_that_failed() {
     test.finish(stack([service("web", "v3")]));
     test.roll_back_service("web");
     assert_eq!(test.running(), ["web=v1"]);
+}
+
+fn job_of(image: &str) -> ServiceSpec {
+    let mut spec = service("job", image);
+    (spec.mode, spec.restart.condition) =
+        (ServiceMode::Job { completions: 1, parallelism: 1 }, RestartCondition::None);
+    spec
+}
+
+fn yearly(suspend: bool) -> ServiceSpec {
+    ServiceSpec { schedule: Some(Schedule { suspend, ..Schedule::new("0 3 1 6 *") }), ..job_of("v1") }
+}
+
+#[test]
+fn neither_a_service_rollback_nor_the_loss_of_a_schedule_runs_a_job() {
+    for (second, is_stack) in [(job_of("v2"), false), (yearly(false), false), (yearly(false), true)] {
+        let mut test = Test::deployed(stack([job_of("v0")]));
+        test.finish(stack([job_of("v1")]));
+        test.finish(stack([second]));
+        test.runs.clear();
+        if is_stack {
+            assert_eq!(test.roll_back(), Succeeded);
+        } else {
+            test.roll_back_service("job");
+        }
+        assert!(
+            test.runs.is_empty() && test.cluster.state.has_completed(test.service("job")),
+            "{:?}",
+            test.runs
+        );
+    }
+}
+
+#[test]
+fn a_rollback_restores_a_schedule_whose_runs_expire() {
+    let mut nightly = yearly(false);
+    nightly.job.ttl_after_finished = Some(Duration::from_hours(24));
+    let mut test = Test::deployed(stack([service("web", "v1"), nightly]));
+    test.finish(stack([service("web", "v1")]));
+    assert_eq!(test.roll_back(), Succeeded);
+    assert!(test.service("job").schedule.is_some());
+}
+
+#[test]
+fn a_rollback_resumes_only_a_schedule_that_a_deployment_has_suspended() {
+    for by_hand in [true, false] {
+        let mut test = Test::deployed(stack([service("web", "v1"), yearly(false)]));
+        test.finish(stack([service("web", "v2"), yearly(!by_hand)]));
+        test.cluster.accept(CommandKind::ControlSchedule {
+            id: test.service("job").id,
+            expected: None,
+            suspend: true,
+        });
+        assert_eq!(test.roll_back(), Succeeded);
+        assert_eq!(test.service("job").spec.schedule.as_ref().unwrap().suspend, by_hand);
+        assert!(!test.latest().info.warnings.concat().contains("other commands"));
+    }
+}
+
+#[test]
+fn a_one_shot_that_became_a_job_does_not_block_a_rollback() {
+    let one_shot = ServiceSpec { mode: ServiceMode::Replicated { replicas: 1 }, ..job_of("v1") };
+    let mut test = Test::deployed(stack([service("web", "v1"), one_shot]));
+    test.cluster.accept(CommandKind::DeleteService { id: test.service("job").id, expected: None });
+    test.run(10);
+    assert_eq!(test.finish(with_rollback(stack([service("web", BROKEN), job_of("v2")]))), Failed);
+    assert_eq!((test.running(), test.latest().result.outcome), (vec!["web=v1".to_owned()], Succeeded));
+    assert!(test.latest().info.warnings.concat().contains("job keeps its current version"));
+}
+
+#[test]
+fn a_service_rollback_skips_restarts() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    test.finish(stack([service("web", "v2")]));
+    let mut restarted = service("web", "v2");
+    restarted.container.labels.insert(RESTARTED_LABEL.to_owned(), "1".to_owned());
+    test.cluster.update(test.service("web").id, restarted);
+    test.run(60);
+    test.roll_back_service("web");
+    assert_eq!(test.running(), ["web=v1"]);
+
+    test.finish(stack([service("web", BROKEN)]));
+    for _ in 0..2 {
+        test.roll_back_service("web");
+        assert_eq!(test.running(), ["web=v1"]);
+    }
+}
+
+#[test]
+fn a_rollback_waits_for_the_dependencies_that_it_replaces_unless_another_is_unmet() {
+    for is_cache_removed in [false, true] {
+        let version = |image| {
+            let mut web = after("db", service("web", image));
+            web.depends_on.extend(after("cache", service("web", image)).depends_on);
+            stack([service("db", image), web])
+        };
+        let mut test = Test::new();
+        let cache = test.cluster.create(spec("cache"));
+        assert_eq!([test.finish(version("v1")), test.finish(version("v2"))], [Succeeded; 2]);
+        if is_cache_removed {
+            test.cluster.accept(CommandKind::DeleteService { id: cache, expected: None });
+        }
+        test.deploy(rollback::command(&test.cluster.state, STACK, None, 0).unwrap()).unwrap();
+        test.cluster.plan_out();
+        assert_eq!(test.service("web").waits, !is_cache_removed);
+        test.run(60);
+        assert_eq!(test.latest().result.outcome, Succeeded);
+    }
 }
