@@ -5,6 +5,7 @@
 
 pub(super) mod files;
 pub(super) mod handover;
+mod rollback_order;
 
 use std::sync::Arc;
 
@@ -85,6 +86,9 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
         start_or_stop(step, before, deploy, service);
     }
     files::roll_out_secrets(step, deploy, &changed_files);
+    if deploy.is_rollback() && step.state.guards_data() {
+        rollback_order::hold_dependents(step, before, &services);
+    }
     handover::begin(step, before, &services);
     history::supersede_unstarted(step, before, &deploy.stack);
     let pruned = pruned.iter().map(|service| (service.id, service.spec.name.clone())).collect();
@@ -174,7 +178,7 @@ fn store_service(
     let change = if let Some(known) = known {
         service::check_no_run(step.state, &known)?;
         service::check_same_identity(&known.spec, &spec)?;
-        service::check_published(step.state, id, &spec)?;
+        service::check_republished(step, &known, &spec)?;
         keep_restart(&mut spec, &known.spec);
         let renewed = renewed(&known);
         if renewed != *known {

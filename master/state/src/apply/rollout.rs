@@ -18,7 +18,7 @@ use skein_common::{
 
 use super::{
     ApplyCommandResult, ApplyContext, early_success, generation, precondition,
-    service::{changeable, check_no_run, check_published, retry_failed_step},
+    service::{SpecOrigin, changeable, check_no_run, check_republished, job_run, retry_failed_step},
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
@@ -37,7 +37,7 @@ pub(super) fn control(
     check_no_run(step.state, &service)?;
     let name = &service.spec.name;
     if let RolloutControl::Undo { to } = control {
-        let to = to.or_else(|| service.rollback_target()).ok_or_else(|| {
+        let to = to.or_else(|| step.state.service_rollback_target(&service)).ok_or_else(|| {
             precondition(
                 Precondition::NoEarlierGeneration,
                 match service.failed.last() {
@@ -116,9 +116,13 @@ fn roll_back_to(
         spec.networking.routed = step.state.routes_new_specs();
     }
     let spec = Arc::new(spec);
-    check_published(step.state, service.id, &spec)?;
+    check_republished(step, service, &spec)?;
     let mut back =
         generation::with_schedule(service, generation::begin(step, service, spec, true), step.state.time);
+    // An old migration can damage a newer schema. A run that has failed must not pass for completed, though.
+    if step.state.guards_data() && !back.failed.contains(&to) {
+        back.job = back.job.map(|run| job_run(run.generation, run.started_at, SpecOrigin::Rollback));
+    }
     if let Some(rollout) = &mut back.rollout {
         rollout.rolled_back_because = failure.map(str::to_owned);
     }
@@ -146,7 +150,8 @@ fn repeat_steps(back: &mut Service, to: Generation) {
 
 /// Keeps the services that wait for the abandoned generation from starting with the earlier one.
 fn block_dependents(step: &mut ApplyContext<'_>, abandoned: &Service) {
-    if !abandoned.has_failed(step.state) {
+    let is_interrupted = step.state.guards_data() && abandoned.runs_now();
+    if !is_interrupted && !abandoned.has_failed(step.state) {
         return;
     }
     let waiting = step.state.waiting_for(&abandoned.spec.name).filter_map(|id| step.state.service(id));
