@@ -15,6 +15,10 @@ pub const ANONYMOUS_RETENTION: Duration = Duration::from_hours(7 * 24);
 pub const DATA_GROUP_LABEL: &str = "io.skein.data-group";
 /// A service label: with `true`, containers outside the cluster may write to its volumes and host paths.
 pub const FOREIGN_WRITERS_LABEL: &str = "io.skein.allow-foreign-writers";
+/// A service label: the name of its Compose project, if the name of the stack is shortened.
+const PROJECT_LABEL: &str = "io.skein.project";
+/// How much of a project's name such a stack keeps.
+const KEPT_NAME_BYTES: usize = 33;
 /// Longer than a network outage of 30 s and the reconnection after it.
 const DEFAULT_FAILOVER_AFTER: Duration = Duration::from_secs(45);
 const MAX_FAILOVER_AFTER: Duration = Duration::from_hours(365 * 24);
@@ -112,6 +116,20 @@ impl ServiceSpec {
     #[must_use]
     pub fn is_in_project(&self) -> bool {
         self.container.is_in_project()
+    }
+
+    /// The name that Docker Compose uses for the project. A label cannot refer to an unrelated one.
+    #[must_use]
+    pub fn project_name(&self) -> &str {
+        let is_own =
+            |name: &&String| name.get(..KEPT_NAME_BYTES).is_some_and(|start| self.stack().starts_with(start));
+        self.labels.get(PROJECT_LABEL).filter(is_own).map_or_else(|| self.stack(), String::as_str)
+    }
+
+    pub fn set_project_name(&mut self, name: &str) {
+        if name != self.stack() {
+            self.labels.insert(PROJECT_LABEL.to_owned(), name.to_owned());
+        }
     }
 
     /// The sources of its own data, and those in [`DATA_GROUP_LABEL`].

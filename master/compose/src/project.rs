@@ -68,8 +68,13 @@ pub fn name(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<(Strin
 pub fn read(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<Stack, Vec<Diagnostic>> {
     let (project, stack) = name(input, options)?;
     let mut environment = input.environment.clone();
-    environment.insert(NAME_VARIABLE.to_owned(), project);
-    stack::read_as(&ComposeInput { stack: Some(&stack), environment: &environment, ..*input }, Some(options))
+    environment.insert(NAME_VARIABLE.to_owned(), project.clone());
+    let input = ComposeInput { stack: Some(&stack), environment: &environment, ..*input };
+    let mut stack = stack::read_as(&input, Some(options))?;
+    for service in stack.services.iter_mut().filter(|service| !service.spec.container.mounts.is_empty()) {
+        service.spec.set_project_name(&project);
+    }
+    Ok(stack)
 }
 
 /// The stack that [`crate::read`] would deploy to, even if the files are valid only as a project.
