@@ -13,6 +13,7 @@ pub mod fake;
 mod volumes;
 
 use std::{
+    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
     time::Duration,
@@ -96,6 +97,8 @@ pub struct ContainerConfig {
     pub devices: Vec<DeviceShare>,
     /// Configs, as files on this node.
     pub files: Vec<FileMount>,
+    /// See [`Assignment::anonymous_volumes`].
+    pub anonymous_volumes: BTreeMap<String, String>,
 }
 
 /// The cluster's credentials for an image registry.

@@ -238,6 +238,7 @@ fn config() -> ContainerConfig {
         exposed: None,
         devices: Vec::new(),
         files: Vec::new(),
+        anonymous_volumes: [].into(),
     }
 }
 

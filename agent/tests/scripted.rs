@@ -369,6 +369,7 @@ pub fn assignment(number: u64, desired: DesiredState) -> Assignment {
         network: Default::default(),
         awaited_ports: None,
         route_ports: Vec::new(),
+        anonymous_volumes: [].into(),
         priority: None,
         is_named: false,
         resizable: false,

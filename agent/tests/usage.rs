@@ -80,6 +80,7 @@ fn config(number: u64) -> ContainerConfig {
         network: Default::default(),
         exposed: None,
         files: Vec::new(),
+        anonymous_volumes: [].into(),
         devices: Vec::new(),
     }
 }
@@ -136,6 +137,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         network: Default::default(),
         awaited_ports: None,
         route_ports: Vec::new(),
+        anonymous_volumes: [].into(),
         priority: None,
         depends_on: Vec::new(),
         is_named: false,

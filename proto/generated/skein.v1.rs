@@ -13972,6 +13972,12 @@ pub struct Assignment {
     /// The container ports to which routes lead. The agent reports if the container does not listen on one.
     #[prost(uint32, repeated, tag = "68")]
     pub route_ports: ::prost::alloc::vec::Vec<u32>,
+    /// The anonymous volumes in which the replica has data on this node, by their paths in the container.
+    #[prost(map = "string, string", tag = "86")]
+    pub anonymous_volumes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// The service's priority, which orders the victims of a memory shortage. Default: 50.
     #[prost(uint32, optional, tag = "62")]
     pub priority: ::core::option::Option<u32>,

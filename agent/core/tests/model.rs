@@ -46,6 +46,7 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         network: Default::default(),
         awaited_ports: None,
         route_ports: Vec::new(),
+        anonymous_volumes: [].into(),
         priority: None,
         is_named: true,
         resizable: false,

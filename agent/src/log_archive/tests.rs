@@ -132,6 +132,7 @@ async fn container(count: u32) -> ContainerLog {
         exposed: None,
         devices: Vec::new(),
         files: Vec::new(),
+        anonymous_volumes: [].into(),
     };
     let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(1) };
     engine.start(&engine.create(owner, &config).await.unwrap()).await.unwrap();

@@ -98,6 +98,7 @@ fn container(number: u64) -> RunningContainer {
         network: Default::default(),
         awaited_ports: None,
         route_ports: Vec::new(),
+        anonymous_volumes: [].into(),
         priority: None,
         is_named: false,
         resizable: false,

@@ -78,6 +78,7 @@ mod tests {
                 exposed: None,
                 devices: Vec::new(),
                 files: Vec::new(),
+                anonymous_volumes: [].into(),
             };
             let id = runtime.create(owner(node), &config).await.unwrap();
             runtime.start(&id).await.unwrap();

@@ -407,6 +407,7 @@ fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {
         ports: assignment.ports.clone(),
         exposed: None,
         files: Vec::new(),
+        anonymous_volumes: assignment.anonymous_volumes.clone(),
         devices: assignment.devices.clone(),
     }
 }

@@ -152,6 +152,7 @@ pub fn sample() -> ContainerConfig {
         network: Default::default(),
         exposed: None,
         files: Vec::new(),
+        anonymous_volumes: [].into(),
         devices: Vec::new(),
     }
 }

@@ -3,6 +3,8 @@
 //! Invariant: an assignment is self-contained. With it and its checkpoint, an agent runs and restarts the instance
 //! without a master, unless the assignment is fenced.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{DesiredState, PortBinding, ReadinessCounter, ReportedRestarts};
@@ -53,6 +55,9 @@ pub struct Assignment {
     /// The container ports to which routes lead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub route_ports: Vec<u16>,
+    /// The anonymous volumes in which the replica has data on this node, by their paths in the container.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub anonymous_volumes: BTreeMap<String, String>,
     /// The service's priority, which orders the victims of a memory shortage; `None` = the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,

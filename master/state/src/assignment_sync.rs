@@ -4,7 +4,7 @@
 //! misses a message requests a full resync.
 //!
 //! Invariant: only the [`MutableFields`] of an assignment change, because its ports and generation are chosen
-//! once. Comparing them therefore finds every difference.
+//! once. Comparing them therefore finds every difference, except for anonymous volumes that the agent has reported.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,7 +17,7 @@ use skein_common::{
     },
     node::Availability,
     routed::InstanceNetwork,
-    service::{Protocol, ResourceRequirements, ServiceSpec},
+    service::{Protocol, ResourceRequirements, RestartCondition, RestartPolicy, ServiceSpec},
 };
 
 use crate::{ClusterState, drain::ConnectionDrains, rollout_readiness, state::StateChange};
@@ -33,8 +33,16 @@ pub struct SentAssignments {
     desired: BTreeMap<InstanceId, MutableFields>,
 }
 
-type MutableFields =
-    (DesiredState, Duration, bool, usize, Option<u8>, Option<Box<ResourceRequirements>>, Box<[u16]>);
+type MutableFields = (
+    DesiredState,
+    Duration,
+    bool,
+    usize,
+    Option<u8>,
+    Option<Box<ResourceRequirements>>,
+    Box<[u16]>,
+    Option<u32>,
+);
 
 fn mutable_fields(one: &Assignment) -> MutableFields {
     (
@@ -45,6 +53,7 @@ fn mutable_fields(one: &Assignment) -> MutableFields {
         one.priority,
         one.resizable.then(|| Box::new(one.resources)),
         one.route_ports.as_slice().into(),
+        one.restart.max_attempts,
     )
 }
 
@@ -189,7 +198,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         container,
         resources: resized.unwrap_or(spec.resources),
         resizable: resized.is_some(),
-        restart: spec.restart,
+        restart: restart_policy(state, instance, spec),
         ports: instance.ports.clone(),
         network: match instance.address {
             Some(address) => InstanceNetwork::Routed(address),
@@ -207,11 +216,25 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             .collect(),
         awaited_ports: awaited_ports(state, instance, spec),
         route_ports: route_ports(state, instance, spec),
+        anonymous_volumes: state.anonymous_volumes_of(instance),
         priority: state.service(instance.service).map(|service| service.spec.placement.priority),
         devices: instance.devices.clone(),
         attempt: instance.observed.progress.attempt,
         known: known(instance),
     })
+}
+
+/// The agent must know a job's `backoff_limit`, because it restarts a container before the leader can fail the job.
+fn restart_policy(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> RestartPolicy {
+    let own = spec.restart;
+    let is_retried = spec.mode.is_job() && own.condition != RestartCondition::None;
+    let job = state.service(instance.service).filter(|_| is_retried);
+    match job.map(|job| job.spec.job.backoff_limit.saturating_sub(instance.failures)) {
+        Some(left) if own.max_attempts.is_none_or(|most| left <= most) => {
+            RestartPolicy { max_attempts: Some(left), window: Duration::ZERO, ..own }
+        }
+        _ => own,
+    }
 }
 
 /// Without a check, an instance is ready as soon as its process runs. One that Skein starts under live traffic, for a
@@ -272,7 +295,7 @@ fn effective(instance: &Instance, drains: &ConnectionDrains) -> DesiredState {
 mod tests {
     use skein_common::{
         instance::{AttemptProgress, ObservedState, ReportedStatus},
-        service::{BackupPolicy, Mount, MountKind, MountOptions},
+        service::{BackupPolicy, Mount, MountKind, MountOptions, ServiceMode},
     };
 
     use super::*;
@@ -300,6 +323,23 @@ mod tests {
             let set = SentAssignments::new(node, 7).full_update(&cluster.state, &ConnectionDrains::default());
             let AssignmentContent::Full(set) = set.content else { panic!("a whole set") };
             assert_eq!(set[0].desired, desired, "{phase}");
+        }
+    }
+
+    #[test]
+    fn agent_restarts_a_job_only_within_its_backoff_limit() {
+        let (mut cluster, mut spec) = (Cluster::new(1), replicated("bill", 1));
+        spec.mode = ServiceMode::Job { completions: 1, parallelism: 0 };
+        (spec.restart.condition, spec.restart.max_attempts) = (RestartCondition::OnFailure, Some(3));
+        let id = cluster.create(spec.clone());
+        cluster.settle();
+        let (mut sent, drains) = (SentAssignments::new(cluster.node("n1"), 1), ConnectionDrains::default());
+        for (limit, restarts) in [(0, 0), (2, 2), (9, 3)] {
+            spec.job.backoff_limit = limit;
+            cluster.update(id, spec.clone());
+            let update = sent.difference_of_all(&cluster.state, &drains);
+            let AssignmentContent::Delta { upserts, .. } = update.unwrap().content else { panic!("a delta") };
+            assert_eq!(upserts[0].restart.max_attempts, Some(restarts));
         }
     }
 

@@ -58,7 +58,13 @@ pub(super) async fn name(
     if unnamed.is_empty() {
         return Ok(Vec::new());
     }
-    let (identity, mut earlier) = (&config.identity, earlier_volumes(connection, owner, config).await?);
+    // A recovery changes the IDs in labels and derived names. Each source overrides the ones before it.
+    let identity = &config.identity;
+    let mut earlier = earlier_volumes(connection, labels::replica_filter(owner, identity)).await?;
+    earlier.extend(config.anonymous_volumes.iter().map(|(path, name)| (path.into(), name.clone())));
+    if identity.attempt > 1 {
+        earlier.extend(earlier_volumes(connection, labels::filter(owner, Some(identity.instance))).await?);
+    }
     let scope = VolumeScope {
         node: owner.node,
         service: identity.service,
@@ -80,13 +86,12 @@ pub(super) async fn name(
     Ok(names)
 }
 
-/// The volumes of the replica's latest container, by path. Those from before version 0.4 have random names.
+/// The volumes of the latest container with these labels, by path. Those from before version 0.4 have random names.
 async fn earlier_volumes(
     connection: &EngineConnection,
-    owner: Owner,
-    config: &ContainerConfig,
+    labels: Vec<String>,
 ) -> Result<BTreeMap<PathBuf, String>, RuntimeError> {
-    let filters = HashMap::from([("label".to_owned(), labels::replica_filter(owner, &config.identity))]);
+    let filters = HashMap::from([("label".to_owned(), labels)]);
     let options = ListContainersOptions { all: true, limit: Some(1), filters: Some(filters), size: false };
     let listed = connection
         .call(connection.limits.read, |docker| async move { docker.list_containers(Some(options)).await });

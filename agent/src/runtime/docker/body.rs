@@ -407,6 +407,7 @@ mod tests {
             exposed: None,
             devices: Vec::new(),
             files: Vec::new(),
+            anonymous_volumes: [].into(),
         };
         let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(2) };
         let made = environment(owner, &config);

@@ -47,6 +47,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         network: Default::default(),
         awaited_ports: None,
         route_ports: Vec::new(),
+        anonymous_volumes: [].into(),
         priority: None,
         is_named: false,
         resizable: false,

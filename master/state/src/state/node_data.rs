@@ -219,6 +219,11 @@ impl ClusterState {
         own.map(|((_, slot), records)| (*slot, records.as_slice()))
     }
 
+    /// Every record, with the name of its service.
+    pub fn all_data(&self) -> impl Iterator<Item = (&str, &DataRecord)> {
+        self.data.iter().flat_map(|((name, _), records)| records.iter().map(move |one| (name.as_str(), one)))
+    }
+
     /// An instance whose container may have one of these volumes open.
     #[must_use]
     pub fn instance_using(&self, node: NodeId, volumes: &[String]) -> Option<&Instance> {
@@ -238,6 +243,20 @@ impl ClusterState {
         records
             .filter(|record| record.is_mounted_by(service, generation, spec))
             .max_by_key(|record| record.instance)
+    }
+
+    /// The anonymous volumes with the replica's data on the instance's node, by their paths in the container.
+    pub(crate) fn anonymous_volumes_of(&self, instance: &Instance) -> BTreeMap<String, String> {
+        let service = self.service(instance.service).filter(|service| service.owner.is_none());
+        let Some((service, spec)) = service.zip(self.spec_of(instance)) else { return BTreeMap::new() };
+        let is_own = |record: &&DataRecord| {
+            record.kind == DataKind::AnonymousVolume
+                && Some(record.node) == instance.node
+                && record.is_mounted_by(service, instance.generation, spec)
+        };
+        let mut records: Vec<_> = self.data_records(service, instance.slot).iter().filter(is_own).collect();
+        records.sort_by_key(|record| record.instance);
+        records.into_iter().map(|record| (record.target.clone(), record.source.clone())).collect()
     }
 
     /// A run stores data on behalf of its owner.
