@@ -7,6 +7,8 @@
 
 mod changed_mounts;
 mod first_use;
+mod other_names;
+mod read_only_paths;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +27,7 @@ use skein_master_state::{
     state::{DataKind, Service},
 };
 
-use crate::data_placement::keeps_replicas_together;
+use crate::data_placement::{has_project_data, keeps_replicas_together};
 
 /// Replicas with higher numbers are placed without a survey of their own volumes.
 const MAX_SLOTS: u32 = 64;
@@ -120,6 +122,14 @@ fn describe(source: &str) -> String {
     format!("{} {source}", if source.starts_with('/') { "host path" } else { "volume" })
 }
 
+/// The results of a check, each with the name of its service. Replicas can have the same one.
+fn findings(
+    uses: &[StorageUse<'_>],
+    check: impl Fn(&StorageUse<'_>) -> Option<String>,
+) -> BTreeSet<(String, String)> {
+    uses.iter().filter_map(|one| Some((one.service.spec.name.clone(), check(one)?))).collect()
+}
+
 impl<'a> StorageAdmission<'a> {
     fn services(self) -> impl Iterator<Item = &'a Service> {
         let names = affected_services(self.before, self.command).into_iter();
@@ -130,13 +140,44 @@ impl<'a> StorageAdmission<'a> {
         names.filter_map(started).map(AsRef::as_ref)
     }
 
-    /// The storage that the command may open, and that the nodes must report on.
+    /// Everything that the nodes are asked about.
     #[must_use]
-    pub fn uses(self) -> Vec<StorageUse<'a>> {
-        self.services().flat_map(|service| self.uses_of(service)).collect()
+    pub fn surveyed(self) -> Vec<StorageUse<'a>> {
+        [self.required(), self.open_uses()].concat()
     }
 
-    fn uses_of(self, service: &'a Service) -> Vec<StorageUse<'a>> {
+    /// The storage whose reports can lead to a rejection.
+    #[must_use]
+    pub fn required(self) -> Vec<StorageUse<'a>> {
+        let uses = self.uses();
+        let full_names = uses.iter().filter_map(|one| other_names::under_full_name(self, one)).collect();
+        let dropped =
+            self.new_specs().flat_map(|spec| changed_mounts::unverified(self.before, &spec)).collect();
+        [uses, full_names, dropped, read_only_paths::added(self)].concat()
+    }
+
+    /// The specs that the command starts, each under the name that its data is recorded for.
+    fn new_specs(self) -> impl Iterator<Item = ServiceSpec> {
+        self.services().map(move |service| {
+            let name = data_owner(self.after, service).spec.name.clone();
+            ServiceSpec { name, ..ServiceSpec::clone(&service.spec) }
+        })
+    }
+
+    /// The storage that the command may open.
+    fn uses(self) -> Vec<StorageUse<'a>> {
+        self.services().flat_map(|service| self.uses_of(service, false)).collect()
+    }
+
+    /// The volumes and host paths with which a deployment lets a project continue.
+    fn open_uses(self) -> Vec<StorageUse<'a>> {
+        let services = self.services().filter(|one| self.is_deployment() && has_project_data(&one.spec));
+        let open = services.flat_map(|service| self.uses_of(service, true));
+        open.filter(|one| one.mount.options.files.is_none() && self.recorded_node(one).is_some()).collect()
+    }
+
+    /// The storage that the service's instances have `already_open`, or else the rest.
+    fn uses_of(self, service: &'a Service, already_open: bool) -> Vec<StorageUse<'a>> {
         let (spec, owner, mut uses) = (&service.spec, data_owner(self.after, service), Vec::new());
         let replicas = spec.replicas().filter(|_| !keeps_replicas_together(&service.spec));
         for slot in 1..=replicas.unwrap_or(1).clamp(1, MAX_SLOTS) {
@@ -156,12 +197,14 @@ impl<'a> StorageAdmission<'a> {
             let marked = spec.container.mounts.iter().filter(|mount| !spec.protects(&mount.target));
             let others = paths.chain(marked.filter(|mount| self.intent.external.contains(&mount.source)));
             let all = volumes.chain(others.map(|mount| (mount, mount.source.clone())));
-            uses.extend(all.filter(|(mount, _)| !is_open(mount)).map(|(mount, source)| StorageUse {
-                service,
-                slot,
-                mount,
-                source,
-            }));
+            uses.extend(
+                all.filter(|(mount, _)| is_open(mount) == already_open).map(|(mount, source)| StorageUse {
+                    service,
+                    slot,
+                    mount,
+                    source,
+                }),
+            );
         }
         uses
     }
@@ -169,12 +212,15 @@ impl<'a> StorageAdmission<'a> {
     /// The nodes whose reports are needed.
     #[must_use]
     pub fn nodes(self) -> BTreeSet<NodeId> {
-        let known: Option<_> =
-            self.uses().iter().map(|one| self.recorded_node(one).filter(|_| !self.is_deployment())).collect();
+        let known: Option<_> = self
+            .surveyed()
+            .iter()
+            .map(|one| self.recorded_node(one).filter(|_| !self.is_deployment()))
+            .collect();
         known.unwrap_or_else(|| self.after.nodes().map(|node| node.id).collect())
     }
 
-    /// Only a deployment can confirm a change, so only it questions the records.
+    /// Only a deployment looks for other copies of recorded data, so that a start needs no other node.
     const fn is_deployment(self) -> bool {
         matches!(self.command, CommandKind::DeployStack(_))
     }
@@ -197,24 +243,22 @@ impl<'a> StorageAdmission<'a> {
     /// Why a service must not start, and what the user can do.
     pub fn decide(self, survey: &StorageSurvey) -> Result<AdmittedStorage, Rejection> {
         let mut admitted = AdmittedStorage::default();
-        let changes = |service: &Service| {
-            let name = &data_owner(self.after, service).spec.name;
-            changed_mounts::find(
-                self.before,
-                &ServiceSpec { name: name.clone(), ..ServiceSpec::clone(&service.spec) },
-            )
-            .into_iter()
-            .map(|text| (name.clone(), text))
-            .collect::<Vec<_>>()
-        };
-        admitted.warnings.extend(self.services().flat_map(changes));
-        let changed = admitted.warnings.len();
-        for uses in
-            self.uses().chunk_by(|one, next| (one.service.id, one.slot) == (next.service.id, next.slot))
-        {
+        for spec in self.new_specs() {
+            let changes = changed_mounts::find(self.before, &spec, survey);
+            admitted.warnings.extend(changes.into_iter().map(|text| (spec.name.clone(), text)));
+        }
+        let (changed, all) = (admitted.warnings.len(), self.uses());
+        for uses in all.chunk_by(|one, next| (one.service.id, one.slot) == (next.service.id, next.slot)) {
             uses.iter().try_for_each(|one| self.check_conflicts(one, survey))?;
             first_use::locate(self, uses, survey, &mut admitted)?;
         }
+        admitted.warnings.extend(findings(&all, |one| {
+            other_names::shortened_project(self, one, survey)
+                .or_else(|| other_names::renamed_service(self, one, survey))
+        }));
+        admitted.warnings.extend(findings(&read_only_paths::added(self), |one| {
+            read_only_paths::empty_elsewhere(self.after, one, survey, &admitted.adopted)
+        }));
         // Other stacks follow Swarm, where each node has its own volume of a name, so a warning must do.
         let (changes, doubts) = admitted.warnings.split_at(changed);
         let is_in_project =
@@ -225,8 +269,12 @@ impl<'a> StorageAdmission<'a> {
         if !(problems.is_empty() || self.intent.accepts_change) {
             return Err(unconfirmed(&problems.join(";\n")));
         }
-        if let Some(((node, _), one)) =
-            survey.iter().find(|(_, reports)| reports.is_empty()).zip(self.uses().first())
+        // A rejection would block the redeployment of a running service, or an unrelated project.
+        admitted
+            .warnings
+            .extend(findings(&self.open_uses(), |one| first_use::unused_copy(self, one, survey)));
+        admitted.warnings.extend(findings(&all, |one| other_names::renamed_project(self, one, survey)));
+        if let Some(((node, _), one)) = survey.iter().find(|(_, reports)| reports.is_empty()).zip(all.first())
         {
             let node = self.after.node_name(*node);
             let text =

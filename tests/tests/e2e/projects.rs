@@ -154,7 +154,9 @@ pub async fn project_data_is_imported_and_survives_a_clone_and_a_prune() -> Resu
     let node = cluster.node(&cluster.ready("shop_db", 1, LIMIT).await?[0].node_name)?;
     run("skein compose stop").await?;
     node.run("docker container prune -f && docker volume rm $(docker volume ls -q)").await?;
-    run("skein compose start").await?;
+    let error = run("! skein compose start 2>&1").await?;
+    ensure!(error.contains("no longer exists on"), "{error}");
+    run("skein compose up -d --accept-storage-change").await?;
     let refusal =
         cluster.skein(&["volume", "backup", "shop_db"]).await.err().context("empty volumes were saved")?;
     ensure!(format!("{refusal:#}").contains("has a new volume"), "{refusal:#}");

@@ -8,16 +8,23 @@ use skein_master_state::{
     state::{DataKind, DataRecord},
 };
 
-use super::describe;
+use super::{StorageSurvey, StorageUse, describe};
 
 /// Returns one sentence for each such path. `state` does not have the new spec yet.
-pub(super) fn find(state: &ClusterState, new: &ServiceSpec) -> BTreeSet<String> {
+pub(super) fn find(state: &ClusterState, new: &ServiceSpec, survey: &StorageSurvey) -> BTreeSet<String> {
     let current = state.service_by_name(&new.name);
     let removed = state.removed_mounts(&new.name);
     let mut found = BTreeSet::new();
     if !(new.is_in_project() || current.map_or(removed.is_some(), |one| one.spec.is_in_project())) {
         return found;
     }
+    let sentence = |record: &DataRecord, instead: &str| {
+        let (data, node) = (describe(&record.source), state.node_name(record.node));
+        format!(
+            "the data of {} at {} is in {data} on {node}, but the service would start with {instead}",
+            new.name, record.target
+        )
+    };
     // Unknown for a service that version 0.4 has removed.
     let old = current.map(|one| one.spec.container.mounts.as_slice()).or(removed);
     for (_, records) in state.data_by_name(&new.name) {
@@ -52,13 +59,48 @@ pub(super) fn find(state: &ClusterState, new: &ServiceSpec) -> BTreeSet<String> 
                 .or_else(|| {
                     leaves_node.then(|| "the storage of another node, because of its constraints".to_owned())
                 });
-            found.extend(instead.map(|instead| {
-                let (data, node) = (describe(&record.source), state.node_name(record.node));
-                format!(
-                    "the data of {} at {} is in {data} on {node}, but the service would start with {instead}",
-                    new.name, record.target
-                )
-            }));
+            found.extend(instead.map(|instead| sentence(record, &instead)));
+        }
+    }
+    for (_, record, instead) in unreported(state, new) {
+        let report = survey.get(&record.node).and_then(|all| all.get(&record.source));
+        found.extend(report.filter(|report| report.has_data).map(|_| sentence(&record, &instead)));
+    }
+    found
+}
+
+/// The volumes that `new` drops, and for which only a survey shows whether they have data.
+pub(super) fn unverified<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<StorageUse<'a>> {
+    unreported(state, new).into_iter().map(|(one, ..)| one).collect()
+}
+
+/// An agent can take minutes to notice the first write to project files. Returns those that `new` drops while a
+/// container has them open, each with the record that a write would cause, and with its replacement.
+fn unreported<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<(StorageUse<'a>, DataRecord, String)> {
+    let Some(service) = state.service_by_name(&new.name) else { return Vec::new() };
+    let nodes: BTreeSet<_> = state.instances_of(service.id).filter_map(|one| one.occupies()).collect();
+    let is_recorded = |mount: &Mount| {
+        state.data_by_name(&new.name).flat_map(|(_, records)| records).any(|one| one.source == mount.source)
+    };
+    let mut found = Vec::new();
+    let volumes = service.spec.local_volumes().filter(|mount| mount.options.files.is_some());
+    for mount in volumes.filter(|mount| new.protects(&mount.target) && !is_recorded(mount)) {
+        for &node in &nodes {
+            let record = DataRecord {
+                node,
+                kind: DataKind::Volume,
+                source: mount.source.clone(),
+                target: mount.target.clone(),
+                generation: service.generation,
+                instance: state.revision(),
+                used_at: state.time(),
+                origin: None,
+                recreated_at: None,
+                stack: None,
+            };
+            let instead = replacement(&record, Some(&service.spec.container.mounts), &new.container.mounts);
+            let dropped = StorageUse { service, slot: 1, mount, source: mount.source.clone() };
+            found.extend(instead.map(|instead| (dropped, record, instead)));
         }
     }
     found

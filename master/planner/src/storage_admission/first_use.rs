@@ -2,7 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::{NodeId, instance::Slot, node::Availability, service::MountKind};
+use skein_common::{
+    NodeId,
+    instance::Slot,
+    node::{Availability, Node},
+    service::MountKind,
+};
 use skein_master_state::{ClusterState, Rejection, data_locations::FoundData, state::DataKind};
 
 use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, data_owner, describe};
@@ -21,7 +26,7 @@ enum CopyEvidence {
     /// The state has the volume's node, so placement already follows it.
     Tracked,
     HasData,
-    /// Someone has prepared the volume there, but another one loses nothing.
+    /// Someone has prepared the volume or directory there, but another one loses nothing.
     Empty,
 }
 
@@ -46,11 +51,8 @@ pub(super) fn locate(
     for one in uses.iter().filter(is_followed) {
         if let Some(node) = admission.recorded_node(one) {
             doubts.extend(departure(state, one, node));
-            if admission.is_deployment() {
-                doubts.extend(
-                    deletion(state, one, node, survey).or_else(|| unknown_copy(state, one, node, survey)),
-                );
-            }
+            let other = || unknown_copy(state, one, node, survey).filter(|_| admission.is_deployment());
+            doubts.extend(deletion(state, one, node, survey).or_else(other));
         } else if let Some(copies) = copies(state, one, survey, &admitted.adopted) {
             found.push(copies);
         } else if one.mount.options.files.is_none() && one.slot == 1 {
@@ -117,25 +119,51 @@ fn deletion(
     ))
 }
 
-/// The recorded data may be from a trial, and the real data on a server that has joined since.
+/// The recorded data on `node` may be from a trial, and the real data on a server that has joined since.
+fn other_holder<'a>(
+    state: &'a ClusterState,
+    one: &StorageUse<'_>,
+    node: NodeId,
+    survey: &StorageSurvey,
+) -> Option<&'a Node> {
+    let own = &state.node(node)?.description;
+    let holders = survey.iter().filter(|(_, all)| all.get(&one.source).is_some_and(|report| report.has_data));
+    holders.filter_map(|(id, _)| state.node(*id)).map(AsRef::as_ref).find(|other| {
+        other.description.address != own.address
+            && other.suits(&one.service.spec)
+            && state.data_on(other.id, state.time()).iter().all(|known| known.source != one.source)
+    })
+}
+
+/// Like [`unknown_copy`], for a replica that is running.
+pub(super) fn unused_copy(
+    admission: StorageAdmission<'_>,
+    one: &StorageUse<'_>,
+    survey: &StorageSurvey,
+) -> Option<String> {
+    let (state, node) = (admission.after, admission.recorded_node(one)?);
+    let other = &other_holder(state, one, node, survey)?.description.name;
+    Some(format!(
+        "{} continues with {} on {}, but {other} has other data under that name: to use that instead, remove the \
+         service, and deploy it with the constraint node.hostname == {other}",
+        one.service.spec.name,
+        describe(&one.source),
+        state.node_name(node)
+    ))
+}
+
 fn unknown_copy(
     state: &ClusterState,
     one: &StorageUse<'_>,
     node: NodeId,
     survey: &StorageSurvey,
 ) -> Option<String> {
-    let own = &state.node(node)?.description;
-    let holders = survey.iter().filter(|(_, all)| all.get(&one.source).is_some_and(|report| report.has_data));
-    let other = holders.filter_map(|(id, _)| state.node(*id)).find(|other| {
-        other.description.address != own.address
-            && other.suits(&one.service.spec)
-            && state.data_on(other.id, state.time()).iter().all(|known| known.source != one.source)
-    })?;
+    let other = other_holder(state, one, node, survey)?;
     Some(format!(
         "{} would continue with {} on {}, but {} has other data under that name: choose the node with a constraint",
         one.service.spec.name,
         describe(&one.source),
-        own.name,
+        state.node_name(node),
         other.description.name
     ))
 }
@@ -169,9 +197,14 @@ fn copies<'a>(
     let reports = survey.iter().filter(|(node, _)| !excluded.contains(node));
     let reports = reports.filter_map(|(node, all)| Some((*node, all.get(&of.source)?)));
     let with_data = reports.clone().filter(|(_, one)| one.has_data).map(|(node, _)| node).collect();
-    // If this checkout lacks a project path, only its volume has what was deployed earlier.
-    let is_prepared =
-        of.mount.kind == MountKind::Volume && of.mount.options.files.as_ref().is_none_or(String::is_empty);
+    let is_prepared = if of.mount.kind == MountKind::Bind {
+        // An empty directory does not separate a service from the data of its partners.
+        let mut partners = Replica { state, service: of.service, slot }.partners();
+        partners.all(|one| state.latest_data(one, one.generation, slot).is_none())
+    } else {
+        // If this checkout lacks a project path, only its volume has what was deployed earlier.
+        of.mount.options.files.as_ref().is_none_or(String::is_empty)
+    };
     let is_drained =
         |id: &NodeId| state.node(*id).is_some_and(|node| node.availability == Availability::Drained);
     let empty = reports.filter(|(node, one)| one.exists && is_prepared && !is_drained(node));
@@ -231,7 +264,7 @@ fn adoptions(
     Ok(unknown.map(adopt).collect())
 }
 
-fn names(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {
+pub(super) fn names(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {
     const LISTED: usize = 5;
     let mut names: Vec<_> = nodes.iter().take(LISTED).map(|id| state.node_name(*id)).collect();
     names.sort();

@@ -1,5 +1,7 @@
 //! Deployments against nodes that already have volumes, and against services that already have data.
 
+mod projects;
+
 use std::sync::Arc;
 
 use skein_common::{Revision, ServiceId, node::Availability, service::OneOff};
@@ -20,6 +22,8 @@ struct SurveyedCluster {
     disks: BTreeMap<(&'static str, String), StorageReport>,
     reachable: Vec<&'static str>,
     intent: StorageIntent,
+    /// Those of the last accepted command.
+    warnings: String,
 }
 
 impl SurveyedCluster {
@@ -32,13 +36,14 @@ impl SurveyedCluster {
             disks,
             reachable: vec!["n1", "n2", "n3"],
             intent: StorageIntent::default(),
+            warnings: String::new(),
         }
     }
 
     fn deploy(&mut self, spec: ServiceSpec) -> Result<ServiceId, String> {
         let (name, id_seed) = (spec.name.clone(), self.cluster.bits());
         let deploy = DeployStack {
-            stack: "shop".to_owned(),
+            stack: spec.stack().to_owned(),
             services: vec![Arc::new(spec)],
             id_seed,
             ..Default::default()
@@ -72,12 +77,14 @@ impl SurveyedCluster {
         let mut survey = StorageSurvey::new();
         for node in self.reachable.iter().filter(|node| admission.nodes().contains(&self.cluster.node(node)))
         {
-            for StorageUse { source, .. } in admission.uses() {
+            for StorageUse { source, .. } in admission.surveyed() {
                 let report = self.disks.get(&(*node, source.clone())).cloned().unwrap_or_default();
                 survey.entry(self.cluster.node(node)).or_default().insert(source, report);
             }
         }
-        let adopted = admission.decide(&survey).map_err(|error| error.to_string())?.adopted;
+        let AdmittedStorage { adopted, warnings } =
+            admission.decide(&survey).map_err(|error| error.to_string())?;
+        self.warnings = warnings.into_iter().map(|(_, text)| text).collect();
         self.cluster.accept(CommandKind::Data(DataCommand::Adopt(adopted)));
         self.cluster.accept(command);
         self.cluster.settle();

@@ -58,12 +58,13 @@ impl Api {
     }
 
     async fn survey(&self, admission: StorageAdmission<'_>) -> Result<StorageSurvey, CallError> {
-        let (uses, nodes) = (admission.uses(), admission.nodes());
+        let (uses, nodes) = (admission.required(), admission.nodes());
         if nodes.is_empty() {
             return Ok(StorageSurvey::new());
         }
         let node_ids = nodes.iter().map(ToString::to_string).collect();
-        let request = Request::new(v1::SurveyStorageRequest { queries: queries(&uses), node_ids });
+        let request =
+            Request::new(v1::SurveyStorageRequest { queries: queries(&admission.surveyed()), node_ids });
         // The master makes this call on its own behalf, because a deployer may not read everything on a node.
         let response =
             run_in_call_context(CallContext::new(Caller::Root), self.survey_storage(request)).await;
@@ -98,7 +99,11 @@ fn queries(uses: &[StorageUse<'_>]) -> Vec<v1::StorageQuery> {
     let distinct = uses.iter().filter(|one| seen.insert((&one.source, &one.mount.target)));
     let query = |StorageUse { service, mount, source, .. }: &StorageUse<'_>| v1::StorageQuery {
         source: source.clone(),
-        project: if mount.options.files.is_some() { service.spec.stack().to_owned() } else { String::new() },
+        project: if mount.options.files.is_some() {
+            service.spec.project_name().to_owned()
+        } else {
+            String::new()
+        },
         target: mount.target.clone(),
     };
     distinct.map(query).collect()

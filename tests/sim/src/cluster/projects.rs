@@ -176,7 +176,7 @@ impl SimCluster {
     }
 
     fn survey(&self, admission: StorageAdmission<'_>) -> StorageSurvey {
-        let (uses, asked) = (admission.uses(), admission.nodes());
+        let (uses, asked) = (admission.surveyed(), admission.nodes());
         let responding = self.nodes.iter().filter(|node| node.is_connected() && asked.contains(&node.id));
         let reports = responding.map(|node| {
             let reports = uses.iter().map(|one| {

@@ -1,0 +1,139 @@
+//! A project does not start without data that the records do not show, or that has another name.
+
+use skein_common::{instance::ObservedVolume, service::STACK_LABEL};
+use skein_master_state::lifecycle::{StackAction, StackCommand, StartOptions};
+
+use super::*;
+
+fn in_stack(stack: &str, key: &str, volume: &str) -> ServiceSpec {
+    let mut spec = project(&format!("{stack}_{key}"), &[&format!("{stack}_{volume}")]);
+    spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
+    "/data".clone_into(&mut spec.container.mounts[0].target);
+    spec
+}
+
+/// Mounts `./DIRECTORY:/data`.
+fn with_directory(stack: &str, key: &str, directory: &str) -> ServiceSpec {
+    let mut spec = in_stack(stack, key, &format!("project.{directory}"));
+    spec.container.mounts[0].options.files = Some(String::new());
+    spec
+}
+
+impl SurveyedCluster {
+    fn put(&mut self, node: &'static str, source: &str, has_data: bool) {
+        self.disks.insert(
+            (node, source.to_owned()),
+            StorageReport { exists: true, has_data, ..Default::default() },
+        );
+    }
+
+    /// `shop_postgres` has written to `./postgres` on n1.
+    fn with_written_directory() -> (Self, ServiceId) {
+        let (mut site, name) = (Self::with_data(&[]), "shop_project.postgres".to_owned());
+        let db = site.runs_on(on("n1", with_directory("shop", "postgres", "postgres")), "n1");
+        site.put("n1", &name, true);
+        let (target, origin) = ("/data".to_owned(), String::new());
+        let volume = ObservedVolume { name, target, anonymous: false, origin, conflicts: Vec::new() };
+        let instance = site.cluster.live(db)[0].id;
+        site.cluster.report_change(instance, |observed| observed.volumes = vec![volume]);
+        (site, db)
+    }
+}
+
+#[test]
+fn a_shortened_name_does_not_hide_the_volumes_of_docker_compose() {
+    let (full, short) = ("p".repeat(50), format!("{}-123456", "p".repeat(33)));
+    let mut spec = in_stack(&short, "db", "rows");
+    spec.set_project_name(&full);
+    let mut site = SurveyedCluster::with_data(&[("n2", &format!("{full}_rows"))]);
+    site.rejects(spec.clone(), &format!("the data on n2, declare the volume with name: {full}_rows"));
+    site.put("n3", &format!("{short}_rows"), true);
+    site.runs_on(spec, "n3");
+
+    let mut unrelated = in_stack("shop", "db", "rows");
+    unrelated.set_project_name(&full);
+    site.deploy(unrelated).unwrap();
+}
+
+#[test]
+fn a_running_service_is_redeployed_with_a_warning_about_an_unknown_copy() {
+    let mut site = SurveyedCluster::with_data(&[("n2", "rows")]);
+    for is_known in [true, false] {
+        site.runs_on(project("db", &["rows"]), "n2");
+        assert_eq!(site.warnings.contains("n1 has other data under that name"), !is_known);
+        site.put("n1", "rows", true);
+    }
+}
+
+#[test]
+fn a_service_follows_an_empty_host_path() {
+    for node in ["n1", "n2", "n3"] {
+        let mut site = SurveyedCluster::with_data(&[]);
+        site.put(node, "/srv/inbox", false);
+        site.runs_on(project("scanner", &["/srv/inbox"]), node);
+    }
+}
+
+#[test]
+fn a_service_does_not_read_an_empty_host_path_that_has_content_elsewhere() {
+    let reading = |name, sources: &[&str]| {
+        let mut spec = project(name, sources);
+        spec.container.mounts[0].read_only = true;
+        spec
+    };
+    let mut site = SurveyedCluster::with_data(&[("n1", "/media"), ("n1", "rows")]);
+    site.deploy(reading("first", &["/media"])).unwrap();
+    site.put("n2", "/media", false);
+    site.deploy(reading("first", &["/media"])).unwrap();
+    site.rejects(reading("player", &["/media"]), "on n2, where host path /media is empty");
+    site.runs_on(on("n1", reading("player", &["/media"])), "n1");
+    site.runs_on(reading("indexer", &["/media", "rows"]), "n1");
+}
+
+#[test]
+fn a_service_that_is_renamed_with_its_directory_needs_confirmation() {
+    for is_removed in [false, true] {
+        let (mut site, old) = SurveyedCluster::with_written_directory();
+        if is_removed {
+            remove(&mut site.cluster, old);
+        }
+        site.rejects(with_directory("shop", "db", "db"), "is in volume shop_project.postgres on n1");
+        site.runs_on(with_directory("shop", "db", "postgres"), "n1");
+    }
+}
+
+#[test]
+fn a_renamed_project_is_warned_about_the_data_of_the_removed_one() {
+    for is_removed in [false, true] {
+        let (mut site, old) = SurveyedCluster::with_written_directory();
+        if is_removed {
+            remove(&mut site.cluster, old);
+        }
+        site.deploy(with_directory("store", "postgres", "postgres")).unwrap();
+        assert_eq!(site.warnings.contains("if you have renamed the project"), is_removed);
+    }
+}
+
+#[test]
+fn a_write_counts_before_its_agent_has_reported_it() {
+    for is_written in [false, true] {
+        let mut site = SurveyedCluster::with_data(&[]);
+        site.runs_on(on("n1", with_directory("shop", "db", "data")), "n1");
+        site.put("n1", "shop_project.data", is_written);
+        let error = site.deploy(with_directory("shop", "db", "files")).err().unwrap_or_default();
+        assert_eq!(error.contains("is in volume shop_project.data on n1"), is_written, "{error}");
+    }
+}
+
+#[test]
+fn a_start_notices_a_deleted_volume() {
+    let control = |action| CommandKind::ControlStack(Arc::new(StackCommand::new("shop", action)));
+    let start = control(StackAction::Start(StartOptions::default()));
+    let mut site = SurveyedCluster::with_data(&[("n2", "rows")]);
+    site.runs_on(project("db", &["rows"]), "n2");
+    for command in [control(StackAction::Stop), start.clone(), control(StackAction::Stop)] {
+        site.submit(command).unwrap();
+    }
+    site.disks.clear();
+    assert!(site.submit(start).unwrap_err().contains("volume rows no longer exists on n2"));
+}
