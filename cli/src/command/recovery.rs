@@ -11,7 +11,7 @@ const NOT_OPEN: &str = "No recovery is in progress: the masters are operating no
 
 /// Finish a restore: adopt running containers and resume scheduling
 ///
-/// After skein-master restore, containers that were started after the backup are still running but are unknown to the
+/// After skein-master restore or recover, containers that were started after the backup are still running but are unknown to the
 /// masters. The masters therefore do not start, stop or move anything until the recovery is finished. See
 /// docs/recover/restore-cluster.md for the procedure.
 #[derive(Debug, clap::Subcommand)]
@@ -74,13 +74,17 @@ async fn list(app: &App) -> Result<(), Failure> {
             ));
         }
     }
-    let backup = format!("The restored state dates from {}.", text::rfc3339_seconds(created));
+    let backup = format!(
+        "The restored state dates from {}. Access that was revoked since then is valid again: review skein user ls and \
+         skein token ls. Scheduled runs that were due since then will be skipped.",
+        text::rfc3339_seconds(created)
+    );
     let next = if recovery.findings.iter().any(|one| one.needs_discard) {
         "Containers would be lost: resolve the issues listed above, then run skein recovery finish."
     } else {
         "next: skein recovery finish"
     };
-    app.terminal.note(&format!("{backup} {next}"));
+    app.terminal.note(&format!("{backup}\n{next}"));
     Ok(())
 }
 

@@ -128,6 +128,11 @@ impl fmt::Display for RestoreSummary {
         )?;
         writeln!(f, "  skein recovery ls")?;
         writeln!(f, "  skein recovery finish")?;
+        writeln!(
+            f,
+            "warning: users, tokens and permissions that were revoked after the backup are valid again."
+        )?;
+        writeln!(f, "Review them first, with skein user ls and skein token ls.")?;
         write_rejoin_instructions(f, &self.others)
     }
 }

@@ -17,7 +17,7 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
-    request::{decode, forward_to_leader::on_leader, read},
+    request::{decode, forward_to_leader::on_leader, read, write::WriteOptions},
     response::{
         page::PageRequest,
         view,
@@ -109,8 +109,13 @@ impl NodeService for Api {
                 if !force {
                     check_no_data(&self.store.snapshot(), &node)?;
                 }
-                self.enable_recovery_safeguards().await?;
                 let kind = CommandKind::DeleteNode { id: node.id, expected, force };
+                // The safeguards prevent a downgrade, so only a removal that will succeed enables them.
+                if self.store.snapshot().recovery().is_some() && !write.validate_only {
+                    let rehearsal = WriteOptions { validate_only: true, ..write.clone() };
+                    rehearsal.run(&self.store, kind.clone()).await?;
+                    self.enable_recovery_safeguards().await?;
+                }
                 write.run(&self.store, kind).await?;
             }
             // This is a retry, and the node has already been removed.

@@ -4,6 +4,9 @@
 //!
 //! The leader's sessions collect the agents' instances, and `apply` changes the state.
 
+mod moved_volumes;
+mod schedules;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -18,8 +21,10 @@ use skein_common::{
     service::{ContainerSpec, Generation, RESTARTED_LABEL, ServiceSpec},
 };
 
+pub use self::schedules::skipped_runs;
 use crate::{
     command::{AdoptedInstance, RecoveryCommand, UNKNOWN_VERSION},
+    data_locations::VolumeMove,
     state::{ClusterState, Service},
 };
 
@@ -73,6 +78,7 @@ pub struct RecoveryComparison {
     /// Specs for services whose instances run a version that is not in the state.
     specs: BTreeMap<ServiceId, Arc<ServiceSpec>>,
     forget: Vec<InstanceId>,
+    moves: Vec<VolumeMove>,
 }
 
 /// The instance that has each slot.
@@ -144,6 +150,7 @@ impl RecoveryComparison {
         for instance in state.instances().filter(|one| one.is_live() && !present.contains(&one.id)) {
             found.record_missing(state, instance, &mut taken, connected);
         }
+        found.follow_moved_volumes(state, held);
         let absent = state.nodes().filter(|node| !connected.contains(&node.id));
         found.findings.extend(absent.map(|node| give_up(node)));
         found.findings.sort_by(|a, b| (a.action, &a.name, a.node).cmp(&(b.action, &b.name, b.node)));
@@ -154,7 +161,13 @@ impl RecoveryComparison {
     #[must_use]
     pub fn finish(self) -> RecoveryCommand {
         let specs = self.specs.into_iter().collect();
-        RecoveryCommand::Finish { adopt: self.adopt, specs, forget: self.forget }
+        RecoveryCommand::Finish { adopt: self.adopt, specs, forget: self.forget, moves: self.moves }
+    }
+
+    /// Whether the command requires the fifth feature level.
+    #[must_use]
+    pub const fn moves_volumes(&self) -> bool {
+        !self.moves.is_empty()
     }
 
     fn judge(&mut self, state: &ClusterState, held: &HeldInstance, taken: &mut SlotOwners) {
@@ -168,13 +181,14 @@ impl RecoveryComparison {
                 if new.generation == UNKNOWN_VERSION {
                     self.keep_spec(state, new.service, held);
                 }
-                self.adopt.push(new);
-                let reason = match version {
-                    VersionMatch::Current => "",
-                    VersionMatch::Outdated => DEPLOYED,
-                    VersionMatch::Unknown => UNKNOWN,
+                let (reason, needs_discard) = match (version, reverted_setting(state, new.service, held)) {
+                    (VersionMatch::Unknown, _) => (UNKNOWN.to_owned(), true),
+                    (_, Some(reason)) => (reason, true),
+                    (VersionMatch::Outdated, None) => (DEPLOYED.to_owned(), false),
+                    (VersionMatch::Current, None) => (String::new(), false),
                 };
-                (RecoveryAction::Adopt, reason.to_owned(), version == VersionMatch::Unknown)
+                self.adopt.push(new);
+                (RecoveryAction::Adopt, reason, needs_discard)
             }
             Err(AdoptionRejection { reason, needs_discard }) => {
                 (RecoveryAction::Remove, reason, needs_discard)
@@ -342,6 +356,29 @@ fn place(
     Ok((new, version))
 }
 
+/// What the restore has reverted outside the instance's spec, if that would stop the instance or change its secrets.
+fn reverted_setting(state: &ClusterState, service: ServiceId, held: &HeldInstance) -> Option<String> {
+    let (service, node, open) = (state.service(service)?, state.node(held.node)?, state.recovery()?);
+    if !node.suits(&service.spec) {
+        return Some(format!(
+            "the labels of {} exclude it, so it would be stopped: set them with skein node label, or deploy its \
+             Compose file",
+            node.description.name
+        ));
+    }
+    let mut secrets = held.assignment.as_ref()?.container.configs.iter().filter(|mount| mount.secret);
+    let newer = secrets.find(|mount| {
+        state.access().secrets.get(&mount.config).is_some_and(|secret| {
+            // A version that was set again during the recovery has another ID.
+            secret.versions.iter().all(|one| Some(one.id) != mount.id && one.set_at <= open.backup_created_at)
+        })
+    })?;
+    Some(format!(
+        "its version of the secret {} is newer than the backup, and would be reverted: set the secret again",
+        newer.config
+    ))
+}
+
 /// Whether a user has created or updated the service during the recovery.
 fn was_deployed(state: &ClusterState, service: &Service) -> bool {
     let changed = service.rollout.as_ref().map_or(Revision::default(), |rollout| rollout.since);
@@ -373,9 +410,14 @@ fn generation(
                 instance: assignment.instance,
                 slot,
             };
+            // A job's assignment has the restarts that its backoff limit leaves.
+            let mut restart = assignment.restart;
+            if spec.mode.is_job() {
+                (restart.max_attempts, restart.window) = (spec.restart.max_attempts, spec.restart.window);
+            }
             comparable(names.container()) == comparable(assignment.container.clone())
                 && spec.resources == assignment.resources
-                && spec.restart == assignment.restart
+                && spec.restart == restart
         })
     };
     let mut generations: Vec<_> = service.holds().collect();

@@ -20,6 +20,7 @@ use skein_master_consensus::{
     store::FatalHandler,
 };
 use skein_master_planner::testing::replicated;
+use skein_master_state::FeatureLevel;
 use skein_proto::v1::{
     self, Consistency, backup_service_client::BackupServiceClient,
     secret_service_client::SecretServiceClient, service_service_client::ServiceServiceClient,
@@ -34,7 +35,7 @@ use tonic::{
 
 use super::{
     agent::{ScriptedAgent, hello},
-    harness::{MasterTestCluster, apply_request, reason, until, within_timeout},
+    harness::{MasterTestCluster, apply_request, reason, restartable, until, within_timeout},
 };
 
 /// A machine with one master of a secured cluster.
@@ -91,6 +92,7 @@ impl BackupTestHost {
             };
             let restored = restore(&options).await.unwrap();
             assert!(restored.to_string().starts_with("m1 is now the only master"), "{restored}");
+            assert!(restored.to_string().contains("revoked after the backup are valid again"), "{restored}");
             return;
         }
         let mut skein = Command::new(skein_program());
@@ -337,4 +339,34 @@ async fn backup_write_failure_is_reported() {
     .await;
     assert!(problem.contains("Not a directory"), "{problem}");
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_actual_removal_of_a_node_completes_the_upgrade_during_a_recovery() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = restartable("m1", &folder.path().join("data"));
+    let mut earlier = config.clone();
+    earlier.version.level = FeatureLevel::FOURTH;
+    let bound = Master::bind(earlier).await.unwrap();
+    let masters = vec![("m1".to_owned(), bound.cluster_address().to_string())];
+    let master = bound.with_initial_masters(masters).start().await.unwrap();
+    let (agent, _) = ScriptedAgent::join(master.api_address(), hello(1)).await;
+    master.halt().await;
+    drop(agent);
+    recover(&folder.path().join("data"), RecoverCause::OutdatedState).await.unwrap();
+    let master = Master::start(config).await.unwrap();
+    until("a leader", async || master.store().linearize().await.ok()).await;
+    let channel = Endpoint::from_shared(format!("http://{}", master.api_address())).unwrap().connect_lazy();
+    let mut nodes = v1::node_service_client::NodeServiceClient::new(channel);
+    for (force, validate_only, level) in [
+        (false, false, FeatureLevel::FOURTH),
+        (true, true, FeatureLevel::FOURTH),
+        (true, false, FeatureLevel::FIFTH),
+    ] {
+        let request =
+            v1::DeleteNodeRequest { node: "n1".to_owned(), force, validate_only, ..Default::default() };
+        assert_eq!(nodes.delete_node(request).await.is_ok(), force);
+        assert_eq!(master.store().snapshot().level(), level);
+    }
+    master.halt().await;
 }

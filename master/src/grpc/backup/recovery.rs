@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use skein_master_state::{
     ClusterState, Command, CommandKind, FeatureLevel, Rejection,
     command::{Actor, Precondition},
-    recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes},
+    recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes, skipped_runs},
 };
 use skein_proto::{
     convert::timestamp_to_wire,
@@ -59,9 +59,14 @@ impl Api {
         }
         let findings = findings(&state, &compared);
         let write = RequestValidator::default().write(String::new(), false, &()).map_err(CallError::from)?;
-        // The backup may be from a version that cannot record which machines are unverified.
-        if state.pools().any(|pool| !pool.spec.provider.is_static()) {
+        // The backup may be from a version that cannot record which machines are unverified, or moved volumes.
+        if compared.moves_volumes() || state.pools().any(|pool| !pool.spec.provider.is_static()) {
             self.enable_recovery_safeguards().await?;
+        }
+        if let Some(plan) = skipped_runs(&state, self.store.now()) {
+            let skip = Command::by(Actor::Controller("recovery".to_owned()), CommandKind::Plan(plan));
+            let committed = self.store.propose(skip).await.map_err(CallError::from)?;
+            committed.outcome.map_err(CallError::from)?;
         }
         write.run(&self.store, CommandKind::Recovery(compared.finish())).await?;
         Ok(Response::new(v1::FinishRecoveryResponse { findings }))

@@ -21,7 +21,10 @@ use crate::{
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand) -> ApplyCommandResult {
     match command {
         DataCommand::Adopt(found) => found.iter().for_each(|one| adopt(step.state, one)),
-        DataCommand::Move(change) => move_volumes(step, change)?,
+        DataCommand::Move(change) => {
+            check_unused(step.state, change)?;
+            move_volumes(step, change)?;
+        }
     }
     Ok(CommandOutcome::Done)
 }
@@ -80,8 +83,7 @@ fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejecti
     Err(precondition(Precondition::InUse, message))
 }
 
-fn move_volumes(step: &mut ApplyContext<'_>, change: &VolumeMove) -> Result<(), Rejection> {
-    check_unused(step.state, change)?;
+pub(super) fn move_volumes(step: &mut ApplyContext<'_>, change: &VolumeMove) -> Result<(), Rejection> {
     let VolumeMove { from, to, .. } = *change;
     for &(id, slot) in &change.replicas {
         let (service, state) = (changeable(step.state, id, None)?, &mut *step.state);

@@ -98,6 +98,15 @@ pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node) {
     for (service, slot) in select(step.state, lost.id) {
         hold(step, &service, slot, lost.id, &format!("they were lost with {name}"));
     }
+    // A replica without named volumes starts on another node, where its empty dumps must not supersede its backups.
+    for (service, slot) in replicas_with_data(step.state, lost.id) {
+        let has_data = step.state.data_records(&service, slot).iter().any(|record| record.node == lost.id);
+        let mut known = step.state.backups_of(service.id, slot);
+        if has_data && !service.spec.has_local_volumes() && !known.lacks_data() {
+            known.diverge();
+            put(step, service.id, slot, known);
+        }
+    }
     let global: BTreeSet<_> = global_services_with_data(step.state)
         .filter(|service| is_recovery && is_known_on(step.state, service, lost.id))
         .map(|service| service.id)
@@ -304,8 +313,8 @@ mod tests {
             open_recovery(&mut cluster);
             remove_first_node(&mut cluster);
             let early = (!joins_late).then(|| cluster.add_node(node(name)));
-            let (adopt, specs, forget) = Default::default();
-            cluster.accept(CommandKind::Recovery(RecoveryCommand::Finish { adopt, specs, forget }));
+            let (adopt, specs, forget, moves) = Default::default();
+            cluster.accept(CommandKind::Recovery(RecoveryCommand::Finish { adopt, specs, forget, moves }));
             let slot = Slot::Node(early.unwrap_or_else(|| cluster.add_node(node(name))));
             assert_eq!(
                 [db, proxy].map(|one| waits(&cluster, one, slot)),

@@ -19,8 +19,8 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, completions, lost_data, maintenance, networks, node_data,
-    pool_verification, stops, volume_tasks,
+    ApplyCommandResult, ApplyContext, completions, data_locations, lost_data, maintenance, networks,
+    node_data, pool_verification, stops, volume_tasks,
 };
 use crate::{
     command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
@@ -63,8 +63,14 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             step.event(EventSeverity::Warning, "ClusterTimeReset", EventSubject::Cluster, message);
         }
         RecoveryCommand::Finish { .. } if settings.recovery.is_none() => {}
-        RecoveryCommand::Finish { adopt: adopted, specs, forget } => {
+        RecoveryCommand::Finish { adopt: adopted, specs, forget, moves } => {
             forget.iter().for_each(|id| step.drop_instance(*id));
+            for change in moves {
+                if step.state.node(change.to).is_some() {
+                    // It fails only if the service has been removed since the comparison.
+                    let _ = data_locations::move_volumes(step, change);
+                }
+            }
             let count = adopted.iter().filter(|new| adopt(step, new, specs)).count();
             let services: BTreeSet<ServiceId> = adopted.iter().map(|new| new.service).collect();
             services.into_iter().for_each(|service| keep_slots(step, service));
@@ -138,7 +144,8 @@ fn adopt(
         ready_since: new.observed.is_ready().then_some(at),
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),
-        created_at: at,
+        // An instance that is older than a volume backup proves that its data descends from it.
+        created_at: if state.guards_data() { at.min(new.observed.at) } else { at },
         created_revision: state.revision,
         modified_revision: state.revision,
     };

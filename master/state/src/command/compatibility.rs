@@ -239,6 +239,7 @@ fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
 
 fn level_of_recovery(command: &RecoveryCommand) -> FeatureLevel {
     match command {
+        RecoveryCommand::Finish { moves, .. } if !moves.is_empty() => FeatureLevel::FIFTH,
         RecoveryCommand::Open { .. } | RecoveryCommand::Finish { .. } => FeatureLevel::SECOND,
         RecoveryCommand::MarkAhead { .. }
         | RecoveryCommand::MarkSaved { .. }

@@ -11,6 +11,8 @@ use skein_common::{
     service::{Generation, ServiceSpec},
 };
 
+use crate::data_locations::VolumeMove;
+
 /// The generation of adopted instances that run a version which the restored state does not have. The first generation
 /// of a service is 1.
 pub const UNKNOWN_VERSION: Generation = Generation(0);
@@ -27,6 +29,9 @@ pub enum RecoveryCommand {
         specs: Vec<(ServiceId, Arc<ServiceSpec>)>,
         /// Recorded instances that run nowhere, or whose slot an adopted one takes.
         forget: Vec<InstanceId>,
+        /// Replicas that are not running, and whose volumes have moved since the backup.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        moves: Vec<VolumeMove>,
     },
     /// Lets an agent register whose data directory was restored from a copy. Skipped if the node has changed since
     /// `drawn_from`.

@@ -31,6 +31,7 @@ fn commands() -> Vec<Command> {
         specs: vec![(adopted.service, Arc::new(replicated("web", 2)))],
         adopt: vec![adopted],
         forget: vec![InstanceId::from_random(22)],
+        moves: Vec::new(),
     };
     let kinds = [RecoveryCommand::Open { backup_created_at: EPOCH }, finish].map(CommandKind::Recovery);
     kinds.into_iter().map(|kind| Command { request: None, at: EPOCH, actor: Actor::User, kind }).collect()

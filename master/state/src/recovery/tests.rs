@@ -1,13 +1,21 @@
 //! Each case changes a cluster after a backup, restores that backup, and compares it with what the agents still run.
 
+use std::time::Duration;
+
 use skein_common::{
-    instance::assignment::AssignmentContent,
-    service::{BackupMethod, BackupPolicy, RestartCondition},
+    ConfigId,
+    access::Digest,
+    config::ConfigMount,
+    instance::{ObservedVolume, assignment::AssignmentContent},
+    service::{
+        BackupMethod, BackupPolicy, Mount, MountKind, MountOptions, RestartCondition, Schedule, ServiceMode,
+    },
 };
 
 use super::*;
 use crate::{
     CommandKind, FeatureLevel,
+    access::AccessCommand,
     assignment_sync::SentAssignments,
     drain::ConnectionDrains,
     invariant,
@@ -148,6 +156,19 @@ fn a_completion_is_kept_although_the_backup_lacks_its_restart_label() {
     let comparison = RecoveryComparison::new(&restored.state, &nodes(&cluster.state), &held(&cluster));
     restored.accept(CommandKind::Recovery(comparison.finish()));
     assert!(restored.state.has_completed(restored.state.service(id).unwrap()));
+}
+
+#[test]
+fn a_running_job_is_adopted_although_its_restarts_are_limited() {
+    let (mut cluster, mut spec) = (Cluster::new(1), replicated("migrate", 1));
+    spec.mode = skein_common::service::ServiceMode::Job { completions: 1, parallelism: 0 };
+    spec.restart.condition = RestartCondition::OnFailure;
+    let (id, backup) = (cluster.create(spec), cluster.clone());
+    cluster.settle();
+    let mut restored = restore(&backup, &cluster);
+    let comparison = RecoveryComparison::new(&restored.state, &nodes(&cluster.state), &held(&cluster));
+    restored.accept(CommandKind::Recovery(comparison.finish()));
+    assert_eq!(restored.live(id)[0].generation, cluster.live(id)[0].generation);
 }
 
 fn recover(after_backup: Change, during_recovery: Change, expected: &[&str]) {
@@ -352,4 +373,136 @@ fn a_node_stays_ahead_until_a_recovery_opens() {
     let loaded: ClusterState = crate::encoding::from_slice(&stored).unwrap();
     assert_eq!(loaded.settings().nodes_ahead, [(node, common)].into());
     assert!(restore(&cluster, &cluster).state.settings().nodes_ahead.is_empty());
+}
+
+fn mounting(name: &str, volumes: &[&str]) -> ServiceSpec {
+    let mount = |name: &&str| Mount {
+        kind: MountKind::Volume,
+        source: (*name).to_owned(),
+        target: format!("/{name}"),
+        read_only: false,
+        options: MountOptions::default(),
+    };
+    let mut spec = replicated(name, 1);
+    spec.container.mounts = volumes.iter().map(mount).collect();
+    spec
+}
+
+fn compare(restored: &Cluster, held: &[HeldInstance]) -> RecoveryComparison {
+    RecoveryComparison::new(&restored.state, &nodes(&restored.state), held)
+}
+
+#[test]
+fn stopped_replicas_follow_volumes_that_moved_after_the_backup() {
+    for is_running in [true, false] {
+        let mut backup = Cluster::new(1);
+        backup.state.level = FeatureLevel::FIFTH;
+        let specs = [mounting("db", &["a"]), mounting("tool", &["a"]), mounting("both", &["a", "b"])];
+        let services = specs.map(|spec| backup.create(spec));
+        backup.settle();
+        let (old, new) = (backup.node("n1"), backup.add_node(node("n2")));
+        let mut moved = held(&backup);
+        moved.retain(|one| one.id == backup.live(services[0])[0].id);
+        (moved[0].id, moved[0].node) = (InstanceId::from_random(9), new);
+        if !is_running {
+            let observed = &mut moved[0].observed;
+            (observed.progress.phase, observed.exit_code) = (InstancePhase::Stopped, Some(143));
+            observed.at = backup.now + Duration::from_mins(1);
+        }
+        let mut restored = restore(&backup, &backup);
+        let comparison = compare(&restored, &moved);
+        let shown = show(&restored.state, &comparison);
+        assert!(
+            ["Start both.1@n1 !", "Start tool.1@n2"].iter().all(|one| shown.iter().any(|row| row == one)),
+            "{shown:?}"
+        );
+        restored.accept(CommandKind::Recovery(comparison.finish()));
+        assert_eq!(services.map(|id| restored.state.home(id, FIRST)), [new, new, old].map(Some));
+        assert_eq!(invariant::check(&restored.state), []);
+    }
+}
+
+#[test]
+fn an_adopted_instance_keeps_its_anonymous_volumes_and_its_age() {
+    let mut backup = Cluster::new(1);
+    backup.state.level = FeatureLevel::FIFTH;
+    let mut now = backup.clone();
+    let first = now.create(replicated("db", 1));
+    now.settle();
+    let (name, target) = ("db.1.g1-old".to_owned(), "/data".to_owned());
+    let expected = BTreeMap::from([(target.clone(), name.clone())]);
+    let volume =
+        ObservedVolume { name, target, anonymous: true, origin: String::new(), conflicts: Vec::new() };
+    now.report_change(now.live(first)[0].id, |observed| observed.volumes = vec![volume]);
+    now.pass(Duration::from_hours(1));
+    let mut restored = restore(&backup, &now);
+    let db = restored.create(replicated("db", 1));
+    finish_with(&mut restored, &held(&now));
+    assert!(restored.live(db)[0].created_at < restored.now);
+    let assigned = |cluster: &Cluster| {
+        let own = held(cluster).into_iter().find(|one| one.id == cluster.live(db)[0].id);
+        own.unwrap().assignment.unwrap().anonymous_volumes.clone()
+    };
+    assert_eq!(assigned(&restored), expected);
+    restored.update(db, with_image(replicated("db", 1), "skein-sample:2"));
+    restored.settle();
+    assert!(assigned(&restored).is_empty(), "a new version has new volumes");
+}
+
+#[test]
+fn scheduled_runs_since_the_backup_are_not_repeated() {
+    let mut backup = Cluster::new(1);
+    let mode = ServiceMode::Job { completions: 1, parallelism: 0 };
+    let mut spec = ServiceSpec { mode, schedule: Some(Schedule::new("@hourly")), ..replicated("bill", 1) };
+    spec.restart.condition = RestartCondition::OnFailure;
+    let bill = backup.create(spec);
+    let mut restored = restore(&backup, &backup);
+    assert_eq!(skipped_runs(&restored.state, restored.now), None);
+    restored.pass(Duration::from_hours(3));
+    restored.accept(CommandKind::Plan(skipped_runs(&restored.state, restored.now).unwrap()));
+    finish_with(&mut restored, &[]);
+    assert!(restored.state.events().any(|event| event.message.starts_with("bill missed 3 scheduled runs")));
+    for expected in [0, 1] {
+        restored.plan_out();
+        assert_eq!(restored.state.runs_of(bill).count(), expected);
+        restored.pass(Duration::from_hours(1));
+    }
+}
+
+#[test]
+fn a_reverted_secret_or_label_requires_confirmation() {
+    let set_secret = |cluster: &mut Cluster, content: u8| {
+        cluster.pass(Duration::from_mins(1));
+        let id = ConfigId::from_random(cluster.bits());
+        cluster.accept(CommandKind::Access(AccessCommand::SetSecret {
+            id,
+            name: "password".to_owned(),
+            labels: BTreeMap::new(),
+            sealed: vec![content; 8].into(),
+            fingerprint: Digest([content; 32]),
+            create_only: false,
+            defer_rollout: false,
+            cluster_key: None,
+        }));
+    };
+    let (mut backup, mut spec) = (Cluster::new(1), replicated("db", 1));
+    backup.state.level = FeatureLevel::FIFTH;
+    set_secret(&mut backup, 1);
+    let (config, target) = ("password".to_owned(), String::new());
+    let mount =
+        ConfigMount { config, id: None, target, uid: 0, gid: 0, mode: None, template: false, secret: true };
+    spec.container.configs.push(mount);
+    let db = backup.create(spec.clone());
+    backup.settle();
+    let mut now = backup.clone();
+    set_secret(&mut now, 2);
+    now.settle();
+    let mut restored = restore(&backup, &now);
+    let shown = |restored: &Cluster| show(&restored.state, &compare(restored, &held(&now)));
+    assert_eq!(shown(&restored), ["Adopt db.1@n1 !"]);
+    set_secret(&mut restored, 2);
+    assert_eq!(shown(&restored), ["Adopt db.1@n1"]);
+    spec.placement.constraints.push("node.labels.disk == ssd".parse().unwrap());
+    restored.update(db, spec);
+    assert_eq!(shown(&restored), ["Adopt db.1@n1 !"]);
 }

@@ -156,6 +156,7 @@ impl Simulation {
                 adopt: adopt.collect(),
                 specs: Vec::new(),
                 forget,
+                moves: Vec::new(),
             }));
         }
         self.settle()?;
