@@ -11,7 +11,7 @@ use skein_master_state::{
     state::{DataKind, Service},
 };
 
-use crate::data_placement::{Replica, conflict, keeps_replicas_together};
+use crate::data_placement::{Replica, conflict, has_project_data, keeps_replicas_together};
 
 const FIRST: Slot = Slot::Number(1);
 
@@ -21,6 +21,7 @@ pub fn data_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     let Some(service) = state.service_by_name(&spec.name) else { return Vec::new() };
     let mut warnings = renewed_volumes(state, service);
     warnings.extend(unmatched_marks(state, service));
+    warnings.extend(separate_copies(state, spec));
     let sharers: Vec<_> =
         Replica { state, service, slot: FIRST }.sharers().filter(|one| is_deployed(one)).collect();
     for (volume, mount) in state.volume_names(service, FIRST).iter().zip(spec.local_volumes()) {
@@ -94,6 +95,21 @@ unmarked.target)
 }));
     }
     warnings
+}
+
+/// A project's replicas share their data, unless a setting that is about something else lets them run apart.
+fn separate_copies(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
+    let mount = spec.data_mounts().find(|mount| !mount.read_only && !mount.source.contains("{{"))?;
+    let most = spec.autoscale.as_ref().map(|policy| policy.max).or(spec.replicas());
+    let is_apart = has_project_data(spec) && !keeps_replicas_together(spec) && most > Some(1);
+    let is_intended = spec.placement.max_replicas_per_node.is_some();
+    (is_apart && !is_intended && state.nodes().filter(|node| node.suits(spec)).count() > 1).then(|| {
+        format!(
+            "spec.placement: the replicas of {} can run on several nodes, each with its own copy of {}; constrain \
+             them to one node to share it, or set max_replicas_per_node to confirm separate copies",
+            spec.name, mount.target
+        )
+    })
 }
 
 /// Why two services do not have a single copy of a volume.

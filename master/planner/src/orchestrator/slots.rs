@@ -1,8 +1,8 @@
 //! Tracks the slots of one service: which instance holds each slot, and which slots are missing or surplus.
 //!
-//! A replicated service holds one slot per replica, using the lowest free numbers. A global service has one slot per
-//! eligible node. An instance that exited in a way that its restart condition allows keeps its slot (completed). A
-//! failed instance is replaced by a successor.
+//! A replicated service holds one slot per replica, using the lowest free numbers unless another has its data. A global
+//! service has one slot per eligible node. An instance that exited in a way that its restart condition allows keeps its
+//! slot (completed). A failed instance is replaced by a successor.
 //!
 //! Invariant: a slot has at most one holder. An instance on a node that is down does not hold a slot, except in a
 //! global service, where the slot *is* the node.
@@ -23,6 +23,7 @@ use super::{
     draft::PlanDraft,
     retries::{self, SlotRetry},
 };
+use crate::data_placement::keeps_replicas_together;
 
 pub(super) struct ServiceSlots<'a> {
     pub(super) service: &'a Service,
@@ -172,8 +173,14 @@ impl<'a> ServiceSlots<'a> {
         let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
         let held: Vec<_> = self.held().collect();
         if let Some(missing) = wanted.checked_sub(held.len()) {
-            let free = (1..=u32::MAX).map(Slot::Number).filter(|slot| !self.is_held(*slot));
-            let free: Vec<_> = free.take(missing).collect();
+            let mut resumed = self.interrupted_with_data(draft);
+            // In a slot with a lower number, the replacement would not wait for the lost instance.
+            let awaited = self.records.iter().filter(|one| draft.is_awaited(one)).map(|one| one.slot);
+            resumed.extend(awaited.filter(|slot| !self.is_held(*slot)));
+            let others = (1..=u32::MAX)
+                .map(Slot::Number)
+                .filter(|slot| !self.is_held(*slot) && !resumed.contains(slot));
+            let free: Vec<_> = resumed.iter().copied().chain(others).take(missing).collect();
             free.into_iter().for_each(|slot| self.create(draft, slot, SlotRetry::default()));
             return;
         }
@@ -189,6 +196,17 @@ impl<'a> ServiceSlots<'a> {
         for (slot, _) in order.into_iter().take(excess) {
             self.remove(draft, slot, "scaled down");
         }
+    }
+
+    /// The free slots with data of their own that no scale-down has freed. A lower slot may have older data.
+    fn interrupted_with_data(&self, draft: &PlanDraft<'_>) -> BTreeSet<Slot> {
+        let free = self.slots.iter().filter(|record| !record.hold.is_held()).map(|record| record.slot);
+        free.filter(|slot| {
+            self.records(*slot).iter().any(|one| one.desired != DesiredState::Remove && !one.lost)
+                && !draft.state.data_records(self.service, *slot).is_empty()
+                && !keeps_replicas_together(&self.service.spec)
+        })
+        .collect()
     }
 
     fn fit_nodes(&mut self, draft: &mut PlanDraft<'a>) {

@@ -1,6 +1,9 @@
 //! Replicas do not continue with an outdated copy of their data, or without it, unnoticed.
 
-use skein_master_state::command::RecoveryCommand;
+use skein_master_state::{
+    command::RecoveryCommand,
+    lifecycle::{StackAction, StackCommand, StartOptions},
+};
 
 use super::*;
 
@@ -163,4 +166,44 @@ fn a_reader_waits_for_the_node_of_a_removed_writer_and_leaves_with_a_warning() {
     cluster.pass(Duration::from_mins(2));
     cluster.settle();
     assert_eq!((is_elsewhere(&cluster), events(&cluster, "DataLeftBehind")), (true, 1));
+}
+
+#[test]
+fn the_replica_that_survived_a_scale_down_is_not_replaced_by_one_with_older_data() {
+    for is_stopped in [true, false] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        let mut spec = ServiceSpec { mode: replicated("", 2).mode, ..project("db", &["data"]) };
+        spec.placement.max_replicas_per_node = Some(1);
+        let db = cluster.create(spec);
+        cluster.settle();
+        let [first, second] = [1, 2].map(|slot| cluster.state.home(db, Slot::Number(slot)).unwrap());
+        cluster.set_availability(first, Availability::Drained);
+        cluster.settle();
+        cluster.scale(db, 1);
+        cluster.settle();
+        cluster.set_availability(first, Availability::Active);
+        if is_stopped {
+            for action in [StackAction::Stop, StackAction::Start(StartOptions::default())] {
+                cluster.accept(CommandKind::ControlStack(Arc::new(StackCommand::new("shop", action))));
+                cluster.settle();
+            }
+        } else {
+            cluster.judge(second, Liveness::Down);
+            cluster.settle();
+        }
+        assert_eq!(Vec::from_iter(cluster.live(db).iter().map(|one| one.slot)), [Slot::Number(2)]);
+    }
+}
+
+#[test]
+fn a_preference_that_gives_replicas_separate_copies_is_reported() {
+    let mut spec = ServiceSpec { mode: replicated("", 2).mode, ..project("web", &["uploads"]) };
+    spec.placement.preferences.push("node.labels.zone".parse().unwrap());
+    let mut confirmed = spec.clone();
+    confirmed.placement.max_replicas_per_node = Some(1);
+    for (spec, warns) in [(spec.clone(), true), (on("n1", spec), false), (confirmed, false)] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        cluster.create(spec.clone());
+        assert_eq!(data_warnings(&cluster.state, &spec).concat().contains("own copy of /mnt/uploads"), warns);
+    }
 }
