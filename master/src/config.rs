@@ -55,7 +55,8 @@ enum MasterSubcommand {
     Run(Box<MasterRunArgs>),
     /// Create a single-master cluster from this master's data after quorum is permanently lost.
     ///
-    /// Stop the master first. Its old data is preserved next to the data directory.
+    /// Stop the master first. Its old data is preserved next to the data directory. If the cluster had other masters,
+    /// no containers are changed until skein recovery finish.
     Recover {
         /// Data directory of the surviving master.
         #[arg(long, env = "SKEIN_MASTER_DATA_DIR", value_name = "DIR")]

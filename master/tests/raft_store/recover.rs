@@ -63,6 +63,8 @@ async fn sole_survivor_is_recovered_as_a_new_cluster() {
     cluster.restart(survivor).await;
     assert_eq!(cluster.leader().await, survivor);
     assert_eq!(cluster.store(survivor).snapshot().node_count(), 51);
+    assert!(cluster.store(survivor).snapshot().recovery().is_some(), "it may have missed changes");
+    assert!(text.contains("skein recovery finish"), "{text}");
     assert!(cluster.store(survivor).status().term > JUMP);
     // The lost masters may have sent a client changes that the survivor has never seen.
     let position = Revision(recovered.last + 1000);

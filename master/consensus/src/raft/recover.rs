@@ -73,7 +73,8 @@ pub enum RecoverCause {
 /// The result of a recovery. It displays as a description of what was done and what to do next.
 #[derive(Debug)]
 pub struct RecoveredMaster {
-    pub cause: RecoverCause,
+    /// The nodes may run what this master has never seen.
+    pub opens_recovery: bool,
     pub me: MemberNode,
     /// The masters that are no longer members.
     pub others: Vec<MemberNode>,
@@ -91,7 +92,7 @@ impl fmt::Display for RecoveredMaster {
         writeln!(f, "It has all changes up to revision {last} (term {term}).")?;
         writeln!(f, "Its old data is in {}; delete it once the cluster is healthy.\n", self.kept.display())?;
         writeln!(f, "next: start {name} as before")?;
-        if self.cause == RecoverCause::OutdatedState {
+        if self.opens_recovery {
             writeln!(
                 f,
                 "It changes no containers until you run skein recovery ls, then skein recovery finish."
@@ -128,21 +129,24 @@ pub fn recover(data_dir: &Path, cause: RecoverCause) -> BoxFuture<'_, Result<Rec
             return Err(RecoverError::Removed { name: identity.name().to_owned() });
         };
 
-        let (me, others) = (me.clone(), others.into_iter().map(|(_, node)| node.clone()).collect());
+        let (me, others): (_, Vec<_>) =
+            (me.clone(), others.into_iter().map(|(_, node)| node.clone()).collect());
         let first = match cause {
-            // Nothing has to be adopted. This command changes only the revision.
-            RecoverCause::LostQuorum => CommandKind::Observe { reports: Vec::new() },
-            RecoverCause::OutdatedState => {
+            // The only master has every change. This command changes only the revision.
+            RecoverCause::LostQuorum if others.is_empty() => CommandKind::Observe { reports: Vec::new() },
+            // A survivor cannot tell how much the others have committed without it.
+            RecoverCause::LostQuorum | RecoverCause::OutdatedState => {
                 CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: state.time() })
             }
             RecoverCause::WrongTime => {
                 CommandKind::Recovery(RecoveryCommand::ResetTime { to: skein_os::clock::now() })
             }
         };
+        let opens_recovery = matches!(first, CommandKind::Recovery(RecoveryCommand::Open { .. }));
         let master = LoneMaster { identity: &identity, me: &me, term, index: last.index, state, first };
         let kept = master.replace(&folder, "recovery", |new| copy_other_files(&folder, new)).await?;
         Ok(RecoveredMaster {
-            cause,
+            opens_recovery,
             me,
             others,
             last: last.index,

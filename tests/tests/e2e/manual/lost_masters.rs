@@ -29,6 +29,8 @@ pub async fn a_cluster_recovers_from_its_last_surviving_master() -> Result<()> {
     let told = page.follow("Recover", m3).await?;
     ensure!(told.contains("leader m3") && told.contains("n1"), "{told}");
     nodes_ready(m3, &["n1"]).await?;
+    // The command fails until the node has reported its containers.
+    m3.run("for _ in $(seq 60); do skein recovery finish && exit; sleep 1; done; exit 1").await?;
     ready(m3, "web", 1).await?;
 
     // One master joins with a token, and the other with the cluster key.
