@@ -99,13 +99,13 @@ impl PlanScope {
         let known = || services.iter().filter_map(|id| state.service(*id));
         let schedules = known().filter_map(|s| s.owner.or_else(|| s.spec.schedule.as_ref().map(|_| s.id)));
         let runs: Vec<_> = schedules.flat_map(|owner| state.runs_of(owner)).map(|run| run.id).collect();
-        let has_pruned = known().any(|service| service.pruned && service.spec.has_local_volumes());
+        let has_pruned = known().any(|service| service.pruned && service.spec.data_mounts().next().is_some());
         if nodes.is_empty() && runs.is_empty() && !has_pruned && !state.does_anything_wait() {
             return Cow::Borrowed(self);
         }
         let mut wider = services.clone();
         wider.extend(runs);
-        // A service can wait for the volumes of a pruned one.
+        // A service can wait for the data of a pruned one.
         let all = has_pruned.then(|| state.services()).into_iter().flatten();
         wider.extend(all.filter(|service| service.waits).map(|service| service.id));
         // The next `pre_start` step waits until the instances of the previous one have stopped.

@@ -1,6 +1,10 @@
 //! Tests that routes and published ports keep a target while a deployment moves them.
 
-use skein_common::service::{Mount, MountKind, MountOptions};
+use skein_common::{
+    cause::recorded::PORT_IN_USE,
+    config::ConfigRef,
+    service::{Mount, MountKind, MountOptions, RouteAuth},
+};
 
 use super::*;
 
@@ -92,17 +96,102 @@ fn the_old_target_is_replaced_after_a_failed_move() {
 }
 
 #[test]
-fn a_renamed_service_never_shares_its_volume_with_the_old_one() {
-    let database = |name| {
-        let (mut spec, options) = (front(name, "v1", 80), MountOptions::default());
-        let (kind, source, target) = (MountKind::Volume, "data".to_owned(), "/data".to_owned());
-        spec.container.mounts.push(Mount { kind, source, target, read_only: false, options });
-        spec
+fn a_renamed_service_never_shares_its_data_with_the_old_one() {
+    for (kind, source) in [(MountKind::Volume, "data"), (MountKind::Bind, "/srv/data")] {
+        let with_data = |mut spec: ServiceSpec| {
+            let (source, target, options) = (source.to_owned(), "/data".to_owned(), MountOptions::default());
+            spec.container.mounts.push(Mount { kind, source, target, read_only: false, options });
+            spec
+        };
+        // The port does not hold the old service, for which the port's new owner waits indirectly.
+        let split = stack([with_data(service("new", "v1")), after("new", front("proxy", "v1", 80))]);
+        for renamed in [stack([with_data(front("new", "v1", 80))]), split] {
+            let mut test = Test::deployed(stack([with_data(front("old", "v1", 80))]));
+            test.deploy(renamed).unwrap();
+            test.cluster.plan_out();
+            assert!(test.cluster.live(test.service("new").id).iter().all(|one| one.node.is_none()));
+            test.run(60);
+            assert_eq!(test.outcomes(), [Succeeded, Succeeded]);
+            assert!(test.cluster.state.service_by_name("old").is_none());
+        }
+    }
+}
+
+/// Like [`front`], with a password and `allow_from` for this path, and the published port on loopback.
+fn protected(name: &str, path: &str) -> DeployStack {
+    let mut spec = front(name, "v1", 80);
+    spec.balance.loopback_ports = vec![8080];
+    let mut route = Route::new("shop.example", path, 80);
+    route.rules.allow_from = vec!["192.0.2.0/24".parse().unwrap()];
+    route.rules.auth = Some(RouteAuth::Basic(ConfigRef::named("users")));
+    spec.routes.retain(|open| open.path != path);
+    spec.routes.push(route);
+    DeployStack { configs: vec![config("users")], ..stack([spec]) }
+}
+
+impl Test {
+    /// Whether the published port is on loopback, and the paths that have both access rules.
+    fn restrictions(&self) -> (bool, String) {
+        let state = &self.cluster.state;
+        let all: Vec<_> = state.services().filter_map(|service| state.endpoints_of(service.id)).collect();
+        let mut publishers = all.iter().filter(|one| one.ports.iter().any(|port| port.published.is_some()));
+        let routes = all.iter().flat_map(|one| &one.routes).filter(|route| {
+            !route.rules.allow_from.is_empty() && route.rules.users().is_some_and(|list| list.id.is_some())
+        });
+        let is_local = publishers.all(|one| one.policy.loopback_ports == [8080]);
+        (is_local, routes.map(|route| route.path.as_str()).collect())
+    }
+}
+
+#[test]
+fn the_old_target_keeps_its_restrictions_until_the_new_one_serves() {
+    let in_place = |image| {
+        let blue = ServiceSpec { routes: Vec::new(), ..front("blue", "v1", 80) };
+        let green = publishing(service("green", image), 80, PortPublishing::Ingress { port: None });
+        let balance = protected("blue", "/").services[0].balance.clone();
+        let routes = vec![Route::new("shop.example", "/", 80)];
+        stack([ServiceSpec { balance, ..blue }, ServiceSpec { routes, ..green }])
     };
-    let mut test = Test::deployed(stack([database("old")]));
-    test.deploy(stack([database("new")])).unwrap();
-    test.cluster.plan_out();
-    assert!(test.cluster.live(test.service("new").id).iter().all(|one| one.node.is_none()));
-    test.run(60);
-    assert_eq!((test.running(), test.outcomes()), (vec!["new=v1".to_owned()], vec![Succeeded, Succeeded]));
+    let updated = |image| stack([front("green", image, 80), service("blue", "v1")]);
+    for (broken, working, is_local) in
+        [(updated(BROKEN), updated("v2"), false), (in_place(BROKEN), in_place("v2"), true)]
+    {
+        let mut test = Test::deployed(protected("blue", "/"));
+        test.finish(broken);
+        assert_eq!(test.restrictions(), (true, "/".to_owned()));
+        assert_eq!(test.finish(working), Succeeded);
+        assert_eq!(test.restrictions(), (is_local, String::new()));
+    }
+}
+
+#[test]
+fn an_update_removes_restrictions_only_with_the_instances_that_had_them() {
+    for path in ["/", "/admin"] {
+        let mut test = Test::deployed(protected("web", path));
+        test.deploy(stack([front("web", "v2", 80)])).unwrap();
+        assert_eq!(test.restrictions(), (true, path.to_owned()));
+        test.run(60);
+        assert_eq!(test.restrictions(), (false, String::new()));
+
+        let mut test = Test::deployed(protected("web", path));
+        test.deploy(stack([front("web", "v1", 80)])).unwrap();
+        assert_eq!(test.restrictions(), (false, String::new()), "the same version was opened");
+    }
+}
+
+#[test]
+fn a_new_port_that_another_process_holds_fails_the_deployment() {
+    for (before, outcome) in [(service("web", "v1"), Failed), (front("web", "v1", 80), Succeeded)] {
+        let mut test = Test::deployed(stack([before]));
+        test.deploy(stack([front("web", "v2", 80)])).unwrap();
+        for _ in 0..60 {
+            for instance in test.cluster.live(test.service("web").id).iter().filter(|one| one.is_ready()) {
+                test.cluster.report_change(instance.id, |observed| {
+                    (observed.warns, observed.message) = (true, format!("{PORT_IN_USE} 8080"));
+                });
+            }
+            test.run(1);
+        }
+        assert_eq!(test.latest().result.outcome, outcome);
+    }
 }

@@ -3,12 +3,12 @@
 //! Invariant: after every command, each handover leads to the owner of the frontend, and its old service is held or has
 //! a live instance.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     ServiceId,
     event::EventSeverity,
-    service::{PortPublishing, ServiceMode, ServiceSpec, rollout::Rollout},
+    service::{PortPublishing, RouteRules, ServiceMode, ServiceSpec, rollout::Rollout},
 };
 
 use crate::{
@@ -35,11 +35,29 @@ fn server(state: &ClusterState, frontend: &Frontend) -> Option<(ServiceId, u16)>
     Some((service.id, handovers::container_port(&service.spec, frontend)?))
 }
 
+/// The rules with which a route is served. An update in place leaves no spec that has them.
+fn rules_of(state: &ClusterState, frontend: &Frontend) -> Option<Arc<RouteRules>> {
+    if let Some(handover) = state.handovers.get(frontend) {
+        return handover.rules.clone();
+    }
+    let routes = &state.service(owner(state, frontend)?)?.spec.routes;
+    let route = routes.iter().find(|route| Frontend::of_route(route) == *frontend)?;
+    Some(Arc::new(route.rules.clone()))
+}
+
 /// Whether the new service can only start once the old one has stopped.
 fn excludes(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let mut host_ports = old.ports.iter().filter(|port| matches!(port.publish, PortPublishing::Host { .. }));
     host_ports
         .any(|own| new.ports.iter().any(|port| (port.publish, port.protocol) == (own.publish, own.protocol)))
+}
+
+/// Whether the new service, or one that it depends on, waits for the old one to release its data.
+fn needs_data_of(state: &ClusterState, old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let is_dependency =
+        |name: &str| new.depends_on.iter().any(|one| service::reaches(state, &one.service, name));
+    let mut waiting = state.services().filter(|one| one.waits && state.shares_data(old, &one.spec));
+    state.shares_data(old, new) || (state.guards_data() && waiting.any(|one| is_dependency(&one.spec.name)))
 }
 
 pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services: &[DeployedService]) {
@@ -60,16 +78,16 @@ pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services
     for (frontend, old, new, port) in moved {
         let waits_for_old = receivers.contains(&old.id)
             || excludes(&old.spec, &new.spec)
-            || (old.pruned && old.spec.shares_volume_with(&new.spec))
+            || (old.pruned && needs_data_of(step.state, &old.spec, &new.spec))
             || new
                 .spec
                 .depends_on
                 .iter()
                 .any(|one| service::reaches(step.state, &one.service, &old.spec.name));
         if !(old.pruned && waits_for_old) {
-            step.state
-                .handovers
-                .insert(frontend, Handover { from: old.id, to: new.id, port, holds: !waits_for_old });
+            let rules = rules_of(before, &frontend).filter(|_| before.guards_data());
+            let handover = Handover { from: old.id, to: new.id, port, holds: !waits_for_old, rules };
+            step.state.handovers.insert(frontend, handover);
             let held = before.service(old.id).map(|old| HeldVersion {
                 generation: old.generation_after(None),
                 replicas: if let ServiceMode::Replicated { replicas } = old.spec.mode { replicas } else { 0 },
