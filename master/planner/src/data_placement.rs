@@ -90,7 +90,12 @@ impl<'a> Replica<'a> {
         let spec = state.spec(service.id, generation)?;
         let node = state.node(state.latest_data(service, generation, slot)?.node)?;
         let is_stale = state.stale_copies(service, slot).contains(&node.id);
-        self.pin_while_available(node, now).filter(|_| node.suits(spec) && !is_stale)
+        let policy = service.spec.backup.as_ref();
+        // It leaves a lost node only with its backup.
+        let awaits_restore =
+            node.liveness == Liveness::Down && policy.is_some_and(|policy| policy.on_node_loss.is_some());
+        let pin = awaits_restore.then_some(DataPin { node: node.id, until: None });
+        pin.or_else(|| self.pin_while_available(node, now)).filter(|_| node.suits(spec) && !is_stale)
     }
 
     fn pin_while_available(self, node: &Node, now: Timestamp) -> Option<DataPin> {

@@ -20,7 +20,10 @@ use skein_master_state::{
     volume_backups::{ReplicaBackups, StopCause},
 };
 
-use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
+use crate::{
+    scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
+    volume_tasks::coverage::awaiting_node,
+};
 
 /// A replica whose node has been lost for longer than the configured delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,8 +74,12 @@ fn restore_candidate<'a>(
     let service = state.service(instance.service).filter(|service| !service.deleting)?;
     let policy = service.spec.backup.as_deref()?;
     let rule = policy.on_node_loss?;
-    let home = state.node(state.home(service.id, instance.slot)?)?;
     let known = state.backups_of(service.id, instance.slot);
+    let home = state.home(service.id, instance.slot);
+    // A dump also covers data in host paths and anonymous volumes.
+    let recorded = state.latest_data(service, instance.generation, instance.slot).map(|record| record.node);
+    let is_bound = service.spec.has_local_volumes() || known.lacks_data();
+    let home = state.node(if is_bound { home } else { recorded.or(home) }?)?;
     let is_lost = home.liveness == Liveness::Down && home.liveness_at + rule.after <= now;
     // Failures before the node was lost do not count.
     let failure = known.failed_restore.as_ref().filter(|failure| failure.at >= home.liveness_at);
@@ -112,7 +119,8 @@ fn target<'a>(
 /// # Errors
 /// Why no node is suitable.
 pub fn other_node(state: &ClusterState, service: &Service, slot: Slot) -> Result<NodeId, String> {
-    place(state, &mut after_restores(state), service, slot)
+    awaiting_node(state, service, slot)
+        .map_or_else(|| place(state, &mut after_restores(state), service, slot), Ok)
 }
 
 fn place<'a>(

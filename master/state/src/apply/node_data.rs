@@ -200,6 +200,14 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
             "{name} starts without its data in {target}, which remains in {kind} {source} on {node}{duration}"
         ));
     }
+    // Without named volumes, its backups are dumps of that data. A restore that has moved it loads one.
+    if !messages.is_empty() && step.state.guards_data() && !service.spec.has_local_volumes() {
+        let known = step.state.backups.get_mut(&(instance.service, instance.slot));
+        known
+            .into_iter()
+            .filter(|known| !known.lacks_data())
+            .for_each(|known| Arc::make_mut(known).diverge());
+    }
     if messages.is_empty() && step.state.guards_data() {
         messages.extend(shared_paths_left_behind(step.state, instance));
     }
