@@ -8,6 +8,7 @@
 
 mod backup;
 pub mod catalog;
+pub mod coverage;
 mod orphans;
 pub mod removal;
 mod restore;
@@ -99,7 +100,7 @@ impl VolumePlanner {
     #[must_use]
     pub fn report(&self, id: VolumeTaskId, version: u32, result: StepResult) -> Option<Transition> {
         let task = self.tasks.get(id).filter(|task| task.version == version && task.is_active())?;
-        let (snapshots, warnings) = match (result, &task.work, task.step) {
+        let (snapshots, mut warnings) = match (result, &task.work, task.step) {
             (_, VolumeWork::Copy(_), TaskStep::Deleting) => return Some(self.finish_copy(task)),
             (StepResult::Done { snapshots, warnings }, ..) => (snapshots, warnings),
             (StepResult::Failed { reason, unchanged }, ..) => {
@@ -129,6 +130,9 @@ impl VolumePlanner {
             (VolumeWork::Copy(_), _) => self.enter(task, TaskStep::Deleting, Vec::new()),
             _ => self.enter(task, TaskStep::Succeeded, Vec::new()),
         };
+        if let (VolumeWork::Restore(restore), TaskStep::Writing) = (&task.work, task.step) {
+            warnings.extend(coverage::omissions(&self.state, restore, task.node));
+        }
         if let Some((service, _)) = task.work.replica().filter(|_| !warnings.is_empty()) {
             let message = format!("{} of {}: {}", task.work.name(), task.target, warnings.join("; "));
             next.update.effects.push(VolumeEffect::Skipped { service, message: shortened(&message) });

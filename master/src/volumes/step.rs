@@ -47,7 +47,12 @@ impl LeaderVolumes {
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
         if task.step != TaskStep::Opening {
-            return self.call(task.node, request(&self.planner(), task)?, on_progress).await;
+            let done = self.call(task.node, request(&self.planner(), task)?, on_progress).await?;
+            if task.work == VolumeWork::Verify {
+                let sampled: Vec<_> = done.backups.iter().map(snapshot).collect();
+                self.planner().check_sampled(task, &sampled).map_err(VolumeError::Rejected)?;
+            }
+            return Ok(done);
         }
         // A restore needs only read access, and an agent of version 0.2 can open a repository only by listing it.
         let opens = self.is_current(task.node) && !matches!(task.work, VolumeWork::Restore(_));
@@ -114,11 +119,14 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
                 return Err(VolumeError::Rejected(format!("{} no longer has a load command", task.target)));
             };
             let load = Some(v1::ContainerProgram { command: load.clone() });
-            Task::Restore(v1::RestoreVolumes {
-                load,
-                instance_id: ready_instance(state, task, replica)?,
-                ..restore
-            })
+            let instance_id = ready_instance(state, task, replica).map_err(|_| {
+                VolumeError::Rejected(format!(
+                    "{} is not ready, so it cannot load the dump. If its data keeps it from starting, restore it \
+                     on another node with --to NODE, or on empty volumes: see docs/recover/restore-volumes.md",
+                    task.target
+                ))
+            })?;
+            Task::Restore(v1::RestoreVolumes { load, instance_id, ..restore })
         }
         (VolumeWork::Restore(work), _) => {
             Task::Restore(v1::RestoreVolumes { targets: work.volumes, path: work.path, ..restore })

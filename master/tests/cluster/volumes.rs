@@ -171,7 +171,7 @@ impl FakeBackupRepository {
         }
         let mut result = v1::VolumeTaskResult::default();
         match task.task.unwrap() {
-            Task::Open(_) | Task::Verify(_) => {}
+            Task::Verify(_) => result.backups.clone_from(&self.backups),
             Task::BackUp(v1::BackUpVolumes { service, slot, volumes, .. }) => {
                 let number = self.backups.len() + 1;
                 let backup = v1::VolumeBackup {
@@ -210,7 +210,7 @@ impl FakeBackupRepository {
                 let id = "c0ffee".to_owned();
                 result.backups.push(v1::VolumeBackup { id, size_bytes: 1024, ..Default::default() });
             }
-            Task::Prune(_) | Task::RestoreCopy(_) | Task::DeleteCopy(_) => {}
+            Task::Open(_) | Task::Prune(_) | Task::RestoreCopy(_) | Task::DeleteCopy(_) => {}
         }
         v1::ServeVolumeTaskRequest { result: Some(result), ..Default::default() }
     }

@@ -1,12 +1,14 @@
 //! `skein volume restore`: restores one replica, or all replicas of a lost node.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::{Duration, SystemTime},
 };
 
 use clap::builder::NonEmptyStringValueParser;
 use clap_complete::ArgValueCompleter;
+use skein_common::Timestamp;
 use skein_output::{text, volume::short_id};
 use skein_proto::v1::{
     RestoreVolumeBackupRequest, VolumeBackup, restore_volume_backup_response::News as RestoreNews,
@@ -20,9 +22,9 @@ const CLOCK_TOLERANCE: Duration = Duration::from_mins(10);
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
-/// The replica is stopped during the restore, unless the backup is a dump.
-/// The previous contents of the volumes are kept on the node; skein volume
-/// ls shows where.
+/// The replica is stopped during the restore. The previous contents of the
+/// volumes are kept on the node; skein volume ls shows where. A dump is
+/// instead loaded by the running replica, and overwrites its current data.
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -103,7 +105,10 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     }
     let (all, mut failures) = (replicas_on(app, node).await?, Vec::new());
     let mut left = all.clone();
-    for name in &all {
+    let backups = if all.is_empty() { Vec::new() } else { app.api.volume_backups("", false).await?.backups };
+    let at = text::instant(args.at.map(Into::into).as_ref());
+    let limit = at.unwrap_or_else(|| skein_os::clock::now() + CLOCK_TOLERANCE);
+    for name in restore_order(&all, &backups, limit) {
         if left.contains(name) {
             failures.extend(restore(app, args, name).await.err().map(|failure| (name, failure)));
             left = replicas_on(app, node).await?;
@@ -119,6 +124,31 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     }
 }
 
+/// A shared volume is restored only once, so the replica with the latest backup comes first. Dumps, which contain no
+/// volume, come after all others.
+fn restore_order<'a>(
+    replicas: &'a BTreeSet<String>,
+    backups: &[VolumeBackup],
+    limit: Timestamp,
+) -> Vec<&'a String> {
+    let mut order: Vec<_> = replicas.iter().collect();
+    order.sort_by_cached_key(|name| {
+        let own = backups.iter().filter(|backup| replica_name(backup) == **name);
+        let dated =
+            own.filter_map(|one| Some((text::instant(one.created_at.as_ref())?, one.volumes.is_empty())));
+        let latest = dated.filter(|(at, _)| *at <= limit).max();
+        Reverse(latest.map(|(at, is_dump)| (!is_dump, at)))
+    });
+    order
+}
+
+fn replica_name(backup: &VolumeBackup) -> String {
+    match backup.slot {
+        0 => format!("{}.{}", backup.service, backup.node),
+        slot => format!("{}.{slot}", backup.service),
+    }
+}
+
 /// A new machine has the name of a lost one. Restores the replicas that have no data from their backups yet.
 async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), Failure> {
     let joined = app.api.node(node).await?;
@@ -128,11 +158,7 @@ async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Resu
     let true_date =
         |backup: &VolumeBackup| text::instant(backup.created_at.as_ref()).filter(|at| Some(*at) <= limit);
     backups.sort_by_key(true_date);
-    let replica = |backup: &VolumeBackup| match backup.slot {
-        0 => format!("{}.{}", backup.service, backup.node),
-        slot => format!("{}.{slot}", backup.service),
-    };
-    let mut latest: BTreeMap<_, _> = backups.iter().map(|backup| (replica(backup), backup)).collect();
+    let mut latest: BTreeMap<_, _> = backups.iter().map(|backup| (replica_name(backup), backup)).collect();
     let (listed, services) = (app.api.volumes().await?, app.api.services(&[]).await?);
     let mut settled = BTreeSet::new();
     for other in &listed.unreached {
@@ -154,8 +180,9 @@ async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Resu
     }
     let args = &RestoreArgs { to: args.to.clone().or_else(|| Some(node.to_owned())), ..args.clone() };
     let mut names: Vec<_> = latest.keys().cloned().collect();
-    // A dump needs a running container, which may depend on one of the other replicas.
-    names.sort_by_key(|name| latest[name].volumes.is_empty());
+    // A dump needs a running container, which may depend on one of the other replicas. Each restore replaces a shared
+    // volume, so its latest backup comes last.
+    names.sort_by_key(|name| (latest[name].volumes.is_empty(), true_date(latest[name])));
     each(app, &names, |name| async move { restore(app, args, &name).await }).await.map(drop)
 }
 
@@ -210,4 +237,25 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
         }
     }
     Err(ended_early("skein volume tasks"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_volume_is_restored_from_its_latest_backup() {
+        let backup = |(service, seconds, volumes): (&str, i64, usize)| VolumeBackup {
+            service: service.to_owned(),
+            slot: 1,
+            created_at: Some(prost_types::Timestamp { seconds, nanos: 0 }),
+            volumes: vec!["uploads".to_owned(); volumes],
+            ..VolumeBackup::default()
+        };
+        let backups = [("api", 2, 1), ("db", 9, 0), ("worker", 1, 1), ("worker", 5, 1)].map(backup);
+        let replicas = ["api.1", "cache.1", "db.1", "worker.1"].map(str::to_owned).into();
+        let order = |ms| restore_order(&replicas, &backups, Timestamp::from_unix_ms(ms));
+        assert_eq!(order(9_000), ["worker.1", "api.1", "db.1", "cache.1"]);
+        assert_eq!(order(3_000)[0], "api.1");
+    }
 }

@@ -15,7 +15,9 @@ use super::{
     ReplicaKey, Transition, VolumePlanner,
     catalog::{Snapshot, choose},
     change,
+    coverage::{check_move, needs_own_restore},
 };
+use crate::data_placement::keeps_replicas_together;
 
 /// The replica's volumes that receive the volumes of a backup: by name, else by name without the stack's prefix, else
 /// the only one.
@@ -54,10 +56,13 @@ pub fn target_volumes(
 pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> Vec<ReplicaKey> {
     let (home, stale) =
         (state.data_node(restore.service, restore.slot), state.former_copies(restore.service, restore.slot));
+    let is_together =
+        |id| id == restore.service && state.service(id).is_some_and(|one| keeps_replicas_together(&one.spec));
     let is_affected = |service, slot| match (state.data_node(service, slot), slot) {
         (Some(node), _) if node == target => true,
         (_, Slot::Node(_)) => false,
         (Some(node), _) if Some(node) == home => true,
+        (None, _) if home.is_none() && is_together(service) => true,
         _ if slot != restore.slot || !restore.path.is_empty() => false,
         // It had the same data before a node was lost, or has none yet.
         (Some(node), _) => stale.contains(&node) || !stale.is_disjoint(&state.former_copies(service, slot)),
@@ -169,6 +174,9 @@ impl VolumePlanner {
                  volumes. Find the copy with skein volume ls --node {node}, then delete it with skein volume rm"
             ));
         }
+        if moves {
+            check_move(&self.state, task, restore)?;
+        }
         let has_own_data = |(service, slot): &ReplicaKey| {
             let is_other_volume =
                 matches!(slot, Slot::Number(_)) && (*slot != restore.slot || restore.lost.is_some());
@@ -263,19 +271,21 @@ impl VolumePlanner {
         self.enter(task, TaskStep::Stopping, self.replicas_of(task).into_iter().map(stop).collect())
     }
 
-    /// A sharer stays stopped if it has further volumes that are elsewhere or incomplete.
+    /// A sharer stays stopped if it has further volumes that are elsewhere or incomplete, or its own dump to load.
     fn release(&self, task: &VolumeTask, restore: &RestoreWork) -> Vec<VolumeEffect> {
+        let is_dump = restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty());
         let release = |replica @ (service, slot): ReplicaKey| {
             let names =
                 self.state.service(service).map(|one| self.state.volume_names(one, slot)).unwrap_or_default();
             let is_elsewhere = self.state.data_node(service, slot).is_some_and(|node| node != task.node);
             let is_at_risk = Some(replica) != task.work.replica()
                 && (is_elsewhere || self.state.lacks_data(service, slot));
-            match names.iter().find(|name| is_at_risk && !restore.volumes.contains(name)) {
+            let is_unwritten = is_dump && needs_own_restore(&self.state, replica, task.node);
+            match names.iter().find(|name| is_at_risk && (is_unwritten || !restore.volumes.contains(name))) {
                 Some(name) => {
                     let (other, node) = (&task.target, self.state.node_name(task.node));
                     let reason = format!(
-                        "the volume that it shares with {other} was restored on {node}, but {name} was not"
+                        "{other}, which shares a volume with it, was restored on {node}, but {name} was not"
                     );
                     vec![change(replica, VolumeChange::RestoreFailed { reason, unchanged: false })]
                 }

@@ -1,5 +1,7 @@
 //! Examples of scheduling, deadlines and the identity of volumes. See `simulation` for faults.
 
+mod uncovered_data;
+
 use skein_common::{
     ClusterId,
     cluster::ClusterConfig,

@@ -92,11 +92,16 @@ pub(super) fn replica(state: &ClusterState, name: &str) -> Result<Replica, CallE
     Ok(Replica::new(state, &service, slot))
 }
 
-/// All replicas of a service that are meant to run, or the named one.
+/// All replicas of a service that are meant to run or, if it is stopped, have volumes. Or else the named one.
 pub(super) fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica>, CallError> {
     let Ok(service) = visible_service(state, target) else { return Ok(vec![replica(state, target)?]) };
     let live = state.instances_of(service.id).filter(|instance| instance.is_live());
-    let slots: BTreeSet<Slot> = live.map(|instance| instance.slot).collect();
+    let mut slots: BTreeSet<Slot> = live.map(|instance| instance.slot).collect();
+    if service.is_stopped() {
+        slots.extend(
+            state.known_slots(service.id).into_iter().filter(|slot| state.home(service.id, *slot).is_some()),
+        );
+    }
     if slots.is_empty() {
         return Err(VolumeError::NoVolumes { name: target.to_owned() }.into());
     }

@@ -9,6 +9,7 @@ use skein_master_planner::{
     node_loss::other_node,
     volume_tasks::{
         catalog::Snapshot,
+        coverage::omissions,
         restore_request::{RestoreError, RestoreRequest, check_node},
     },
 };
@@ -69,6 +70,10 @@ pub(super) async fn restore(
         check_upgraded(leader, state, &node)?;
     }
     let last = if backup.volumes.is_empty() { TaskStep::Loading } else { TaskStep::Writing };
+    let omitted = match &work {
+        VolumeWork::Restore(restore) => omissions(state, restore, node.id),
+        _ => Vec::new(),
+    };
     let volumes = leader.volumes.clone();
     Ok(respond(leader, 2, async move |caller| {
         let response = |news| v1::RestoreVolumeBackupResponse { news: Some(news) };
@@ -86,11 +91,18 @@ pub(super) async fn restore(
             let (state, node) = (volumes.planner().state, node.description.name.clone());
             let notes = others.iter().map(|other| match state.stopped_for(other.service.id, other.slot) {
                 Some(cause) => format!("{} stays stopped: {cause}", other.name),
+                None if last == TaskStep::Loading => {
+                    format!(
+                        "{} shares a volume on {node}, which has only what was there or in the dump",
+                        other.name
+                    )
+                }
                 None => {
                     format!("{} shares the volume, and also uses the restored data on {node}", other.name)
                 }
             });
-            let notes = notes.chain(written.backups.into_iter().flat_map(|backup| backup.warnings)).collect();
+            let warnings = written.backups.into_iter().flat_map(|backup| backup.warnings);
+            let notes = notes.chain(warnings).chain(omitted).collect();
             response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))
         }));
     }))

@@ -1,0 +1,142 @@
+//! Data that a backup does not cover, or that only a dump covers.
+
+use skein_common::service::NodeLossRestore;
+
+use super::*;
+use crate::node_loss::{lost_replicas, other_node};
+
+impl Leader {
+    fn deploy_with_backup(&mut self, spec: ServiceSpec) -> ServiceId {
+        let service = self.deploy(spec);
+        let change = VolumeChange::BackedUp { at: self.0.now };
+        self.0.accept(CommandKind::Volumes(VolumeCommand { service, slot: SLOT, change }));
+        service
+    }
+
+    fn nodes_besides(&self, node: NodeId) -> [NodeId; 2] {
+        Vec::from_iter(self.0.state.nodes().map(|one| one.id).filter(|id| *id != node)).try_into().unwrap()
+    }
+
+    fn has_event(&self, text: &str) -> bool {
+        self.0.state.events().any(|event| event.message.contains(text))
+    }
+}
+
+fn dumping_host_path() -> ServiceSpec {
+    let mut spec = dumping();
+    let mount = &mut spec.container.mounts[0];
+    (mount.kind, mount.source) = (MountKind::Bind, "/srv/db".to_owned());
+    spec
+}
+
+#[test]
+fn a_dump_follows_the_restore_of_a_shared_volume() {
+    let mut leader = Leader::new();
+    let app =
+        leader.deploy(ServiceSpec { backup: dumping().backup, ..with_volumes("db", &["data", "rows"]) });
+    let files = leader.deploy_with_backup(with_volumes("files", &["data"]));
+    let [new, other] = leader.nodes_besides(leader.runs_on(app).unwrap());
+    assert!(leader.submit(dump_restore(app), new).unwrap_err().ends_with("restore files.1 first"));
+    leader.restore(files, new).unwrap();
+    leader.complete(TaskStep::Writing);
+    assert_eq!([app, files].map(|id| leader.runs_on(id)), [None, Some(new)]);
+    assert!(leader.submit(dump_restore(app), other).unwrap_err().contains("add --to"));
+    assert_eq!(other_node(&leader.0.state, leader.0.state.service(app).unwrap(), SLOT), Ok(new));
+    assert_eq!(leader.submit(dump_restore(app), new).unwrap(), ["restore loading"]);
+    assert_eq!([app, files].map(|id| leader.runs_on(id)), [Some(new); 2]);
+}
+
+#[test]
+fn a_sharer_with_its_own_dump_does_not_start_empty() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(dumping());
+    let sharer = leader.deploy_with_backup(ServiceSpec { name: "other".to_owned(), ..dumping() });
+    let [new, _] = leader.nodes_besides(leader.runs_on(db).unwrap());
+    leader.submit(dump_restore(db), new).unwrap();
+    assert_eq!([db, sharer].map(|id| leader.runs_on(id)), [Some(new), None]);
+}
+
+#[test]
+fn a_restore_names_the_volumes_that_it_leaves_behind() {
+    for moves in [false, true] {
+        let mut leader = Leader::new();
+        let db = leader.deploy(with_volumes("db", &["data", "keys"]));
+        let home = leader.runs_on(db).unwrap();
+        leader.restore(db, if moves { leader.nodes_besides(home)[0] } else { home }).unwrap();
+        leader.complete(TaskStep::Writing);
+        assert_eq!(leader.has_event("the backup lacks the volume keys"), moves);
+    }
+}
+
+#[test]
+fn a_database_that_starts_without_its_host_path_does_not_supersede_its_dumps() {
+    for is_removed in [false, true] {
+        let mut leader = Leader::new();
+        let db = leader.deploy_with_backup(dumping_host_path());
+        let id = leader.runs_on(db).unwrap();
+        if is_removed {
+            leader.0.accept(CommandKind::DeleteNode { id, expected: None, force: true });
+        } else {
+            leader.0.set_availability(id, Availability::Drained);
+        }
+        leader.settle();
+        let dump = Snapshot { volumes: Vec::new(), ..snapshot() };
+        assert!(leader.runs_on(db).is_some_and(|node| node != id));
+        assert!(unrestored(&leader.0.state, (db, SLOT), &[dump]).is_some());
+    }
+}
+
+#[test]
+fn a_database_with_a_host_path_fails_over_only_with_its_dump() {
+    let (mut leader, mut spec) = (Leader::new(), dumping_host_path());
+    let policy = spec.backup.as_mut().unwrap();
+    (policy.cron, policy.on_node_loss) = ("@daily".to_owned(), Some(NodeLossRestore::default()));
+    let db = leader.deploy(spec);
+    leader.complete(TaskStep::Opening);
+    leader.complete(TaskStep::Saving);
+    let home = leader.runs_on(db).unwrap();
+    leader.0.judge(home, Liveness::Down);
+    leader.0.pass(Duration::from_mins(10));
+    leader.0.settle();
+    assert_eq!(leader.runs_on(db), None);
+    let target = lost_replicas(&leader.0.state, leader.0.now)[0].target.clone().unwrap();
+    leader.settle();
+    let planner = leader.planner();
+    let task = planner.tasks.active().find(|task| task.step == TaskStep::Opening).unwrap();
+    let snapshots = vec![Snapshot { volumes: Vec::new(), ..snapshot() }];
+    let done = StepResult::Done { snapshots, warnings: Vec::new() };
+    leader.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
+    leader.settle();
+    leader.complete(TaskStep::Loading);
+    assert_eq!((leader.runs_on(db), leader.0.state.backups_of(db, SLOT).last), (Some(target), Some(EPOCH)));
+}
+
+#[test]
+fn the_replicas_of_a_project_are_restored_together_after_their_node_was_removed() {
+    let mut leader = Leader::new();
+    let mut spec = ServiceSpec { mode: replicated("db", 2).mode, ..with_volumes("db", &["data"]) };
+    spec.backup = Some(Box::default());
+    spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    spec.container.change_options(|options| options.volume_epoch = Some(0));
+    let db = leader.deploy(spec);
+    let id = leader.runs_on(db).unwrap();
+    let [new, _] = leader.nodes_besides(id);
+    leader.0.accept(CommandKind::DeleteNode { id, expected: None, force: true });
+    leader.restore(db, new).unwrap();
+    leader.complete(TaskStep::Writing);
+    assert_eq!(Vec::from_iter(leader.0.live(db).iter().map(|one| one.node)), [Some(new); 2]);
+}
+
+#[test]
+fn a_repository_without_the_saved_backups_fails_its_verification() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(nightly("db", "data"));
+    leader.complete(TaskStep::Opening);
+    leader.complete(TaskStep::Saving);
+    leader.0.pass(Duration::from_mins(1));
+    let planner = leader.planner();
+    let task =
+        planner.new_task(VolumeTaskId::from_random(1), VolumeWork::Verify, leader.runs_on(db).unwrap());
+    assert!(planner.check_sampled(&task, &[]).unwrap_err().contains("has no backup of db.1"));
+    assert_eq!(planner.check_sampled(&task, &[snapshot()]), Ok(()));
+}
