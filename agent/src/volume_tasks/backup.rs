@@ -5,7 +5,11 @@
 //!
 //! If the container has to be stopped for the backup, the masters stop it.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use skein_proto::v1::{self, back_up_volumes::Consistency};
 use skein_volumes_protocol::{
@@ -18,6 +22,7 @@ use super::{
     container_command::ConsistencyCommand,
     pause,
     process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
+    survey,
 };
 use crate::runtime::VolumeView;
 
@@ -139,27 +144,52 @@ pub(super) async fn folders(
     let find = |name: &String| {
         let volume = known.iter().find(|volume| volume.name == *name);
         let volume = volume.ok_or_else(|| format!("node {} has no volume {name}", node.name))?;
-        check_content(volume)?;
-        Ok(VolumeDirectory { name: name.clone(), folder: volume.folder.clone() })
+        Ok(VolumeDirectory { name: name.clone(), folder: content(volume)? })
     };
     names.iter().map(find).collect()
 }
 
 /// Rejects a volume whose content is unavailable, because an empty directory must not replace the last good backup.
-fn check_content(volume: &VolumeView) -> Result<(), String> {
+fn content(volume: &VolumeView) -> Result<PathBuf, String> {
     let VolumeView { name, folder, mounts, .. } = volume;
     if !folder.is_dir() {
         return Err(format!("volume {name}: {} is not on the agent's machine", folder.display()));
     }
     match mounts {
-        Some(device) if !is_mounted(folder) => Err(format!(
-            "volume {name}: {device} is mounted only while a container is running: start the service first"
-        )),
-        _ => Ok(()),
+        Some(device) if !is_mounted(folder) => {
+            let bound = survey::directory(volume).and_then(|path| path.canonicalize().ok());
+            let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut all| all.next().is_some());
+            bound.filter(has_files).ok_or_else(|| {
+                format!("volume {name}: {device} is mounted only while a container is running: start the service first")
+            })
+        }
+        _ => Ok(folder.clone()),
     }
 }
 
 fn is_mounted(folder: &Path) -> bool {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     mounts.lines().any(|line| line.split(' ').nth(4) == folder.to_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bound_directory_is_read_while_no_container_mounts_it() {
+        let (folder, bound) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let volume = VolumeView {
+            name: "data".to_owned(),
+            folder: folder.path().to_owned(),
+            created_at: None,
+            mounts: Some(bound.path().display().to_string()),
+            owner: None,
+            moved_from: None,
+            users: Vec::new(),
+        };
+        assert!(content(&volume).is_err(), "it may be a mount point without its file system");
+        fs::write(bound.path().join("rows"), "1").unwrap();
+        assert_eq!(content(&volume), Ok(bound.path().canonicalize().unwrap()));
+    }
 }

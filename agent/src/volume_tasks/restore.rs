@@ -129,7 +129,8 @@ async fn check_all(
         }
         if let Some(device) = &volume.mounts {
             return Err(format!(
-                "volume {name} is a mount of {device}: use restic to restore its contents there"
+                "volume {name} is a mount of {device}, so it cannot be replaced: restore it with --into VOLUME, then \
+                 copy the files there"
             ));
         }
     }

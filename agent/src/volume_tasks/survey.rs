@@ -54,7 +54,7 @@ fn inspect(
 }
 
 /// Where the node stores the volume's content; `None` = it is on another machine.
-fn directory(volume: &VolumeView) -> Option<PathBuf> {
+pub(super) fn directory(volume: &VolumeView) -> Option<PathBuf> {
     match &volume.mounts {
         None => Some(volume.folder.clone()),
         Some(device) => (device.starts_with('/') && !device.starts_with("//")).then(|| device.into()),
