@@ -91,9 +91,15 @@ impl<'a> Replica<'a> {
         let node = state.node(state.latest_data(service, generation, slot)?.node)?;
         let is_stale = state.stale_copies(service, slot).contains(&node.id);
         let policy = service.spec.backup.as_ref();
-        // It leaves a lost node only with its backup.
-        let awaits_restore =
-            node.liveness == Liveness::Down && policy.is_some_and(|policy| policy.on_node_loss.is_some());
+        let is_abandoned = || {
+            let failure = state.backups_of(service.id, slot).failed_restore;
+            node.availability == Availability::Drained
+                && failure.is_some_and(|one| one.at >= node.liveness_at)
+        };
+        // It leaves a lost node only with its backup, unless that has failed and the node is drained.
+        let awaits_restore = node.liveness == Liveness::Down
+            && policy.is_some_and(|policy| policy.on_node_loss.is_some())
+            && !is_abandoned();
         let pin = awaits_restore.then_some(DataPin { node: node.id, until: None });
         pin.or_else(|| self.pin_while_available(node, now)).filter(|_| node.suits(spec) && !is_stale)
     }

@@ -200,8 +200,14 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
             "{name} starts without its data in {target}, which remains in {kind} {source} on {node}{duration}"
         ));
     }
-    // Without named volumes, its backups are dumps of that data. A restore that has moved it loads one.
-    if !messages.is_empty() && step.state.guards_data() && !service.spec.has_local_volumes() {
+    let keeps_host_path = records().any(|record| {
+        record.kind == DataKind::BindMount
+            && (Some(record.instance), Some(record.node)) == (latest, instance.node)
+            && service.spec.data_mounts().any(|mount| mount.source == record.source)
+    });
+    let keeps_data = messages.is_empty() || keeps_host_path || service.spec.has_local_volumes();
+    // Its backups are then dumps of what it has left. A restore that has moved it loads one.
+    if !keeps_data && step.state.guards_data() {
         let known = step.state.backups.get_mut(&(instance.service, instance.slot));
         known
             .into_iter()

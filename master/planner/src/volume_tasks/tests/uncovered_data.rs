@@ -1,9 +1,12 @@
 //! Data that a backup does not cover, or that only a dump covers.
 
-use skein_common::service::NodeLossRestore;
+use skein_common::{instance::ObservedVolume, service::NodeLossRestore};
 
 use super::*;
-use crate::node_loss::{lost_replicas, other_node};
+use crate::{
+    node_loss::{lost_replicas, other_node},
+    testing::with_image,
+};
 
 impl Leader {
     fn deploy_with_backup(&mut self, spec: ServiceSpec) -> ServiceId {
@@ -139,4 +142,38 @@ fn a_repository_without_the_saved_backups_fails_its_verification() {
         planner.new_task(VolumeTaskId::from_random(1), VolumeWork::Verify, leader.runs_on(db).unwrap());
     assert!(planner.check_sampled(&task, &[]).unwrap_err().contains("has no backup of db.1"));
     assert_eq!(planner.check_sampled(&task, &[snapshot()]), Ok(()));
+}
+
+#[test]
+fn a_drain_releases_a_database_with_a_host_path_once_its_failover_has_failed() {
+    let (mut leader, mut spec) = (Leader::new(), dumping_host_path());
+    let policy = spec.backup.as_mut().unwrap();
+    (policy.cron, policy.on_node_loss) = ("@daily".to_owned(), Some(NodeLossRestore::default()));
+    let db = leader.0.create(spec);
+    leader.0.settle();
+    let home = leader.runs_on(db).unwrap();
+    leader.0.judge(home, Liveness::Down);
+    leader.0.set_availability(home, Availability::Drained);
+    leader.settle();
+    assert_eq!(leader.runs_on(db), None);
+    leader.0.pass(Duration::from_mins(10));
+    leader.settle();
+    assert!(leader.has_event("the instance has no backup") && leader.runs_on(db).is_some());
+}
+
+#[test]
+fn a_new_anonymous_volume_suspends_dumps_unless_a_host_path_remains() {
+    for has_host_path in [false, true] {
+        let (mut leader, mut spec) = (Leader::new(), dumping_host_path());
+        spec.container.mounts.retain(|_| has_host_path);
+        let db = leader.deploy_with_backup(spec.clone());
+        let (name, target, origin) = ("db.1.g1-0".to_owned(), "/image".to_owned(), String::new());
+        let volume = ObservedVolume { name, target, anonymous: true, origin, conflicts: Vec::new() };
+        let instance = leader.0.live(db)[0].id;
+        leader.0.report_change(instance, |observed| observed.volumes = vec![volume]);
+        leader.0.update(db, with_image(spec, "skein-sample:2"));
+        leader.settle();
+        assert!(leader.has_event("starts without its data in /image"));
+        assert_eq!(leader.0.state.backups_of(db, SLOT).last.is_some(), has_host_path);
+    }
 }
