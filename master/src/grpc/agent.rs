@@ -187,7 +187,15 @@ fn config_of(
         state.node(node)?;
         let mut configs = state.services().flat_map(|service| &service.spec.routes).flat_map(Route::configs);
         let Some(named) = configs.find(|config| config.id == Some(id)) else {
-            return CertificateReader { state, security }.automatic_of_route(id);
+            return CertificateReader { state, security }.automatic_of_route(id).or_else(|| {
+                // A route keeps the users of an earlier version while that still runs.
+                let routed = state.services().filter(|one| {
+                    !one.spec.routes.is_empty() || state.handovers_from(one.id).next().is_some()
+                });
+                let routes = routed.filter_map(|one| state.endpoints_of(one.id)).flat_map(|one| one.routes);
+                let mut lists = routes.filter_map(|route| route.rules.users().cloned());
+                content(state, security, &lists.find(|list| list.id == Some(id))?.config, id)
+            });
         };
         return content(state, security, &named.config, id);
     }

@@ -10,6 +10,7 @@
 
 mod book;
 mod certificates;
+mod exposure;
 mod weights;
 
 use std::collections::BTreeSet;
@@ -45,7 +46,11 @@ impl ClusterState {
         let serving: Vec<&Instance> = self.instances_of(id).map(AsRef::as_ref).filter(is_serving).collect();
         let weights = weights::of(self, service, &serving);
         let prefer = service.spec.balance.prefer.as_ref();
-        let (ports, routes) = self.served_by(service);
+        let (ports, mut routes) = self.served_by(service);
+        let earlier = self.earlier_specs(service);
+        for spec in &earlier {
+            self.keep_access_rules(spec, &mut routes);
+        }
         // On a routed network, the kernel delivers to fallbacks instead.
         let needs_fallbacks =
             serving.is_empty() && !service.spec.networking.routed && !service.spec.is_proxied();
@@ -78,7 +83,7 @@ impl ClusterState {
             stack: service.spec.stack().to_owned(),
             aliases: service.spec.aliases.clone(),
             address: service.address.filter(|_| !uses_host),
-            policy: service.spec.balance.clone(),
+            policy: self.policy_of(service, &earlier, &ports),
             ports,
             routes: self.with_certificates(routes),
         })
@@ -110,7 +115,7 @@ impl ClusterState {
         for (frontend, handover) in self.handovers_from(service.id) {
             let new_routes = self.service(handover.to).into_iter().flat_map(|owner| &owner.spec.routes);
             let moved = new_routes.filter(|route| Frontend::of_route(route) == *frontend);
-            routes.extend(moved.map(|route| Route { port: handover.port, ..route.clone() }));
+            routes.extend(moved.map(|route| self.handed_over(route, handover)));
             let published = if let Frontend::Port(_, number) = frontend { Some(*number) } else { None };
             let publish = PortPublishing::Ingress { port: published };
             let port = PortSpec { container_port: handover.port, protocol: frontend.protocol(), publish };

@@ -5,12 +5,12 @@
 //!
 //! See `apply/deployment/handover.rs` for when a handover starts and ends.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use skein_common::{
     ServiceId,
-    service::{Generation, PortPublishing, Protocol, Route, RouteKey, ServiceSpec},
+    service::{Generation, PortPublishing, Protocol, Route, RouteKey, RouteRules, ServiceSpec},
 };
 
 /// Where the clients of a service connect, on every node.
@@ -21,7 +21,7 @@ pub enum Frontend {
 }
 
 /// The service that still serves a frontend.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
     pub from: ServiceId,
     pub to: ServiceId,
@@ -29,6 +29,9 @@ pub struct Handover {
     pub port: u16,
     /// The old service is neither updated nor scaled down in the meantime. That is impossible if the new one waits for it.
     pub holds: bool,
+    /// The rules that the route had in the old service. `None` = it is a port, or the feature level was below 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules: Option<Arc<RouteRules>>,
 }
 
 /// What a service ran when a handover began to hold it. It continues to run that, also after a drain or a node failure.

@@ -11,6 +11,7 @@ use std::{
 use skein_common::{
     ServiceId,
     endpoint::{EndpointsUpdate, ServiceEndpoints},
+    event::EventSubject,
 };
 
 use crate::{ClusterState, state::StateChange};
@@ -119,6 +120,10 @@ pub fn touched<'a>(
                 touched.extend(state.instances_on(node.id).map(|instance| instance.service));
             }
             StateChange::Settings(_) => touched.extend(state.acme_entries()),
+            // Nothing else shows that a secret was set.
+            StateChange::Event(event) if matches!(event.subject, EventSubject::Cluster) => {
+                touched.extend(state.with_user_lists());
+            }
             StateChange::Event(_) => {}
         }
     }

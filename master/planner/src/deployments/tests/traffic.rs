@@ -181,16 +181,23 @@ fn an_update_removes_restrictions_only_with_the_instances_that_had_them() {
 
 #[test]
 fn a_new_port_that_another_process_holds_fails_the_deployment() {
-    for (before, outcome) in [(service("web", "v1"), Failed), (front("web", "v1", 80), Succeeded)] {
+    let without_route = ServiceSpec { routes: Vec::new(), ..front("web", "v1", 80) };
+    for (before, held_for, outcome) in [
+        (service("web", "v1"), 60, Failed),
+        (service("web", "v1"), 6, Succeeded),
+        (without_route, 60, Succeeded),
+    ] {
         let mut test = Test::deployed(stack([before]));
         test.deploy(stack([front("web", "v2", 80)])).unwrap();
-        for _ in 0..60 {
+        for second in 0..60 {
             for instance in test.cluster.live(test.service("web").id).iter().filter(|one| one.is_ready()) {
                 test.cluster.report_change(instance.id, |observed| {
-                    (observed.warns, observed.message) = (true, format!("{PORT_IN_USE} 8080"));
+                    (observed.warns, observed.message) =
+                        (second < held_for, format!("{PORT_IN_USE} 8080; find it"));
                 });
             }
             test.run(1);
+            assert!(outcome == Failed || test.latest().result.outcome != Failed);
         }
         assert_eq!(test.latest().result.outcome, outcome);
     }

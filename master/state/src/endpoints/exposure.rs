@@ -1,0 +1,133 @@
+//! Keeps the restrictions of earlier versions in place while their instances may receive traffic.
+//!
+//! Invariant: an access rule or a loopback address that a change removes applies until the instances that were deployed
+//! with it are gone. A rule that is only changed takes effect immediately, so that access can be revoked.
+
+use std::collections::BTreeSet;
+
+use skein_common::{
+    ServiceId,
+    endpoint::BalancedPort,
+    service::{BalancePolicy, Route, RouteAuth, RouteRules, ServiceSpec},
+};
+
+use crate::{
+    handovers::{Frontend, Handover},
+    state::{ClusterState, Service},
+};
+
+/// No client has this address.
+const NOBODY: &str = "0.0.0.0/32";
+
+impl ClusterState {
+    /// The specs of the earlier generations that still run, latest first.
+    pub(super) fn earlier_specs(&self, service: &Service) -> Vec<&ServiceSpec> {
+        let earlier = self.instances_of(service.id).filter(|one| one.generation != service.generation);
+        let running = earlier.filter(|one| one.is_live() && !self.is_out_of_reach(one));
+        let generations: BTreeSet<_> =
+            running.map(|one| one.generation).chain(service.held_as.map(|held| held.generation)).collect();
+        generations
+            .into_iter()
+            .rev()
+            .filter_map(|one| self.spec(service.id, one))
+            .map(AsRef::as_ref)
+            .collect()
+    }
+
+    /// The service's policy, with the ports that an `earlier` version or their next owner has on loopback.
+    pub(super) fn policy_of(
+        &self,
+        service: &Service,
+        earlier: &[&ServiceSpec],
+        ports: &[BalancedPort],
+    ) -> BalancePolicy {
+        let mut policy = service.spec.balance.clone();
+        for port in ports {
+            let Some(number) = port.published else { continue };
+            let handover = self.handovers.get(&Frontend::Port(port.protocol, number));
+            let next = handover.and_then(|handover| self.service(handover.to)).map(|next| &*next.spec);
+            let mut specs = earlier.iter().copied().chain(next);
+            if specs.any(|spec| spec.balance.loopback_ports.contains(&number))
+                && !policy.loopback_ports.contains(&number)
+            {
+                policy.loopback_ports.push(number);
+            }
+        }
+        policy
+    }
+
+    /// The new owner's route as the old service serves it: with its own rules, and the restrictions of both.
+    pub(super) fn handed_over(&self, route: &Route, handover: &Handover) -> Route {
+        let rules = handover.rules.as_deref().map_or_else(
+            || route.rules.clone(),
+            |old| {
+                let rules = self.restricted(&route.rules, old);
+                if old.tls_passthrough || rules.tls_passthrough {
+                    return rules;
+                }
+                let RouteRules { allow_from, rate_limit, auth, .. } = rules;
+                RouteRules { allow_from, auth, rate_limit: rate_limit.or(old.rate_limit), ..old.clone() }
+            },
+        );
+        Route { port: handover.port, rules, ..route.clone() }
+    }
+
+    /// Applies the access rules of an `earlier` version to the routes that now receive its requests.
+    pub(super) fn keep_access_rules(&self, earlier: &ServiceSpec, routes: &mut Vec<Route>) {
+        for old in earlier.routes.iter().filter(|route| route.rules.restricts_access()) {
+            let covers = |new: &Route| {
+                new.covers_host_of(old)
+                    && old.path.starts_with(&new.path)
+                    && (new.listen == old.listen || earlier.routes.iter().all(|own| own.key() != new.key()))
+            };
+            let covering = routes.iter_mut().filter(|new| covers(new));
+            let Some(new) =
+                covering.max_by_key(|new| (new.listen == old.listen, new.host.len(), new.path.len()))
+            else {
+                continue;
+            };
+            let rules = self.restricted(&new.rules, &old.rules);
+            if (&new.host, &new.path) == (&old.host, &old.path) {
+                new.rules = rules;
+            } else if rules != new.rules {
+                // The path to strip is the route's own, so that of the covering route must not be used.
+                let strip_path = old.rules.strip_path && !rules.tls_passthrough;
+                let (host, path) = (old.host.clone(), old.path.clone());
+                let kept = Route { host, path, rules: RouteRules { strip_path, ..rules }, ..new.clone() };
+                if self.route_owner(&kept.key()).is_none() {
+                    routes.push(kept);
+                }
+            }
+        }
+    }
+
+    /// The rules `new`, with the access rules of `old` that they lack.
+    fn restricted(&self, new: &RouteRules, old: &RouteRules) -> RouteRules {
+        let mut rules = new.clone();
+        if rules.allow_from.is_empty() {
+            rules.allow_from.clone_from(&old.allow_from);
+        }
+        match &old.auth {
+            // The balancer cannot authenticate what it does not decrypt.
+            Some(_) if rules.tls_passthrough => rules.allow_from = NOBODY.parse().into_iter().collect(),
+            Some(auth) if rules.auth.is_none() => rules.auth = Some(self.with_current_users(auth.clone())),
+            _ => {}
+        }
+        rules
+    }
+
+    /// An earlier spec refers to a list that may contain revoked passwords.
+    fn with_current_users(&self, mut auth: RouteAuth) -> RouteAuth {
+        if let RouteAuth::Basic(users) = &mut auth {
+            let secret = self.access.secrets.get(&users.config).and_then(|secret| Some(secret.newest()?.id));
+            users.id = secret.or_else(|| Some(self.config_by_name(&users.config)?.id));
+        }
+        auth
+    }
+
+    /// The services whose endpoints may depend on the latest version of a list of users.
+    pub(super) fn with_user_lists(&self) -> impl Iterator<Item = ServiceId> {
+        let has_list = |spec: &ServiceSpec| spec.routes.iter().any(|route| route.rules.users().is_some());
+        self.specs.iter().filter(move |(_, spec)| has_list(spec)).map(|((service, _), _)| *service)
+    }
+}
