@@ -99,7 +99,9 @@ pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, 
     }
     let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let deployed = images::deployed_specs(&known);
-    stack.check_private_ports(&deployed).map_err(Failure::File)?;
+    for warning in stack.check_private_ports(&deployed).map_err(Failure::File)? {
+        app.terminal.print_stderr(&warning.to_string());
+    }
     stack.keep_restarts(&deployed);
     if !known.is_empty() && stack.services.iter().any(|one| !one.spec.balance.loopback_ports.is_empty()) {
         let has_history = match app.api.deployments(&stack.name).await {

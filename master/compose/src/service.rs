@@ -87,7 +87,7 @@ pub fn read(
         None if build.is_some() => container.image = build::default_image(around.stack, key),
         None => report.error(field.at, &field.path, "image is required"),
     }
-    let (ports, loopback_ports) =
+    let ports::ServicePorts { ports, loopback: loopback_ports, private: private_ports } =
         ports::read(section.get("ports").as_ref(), section.get("expose").as_ref(), &mut origins, report);
     let mut spec = ServiceSpec {
         labels: std::iter::once((STACK_LABEL.to_owned(), around.stack.to_owned())).collect(),
@@ -104,6 +104,10 @@ pub fn read(
     let deploy = section.get("deploy");
     let roles = deploy.map(|field| deploy::read(&field, &mut spec, &mut origins, report)).unwrap_or_default();
     restart(&section, is_project, &mut spec, report);
+    if spec.mode.is_job() && spec.restart.condition == RestartCondition::None {
+        // The leader would otherwise retry the job with new instances. `x-skein.job` can allow that.
+        spec.job.backoff_limit = 0;
+    }
     shorthands::read(&section, &mut spec, &mut origins, report);
     container_options::read(&section, around.files, &mut spec, &mut origins, report);
     spec.pre_start = pre_start::read(&section, around.files, &mut origins, report);
@@ -134,7 +138,7 @@ pub fn read(
     };
     let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };
     spec.depends_on = depends_on.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
-    Some(StackService { key: key.to_owned(), spec, build, depends_on, roles, origins })
+    Some(StackService { key: key.to_owned(), spec, build, depends_on, roles, private_ports, origins })
 }
 
 /// Reports an invalid image. The message includes any unset variable, because `web:${TAG}` without TAG would otherwise

@@ -1,10 +1,11 @@
 //! Reads `ports`: `[published:]target[/protocol]` with ranges, or the long form.
 //!
-//! Invariant: a port on a loopback address is closed to other machines. Any other bind address causes a warning.
+//! Invariant: a port on a loopback address is closed to other machines. Any other bind address causes a warning;
+//! see `stack/deployed.rs` for when it is an error.
 
 use std::{
     collections::{BTreeSet, HashSet},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     ops::RangeInclusive,
 };
 
@@ -26,19 +27,37 @@ const ADDRESS_IGNORED: &str = "is ignored, as in docker stack deploy: the port i
 pub const OPEN_PORTS_LABEL: &str = "skein.open-ports";
 const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
 
+#[derive(Debug, Default)]
+pub struct ServicePorts {
+    pub ports: Vec<PortSpec>,
+    /// The published ports that are on a loopback address.
+    pub loopback: BTreeSet<u16>,
+    /// The ports that are on the address of a private network.
+    pub private: Vec<PortSpec>,
+}
+
 /// Reads `expose` and `ports`. `expose` lists ports that are reachable only by the name of the service; a port that is
-/// also in `ports` is read from there. Also returns the published ports that are on a loopback address.
+/// also in `ports` is read from there.
 pub fn read(
     ports: Option<&Field<'_>>,
     expose: Option<&Field<'_>>,
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
-) -> (Vec<PortSpec>, BTreeSet<u16>) {
+) -> ServicePorts {
     let mut found: Vec<(PortSpec, String, SourcePosition)> = Vec::new();
-    let mut loopback = BTreeSet::new();
+    let (mut loopback, mut private) = (BTreeSet::new(), Vec::new());
+    // The published ports at 127.0.0.1, and the items that ask for one elsewhere.
+    let (mut at_localhost, mut elsewhere) = (BTreeSet::new(), Vec::new());
     for item in ports.and_then(|field| field.items(report)).unwrap_or_default() {
         let Some(AddressedPorts { address, mut ports }) = item_ports(&item, report) else { continue };
-        if address.is_some_and(|address| address.is_loopback()) {
+        let is_loopback = address.is_some_and(|address| address.is_loopback());
+        let numbers: Vec<_> = ports.iter().filter_map(published).collect();
+        if address == Some(Ipv4Addr::LOCALHOST.into()) {
+            at_localhost.extend(numbers);
+        } else {
+            elsewhere.push((item.path.clone(), item.node.at, is_loopback, numbers));
+        }
+        if is_loopback {
             // Only the balancer can listen at that address.
             ports
                 .iter_mut()
@@ -48,8 +67,18 @@ pub fn read(
             loopback.extend(ports.iter().filter_map(published));
         } else if let Some(address) = address.filter(|address| !address.is_unspecified()) {
             item.warn(report, format!("the address {address} {ADDRESS_IGNORED}"));
+            private.extend(ports.iter().copied().filter(|_| is_private(address)));
         }
         found.extend(ports.into_iter().map(|port| (port, item.path.clone(), item.node.at)));
+    }
+    for (path, at, is_loopback, numbers) in elsewhere {
+        let is_moved = |port: &u16| loopback.contains(port) && !(is_loopback && at_localhost.contains(port));
+        if let Some(port) = numbers.into_iter().find(is_moved) {
+            let message = format!(
+                "port {port} is open only at 127.0.0.1, which replaces any loopback address and applies to both TCP and UDP"
+            );
+            report.warn(at, &path, message);
+        }
     }
     for item in expose.and_then(|field| field.items(report)).unwrap_or_default() {
         for port in exposed(&item, report) {
@@ -61,14 +90,24 @@ pub fn read(
             }
         }
     }
-    let Some(field) = ports.or(expose) else { return Default::default() };
+    let Some(field) = ports.or(expose) else { return ServicePorts::default() };
     // Sorted as in Docker, so that reordering the file does not change the spec.
     found.sort_by_key(|(port, _, _)| (port.container_port, port.protocol, published(port)));
     origins.add("spec.ports", &field.path, field.node.at);
     for (position, (_, path, at)) in found.iter().enumerate() {
         origins.add(format!("spec.ports[{position}]"), path, *at);
     }
-    (found.into_iter().map(|(port, _, _)| port).collect(), loopback)
+    ServicePorts { ports: found.into_iter().map(|(port, _, _)| port).collect(), loopback, private }
+}
+
+/// Includes 100.64.0.0/10, which VPNs such as Tailscale use.
+const fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => {
+            address.is_private() || address.is_link_local() || matches!(address.octets(), [100, 64..=127, ..])
+        }
+        IpAddr::V6(address) => address.is_unique_local() || address.is_unicast_link_local(),
+    }
 }
 
 /// Applies [`OPEN_PORTS_LABEL`].

@@ -1,6 +1,6 @@
 //! A parsed service: its spec, and the information in the files that is not part of the spec.
 
-use skein_common::service::ServiceSpec;
+use skein_common::service::{PortSpec, ServiceSpec};
 
 use super::build::ImageBuild;
 use crate::diagnostic::origin::FieldOrigins;
@@ -15,6 +15,8 @@ pub struct StackService {
     pub depends_on: Vec<StackDependency>,
     /// Indexes of the constraints in the spec that come from Swarm's `node.role`.
     pub roles: Vec<usize>,
+    /// The ports that the file binds to the address of a private network.
+    pub private_ports: Vec<PortSpec>,
     pub origins: FieldOrigins,
 }
 

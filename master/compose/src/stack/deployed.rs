@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     config::{ConfigMount, ConfigSpec},
-    service::{PullPolicy, ServiceSpec},
+    service::{PortSpec, PullPolicy, ServiceSpec},
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
@@ -101,6 +101,52 @@ impl Stack {
                 container.change_options(|options| options.volume_epoch = Some(epoch));
             }
         }
+    }
+
+    /// Checks that a project opens no port that Docker Compose would keep from the outside. A port that is already open
+    /// stays open, because clients may rely on it, and gets a warning.
+    ///
+    /// # Errors
+    /// One for each new port of that kind.
+    pub fn check_private_ports(&self, deployed: &DeployedSpecs) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
+        let public = |spec: &ServiceSpec, port: &PortSpec| {
+            let number =
+                ports::published(port).filter(|number| !spec.balance.loopback_ports.contains(number))?;
+            Some((number, port.protocol))
+        };
+        let open: BTreeSet<_> = deployed
+            .values()
+            .flat_map(|spec| spec.ports.iter().filter_map(|port| public(spec, port)))
+            .collect();
+        let (mut warnings, mut errors) = (Vec::new(), Vec::new());
+        for service in self.services.iter().filter(|_| self.is_project) {
+            for (position, port) in service.spec.ports.iter().enumerate() {
+                let Some((number, protocol)) = public(&service.spec, port) else { continue };
+                let (reason, remedy) = if service.private_ports.contains(port) {
+                    ("the file limits it to a private address", "remove the address")
+                } else if service.spec.networking.is_internal() {
+                    ("the service is only in internal networks", "add a network that is not internal")
+                } else {
+                    continue;
+                };
+                let found = |verb: &str, outlook: &str| {
+                    let message = format!(
+                        "port {number} {verb} open on all addresses of every node, although {reason}{outlook}: \
+                         publish it at 127.0.0.1, or remove it. To have it open, {remedy}"
+                    );
+                    self.diagnostic_for_field(service, &format!("spec.ports[{position}]"), message)
+                };
+                if open.contains(&(number, protocol)) {
+                    let warning = found("is", ", and will be rejected after skein compose down");
+                    warnings.push(Diagnostic { severity: Severity::Warning, ..warning });
+                } else {
+                    errors.push(found("would be", ""));
+                }
+            }
+        }
+        errors.dedup_by(|one, other| one.path == other.path);
+        warnings.dedup_by(|one, other| one.path == other.path);
+        if errors.is_empty() { Ok(warnings) } else { Err(errors) }
     }
 
     /// Leaves open the loopback ports that a release before 0.4 has opened to other machines, because clients may rely on

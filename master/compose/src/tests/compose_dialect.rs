@@ -208,6 +208,9 @@ fn long_names_are_shortened_and_still_resolve() {
     let stack = project(&format!("name: {name}\nservices: {{ {key}: *a }}"));
     assert_eq!((stack.name.len(), spec(&stack, &key).name.len()), (40, 63));
     assert_eq!(spec(&stack, &key).aliases, [key.as_str()]);
+    let stack =
+        project(&format!("name: {name}\nservices: {{ db: {{ <<: *a, volumes: ['./data:/data'] }} }}"));
+    assert_eq!(spec(&stack, "db").project_name(), name);
 }
 
 #[test]
@@ -242,6 +245,37 @@ fn a_loopback_port_stays_open_only_if_an_earlier_release_opened_it() {
     assert!(closed(&kept).is_empty() && closed(&deploy(local, &kept, true)).is_empty());
     assert!(closed(&stack(&kept.export())).is_empty());
     assert_eq!(closed(&deploy("{ host_ip: 127.0.0.1, published: 2, target: 1 }", &kept, true)), [2]);
+}
+
+#[test]
+fn a_project_cannot_open_a_port_that_docker_keeps_private() {
+    for (port, network, is_rejected) in [
+        ("172.17.0.1:1:1", "default", true),
+        ("100.100.0.1:1:1", "default", true),
+        ("1:1", "back", true),
+        ("127.0.0.1:1:1", "back", false),
+        ("203.0.113.1:1:1", "default", false),
+    ] {
+        let stack = project(&format!(
+            "networks: {{ back: {{ internal: true }} }}
+services: {{ db: {{ <<: *a, ports: ['{port}'], networks: [{network}] }} }}"
+        ));
+        assert_eq!(stack.check_private_ports(&DeployedSpecs::new()).is_err(), is_rejected, "{port}");
+        let deployed = DeployedSpecs::from([("shop_db".to_owned(), spec(&stack, "db").clone())]);
+        assert_eq!(stack.check_private_ports(&deployed).unwrap().len(), usize::from(is_rejected));
+    }
+}
+
+#[test]
+fn a_port_that_is_moved_to_localhost_is_reported() {
+    for (ports, warns) in [
+        ("'1:1', '127.0.0.1:1:1/udp'", true),
+        ("'127.0.0.2:1:1'", true),
+        ("'[::1]:1:1', '127.0.0.1:1:1', '2:2'", false),
+    ] {
+        let stack = project(&format!("services: {{ db: {{ <<: *a, ports: [{ports}] }} }}"));
+        assert_eq!(lines(&stack.warnings).contains("open only at 127.0.0.1"), warns, "{ports}");
+    }
 }
 
 #[test]

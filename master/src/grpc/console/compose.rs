@@ -89,6 +89,10 @@ fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Ve
         (_, None) => skein_compose::read(&input)?,
     };
     stack.warnings.extend(stack.check_docker_socket(state.nodes().count())?);
+    let deployed =
+        state.services_of_stack(&stack.name).map(|one| (one.spec.name.clone(), (*one.spec).clone()));
+    let warnings = stack.check_private_ports(&deployed.collect())?;
+    stack.warnings.extend(warnings);
     if request.stack.is_empty() && root.ends_with(&stack.name) {
         return Err(file_error(first, "the stack has no name: enter one, or add name: to the file"));
     }
