@@ -11,6 +11,7 @@ mod endpoint_feed;
 mod health_checks;
 mod host_names;
 pub(crate) mod load_meter;
+mod port_claims;
 mod port_warnings;
 pub(crate) mod saved_endpoints;
 mod service_firewall;
@@ -183,7 +184,9 @@ pub struct Balancer {
     shared_ports: SharedPortTable,
     certificates: watch::Sender<ServedCertificates>,
     /// Ports of routes: open, or the error that was logged.
-    shared: BTreeMap<u16, Result<OpenPort, String>>,
+    shared: BTreeMap<u16, io::Result<OpenPort>>,
+    /// When the ports of the node were last known to be open in this process.
+    claims: BTreeMap<(Protocol, u16), Instant>,
     meter: Arc<LoadMeter>,
     signals: PortSignals,
     virtual_addresses: Option<VirtualAddresses>,
@@ -301,6 +304,7 @@ impl Balancer {
             datagrams: BTreeMap::new(),
             shared_ports: SharedPortTable::new(CertificateCache::new(None)),
             shared: BTreeMap::new(),
+            claims: BTreeMap::new(),
             certificates,
             signals: PortSignals { demand: Arc::clone(meter.demand()), log: None },
             meter,
@@ -468,6 +472,7 @@ impl Balancer {
             endpoints.map(|endpoint| endpoint.host.as_str()).chain(down_nodes::hosts(&view, true)).collect();
         self.retry_at = self.hosts.refresh_due_hosts(hosts.into_iter()).await;
         let wanted: BTreeSet<PortKey> = services.iter().flat_map(|service| keys(service)).collect();
+        self.renew_claims();
         // Before new ports are opened, so that a port can move from one service to another.
         let (kept, gone) =
             std::mem::take(&mut self.served).into_iter().partition(|(key, _)| wanted.contains(key));
@@ -520,20 +525,19 @@ impl Balancer {
             if matches!(self.shared.get(&port), Some(Ok(_))) {
                 continue;
             }
-            let listened = self
-                .listen((self.config.ingress, port).into(), &owner)
-                .await
-                .map_err(|error| error.to_string());
+            let listened = self.listen((self.config.ingress, port).into(), &owner).await;
             if let Err(error) = &listened {
                 self.retry_at = Some(Instant::now() + TRY_AGAIN);
-                if !matches!(self.shared.get(&port), Some(Err(known)) if known == error) {
+                if !matches!(self.shared.get(&port), Some(Err(known)) if known.kind() == error.kind()) {
+                    let error = error as &dyn Error;
                     tracing::warn!(port, address = %self.config.ingress, error, "failed to listen on a route port; retrying");
                 }
             }
             self.shared.insert(port, listened);
         }
-        let served =
-            self.shared_ports.served(services, |port| self.shared.get(&port)?.as_ref().err().cloned());
+        let served = self
+            .shared_ports
+            .served(services, |port| self.shared.get(&port)?.as_ref().err().map(ToString::to_string));
         self.certificates.send_if_modified(|known| std::mem::replace(known, served) != *known);
     }
 
@@ -584,6 +588,7 @@ impl Balancer {
     }
 
     async fn listen(&mut self, address: SocketAddr, owner: &PortOwner) -> io::Result<OpenPort> {
+        self.claim(Protocol::Tcp, address)?;
         self.threads()?.listen(address, owner).await
     }
 

@@ -15,6 +15,8 @@ pub const PAUSED_BY_USER: &str = "a user asked for it";
 pub const DRAIN_CANCELED: &str = "the drain was canceled: ";
 /// Prefix of the reason that is given to a preempted instance.
 pub const PREEMPTED: &str = "gives way to ";
+/// Prefix of an agent's warning about a port on which its balancer cannot listen.
+pub const PORT_IN_USE: &str = "another process on this node is using published port";
 
 /// How the messages of agents begin. The rest can be the output of a container, which must not count.
 const AGENT_MESSAGES: [(&str, InstanceCause); 6] = [
@@ -86,6 +88,14 @@ impl ObservedState {
     #[must_use]
     pub fn known_cause(&self) -> InstanceCause {
         instance_cause(self.reported_cause, &self.message)
+    }
+
+    /// Whether another process on the node holds this published port of the service, or this port of a route.
+    #[must_use]
+    pub fn has_port_conflict(&self, port: u16) -> bool {
+        self.warns
+            && self.message.starts_with(PORT_IN_USE)
+            && self.message.contains(&format!("{PORT_IN_USE} {port};"))
     }
 }
 

@@ -18,6 +18,7 @@ pub mod node_conditions;
 pub mod node_loss;
 pub mod node_pools;
 pub mod orchestrator;
+pub mod port_conflicts;
 #[cfg(test)]
 mod properties;
 pub mod pushed_images;

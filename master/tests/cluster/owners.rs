@@ -88,6 +88,9 @@ async fn ports_of_masters_and_agents_cannot_be_published() {
             assert!(rejected.message().contains("is reserved for"), "{rejected}");
         }
     }
+    let mut tunnel = publishing(spec("web"), 80, PortPublishing::Ingress { port: Some(7072) });
+    tunnel.ports[0].protocol = skein_common::service::Protocol::Udp;
+    assert!(apply(&admin, tunnel).await.unwrap_err().message().contains("reserved for the tunnel"));
     cluster.stop().await;
 }
 

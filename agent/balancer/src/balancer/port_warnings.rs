@@ -1,11 +1,11 @@
-//! Reports published ports that this node cannot listen on.
+//! Reports the published ports and the ports of routes that this node cannot listen on.
 //!
 //! Invariant: a port is reported for as long as it cannot be opened, and the balancer keeps retrying. The agent's
 //! `worker` attaches the warning to each instance of the service.
 
 use std::{collections::BTreeMap, io};
 
-use skein_common::ServiceId;
+use skein_common::{ServiceId, cause::recorded::PORT_IN_USE, service::Route};
 use tokio::sync::watch;
 
 use super::Balancer;
@@ -22,10 +22,20 @@ impl Balancer {
 
     pub(super) fn warn(&self) {
         let mut now = PortWarnings::new();
+        let mut add = |service: ServiceId, warning: String| {
+            now.entry(service).and_modify(|all| *all = format!("{all}; {warning}")).or_insert(warning);
+        };
         for ((service, _, published), served) in self.served.iter().chain(&self.datagrams) {
             let (Some(port), Some(error)) = (*published, &served.trouble) else { continue };
-            let warning = warning(port, error);
-            now.entry(*service).and_modify(|all| *all = format!("{all}; {warning}")).or_insert(warning);
+            add(*service, warning(port, error));
+        }
+        for (port, error) in self.shared.iter().filter_map(|(port, open)| Some((*port, open.as_ref().err()?)))
+        {
+            for service in self.told.table.services() {
+                if service.routes.iter().flat_map(Route::claimed_keys).any(|(key, _)| key.listen == port) {
+                    add(service.service, warning(port, error));
+                }
+            }
         }
         self.warnings.send_if_modified(|known| {
             let is_new = *known != now;
@@ -37,10 +47,7 @@ impl Balancer {
 
 fn warning(port: u16, error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::AddrInUse {
-        format!(
-            "another process on this node is using published port {port}; find it with: ss \
-             -lnptu 'sport = :{port}'"
-        )
+        format!("{PORT_IN_USE} {port}; find it with: ss -lnptu 'sport = :{port}'")
     } else {
         format!("this node cannot listen on published port {port}: {error}")
     }

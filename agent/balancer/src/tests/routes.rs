@@ -1,9 +1,13 @@
 //! Tests of ports that several services share, without TLS.
 
+use std::net::{Ipv4Addr, SocketAddr};
+
 use futures_util::FutureExt;
 use skein_common::service::Route;
+use socket2::{Domain, Socket, Type};
+use tokio::sync::watch;
 
-use super::{FetchCertificate, TestBalancer, TestEndpoint, free_port};
+use super::{FetchCertificate, ProxyConfig, TestBalancer, TestEndpoint, free_port, http};
 
 /// There are no certificates.
 pub(super) fn none() -> FetchCertificate {
@@ -59,5 +63,28 @@ async fn requests_are_routed_by_host_and_path() {
     // Neither has the first: the idle connection is closed.
     rig.route(&[]).await;
     assert!(kept.is_closed().await);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_port_of_another_process_is_reported_and_not_shared() {
+    let (one, port) = (TestEndpoint::start(1).await, free_port().await);
+    let other = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    other.set_reuse_port(true).unwrap();
+    other.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()).unwrap();
+    other.listen(1).unwrap();
+    let (warn, warnings) = watch::channel(crate::PortWarnings::new());
+    let config = ProxyConfig { ingress: Ipv4Addr::LOCALHOST.into(), threads: 1 };
+    let mut rig = TestBalancer::begin_idle(port, config, http(), |balancer| balancer.with_warnings(warn));
+    let is_reported = || warnings.borrow().values().any(|warning| warning.contains("another process"));
+    rig.route(&[("shop", &one, vec![route("", "/", port)])]).await;
+    assert!(is_reported());
+    rig.serve(&[&one]).await;
+    assert!(is_reported());
+    drop(other);
+    rig.serve(&[&one]).await;
+    assert!(!is_reported());
+    rig.route(&[("shop", &one, vec![route("", "/", port)])]).await;
+    assert!(!is_reported(), "its own closing sockets are no conflict");
     rig.stop().await;
 }

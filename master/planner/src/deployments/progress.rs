@@ -7,22 +7,25 @@ use std::{sync::Arc, time::Duration};
 use skein_common::{
     ServiceId, Timestamp,
     instance::{DesiredState, Instance, InstanceCause, InstancePhase},
-    service::{JobPhase, rollout::Rollout},
+    service::{JobPhase, Protocol, rollout::Rollout},
 };
 use skein_master_state::{
     ClusterState,
     command_runs::RunPurpose,
-    deployments::{DeployedService, Deployment},
+    deployments::{DeployedService, Deployment, DeploymentOutcome, ServiceChange, is_same_definition},
     state::Service,
 };
 
 use crate::{
     monitored::{self, MonitoredInstance},
     orchestrator::readiness::{self, ObstacleCause, ReadinessObstacle, summary},
+    port_conflicts::node_ports,
 };
 
 /// On how many nodes a path or an image must be missing before a deployment fails.
 const MOST_NODES_TRIED: usize = 3;
+/// An agent retries a port every 5 seconds, and withdraws its warning only then.
+const PORT_FREED_WITHIN: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgressState {
@@ -116,6 +119,8 @@ fn of_declared(
     let Some(service) = state.service(id).filter(|service| !service.deleting) else {
         let gone = ServiceProgress::done(id, name, "removed".to_owned());
         let has_expired = deployed.spec.job.ttl_after_finished.is_some()
+            && deployed.spec.schedule.is_none()
+            && deployment.result.failures.iter().all(|failure| failure.service != *name)
             && state
                 .service(id)
                 .and_then(|job| job.job.as_ref())
@@ -146,12 +151,38 @@ fn of_declared(
             return done.because(ProgressState::Superseded, "Superseded", message);
         }
     }
+    if let Some(message) = port_conflict(state, service) {
+        return if now.since(deployment.created_at) < PORT_FREED_WITHIN {
+            done.because(ProgressState::Converging, ObstacleCause::InstancesNotReady.name(), message)
+        } else {
+            done.because(ProgressState::Failed, "InstancesFailed", message)
+        };
+    }
     let startup_period = readiness::startup_period(state, service, &readiness);
     let done = ServiceProgress { startup_period, ..done };
     match readiness.obstacle {
+        Some(ReadinessObstacle { cause: ObstacleCause::JobFailed, .. })
+            if has_completed_before(state, deployment, deployed) =>
+        {
+            done
+        }
         Some(obstacle) => of_obstacle(state, deployment, service, now, done, obstacle),
         None => of_ready(state, deployment, service, now, done),
     }
+}
+
+/// Whether the deployment leaves a job as an earlier one that succeeded has left it. A run that has failed since then was
+/// started by a user, and says nothing about this deployment.
+fn has_completed_before(state: &ClusterState, deployment: &Deployment, job: &DeployedService) -> bool {
+    let history = state.deployments(&deployment.stack).iter().filter(|one| one.number <= deployment.number);
+    let verdict = history.rev().find_map(|one| {
+        let recorded = one.declared().find(|recorded| recorded.id == job.id)?;
+        if one.result.outcome == DeploymentOutcome::Succeeded {
+            return Some(is_same_definition(&recorded.spec, &job.spec));
+        }
+        (recorded.change != ServiceChange::Unchanged).then_some(false)
+    });
+    verdict == Some(true)
 }
 
 fn of_obstacle(
@@ -193,6 +224,22 @@ fn of_obstacle(
         | Cause::JobRunning => ProgressState::Converging,
     };
     done.because(progress, cause.name(), message)
+}
+
+/// Describes a new port that another process holds. For a port that the stack already had, this is only a warning: it has
+/// worked like that, or its own old container still has the port.
+fn port_conflict(state: &ClusterState, service: &Service) -> Option<String> {
+    let is_new = |port: &(Protocol, u16)| {
+        let before =
+            state.last_good_deployment(service.spec.stack()).into_iter().flat_map(|one| &one.services);
+        before.flat_map(|one| node_ports(&one.spec)).all(|known| known != *port)
+    };
+    let mut warned = state.instances_of(service.id).filter(|one| one.is_live() && one.observed.warns);
+    let blocked = warned.find(|one| {
+        node_ports(&service.spec).any(|port| one.observed.has_port_conflict(port.1) && is_new(&port))
+    })?;
+    let (name, node) = (state.instance_name(blocked), state.node_name(blocked.node?));
+    Some(format!("{name} on {node}: {}", blocked.observed.message))
 }
 
 /// A missing path or image that enough nodes have reported. Further attempts would not find it.

@@ -10,6 +10,7 @@ use skein_common::{
     node::NodeDescription,
     placeholder,
     placement::constraint::{MANAGER, ROLE_LABEL},
+    routed::TUNNEL_PORT,
     service::{MountKind, Protocol, Route, ServiceSpec},
 };
 use skein_master_consensus::store::Store;
@@ -61,6 +62,15 @@ pub(crate) fn check(
                 Rejection::FailedPrecondition { message, precondition: Precondition::PortTaken }.into()
             );
         }
+    }
+    let has_tunnel_port =
+        |spec: &ServiceSpec| published_ports(spec).any(|port| port == (Protocol::Udp, TUNNEL_PORT));
+    if has_tunnel_port(&spec) && !current.is_some_and(has_tunnel_port) {
+        let message = format!(
+            "service {} cannot publish {TUNNEL_PORT}/udp, which is reserved for the tunnel between nodes: choose another port",
+            spec.name
+        );
+        return Err(Rejection::FailedPrecondition { message, precondition: Precondition::PortTaken }.into());
     }
     for (_, path) in host_paths(&spec).filter(|_| !caller.is(Role::Admin)) {
         let is_new = !current.into_iter().flat_map(host_paths).any(|(_, old)| old == path);

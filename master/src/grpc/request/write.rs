@@ -380,6 +380,7 @@ async fn authorize(store: &Store, kind: &CommandKind) -> Result<Actor, CallError
         .map_err(CallError::from)
         .and_then(|()| reserved::check(store, &state, &caller, kind))
         .inspect_err(|error| current_call::record(|details| details.denied = error.to_string()))?;
+    skein_master_planner::port_conflicts::check(&state, kind)?;
     Ok(if is_deployer {
         Actor::Deployer { name: caller.to_string(), authorized_at: state.revision() }
     } else {
