@@ -18,8 +18,8 @@ use std::{
 };
 
 use nix::libc::EAFNOSUPPORT;
-use skein_common::service::{BalanceMode, Protocol as PortProtocol};
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use skein_common::service::{BalanceMode, DEFAULT_IDLE_TIMEOUT, Protocol as PortProtocol};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime,
@@ -238,7 +238,7 @@ fn ended() -> io::Error {
 }
 
 /// Binds a port that other threads also listen on. This fails if another process uses the port without `SO_REUSEPORT`.
-/// It succeeds if another agent of the same user has the port, so agents on one machine need different addresses.
+/// See `balancer::port_claims` for one that has the option.
 fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.ip() == Ipv6Addr::UNSPECIFIED {
@@ -305,6 +305,8 @@ async fn accept(
     let mut closing = stop.child_token();
     let mut admits = *admission.borrow_and_update();
     let name = owner.name();
+    // Connections inherit this. It closes those of vanished clients, to which no idle timeout may apply.
+    let _ = SockRef::from(&listener).set_tcp_keepalive(&TcpKeepalive::new().with_time(DEFAULT_IDLE_TIMEOUT));
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {

@@ -3,8 +3,8 @@
 //! Other endpoints are tried only until one accepts the connection. The client then stays with that endpoint until
 //! either side closes the connection. There is one exception: if the endpoint is removed and the client speaks
 //! HTTP/1.1, its next request goes to another endpoint, so a rollout does not drop requests on keep-alive connections.
-//! An inactive connection is closed after the idle timeout. On shutdown, a connection is closed once no response is
-//! outstanding.
+//! An inactive connection is closed after the idle timeout, unless [`outlasts_timeout`]. On shutdown, a connection is
+//! closed once no response is outstanding.
 //!
 //! See `balance::http1` in `agent/core` for how request boundaries are detected.
 
@@ -20,7 +20,7 @@ use std::{
 };
 
 use skein_agent_core::balance::{AttemptResult, ResolvedEndpoint, http1::Http1Tracker, key};
-use skein_common::service::BalancingAlgorithm;
+use skein_common::service::{BalancingAlgorithm, DEFAULT_IDLE_TIMEOUT};
 use skein_os::open_files;
 use socket2::SockRef;
 use tokio::{
@@ -150,6 +150,12 @@ async fn forward_connection(
     }
 }
 
+/// Whether a silent connection stays open. It may wait for a long query or a notification, so the default timeout applies
+/// only where nothing can be outstanding. Keep-alive probes detect a peer that is gone.
+fn outlasts_timeout(requests: &Http1Tracker, idle: Duration) -> bool {
+    idle == DEFAULT_IDLE_TIMEOUT && !requests.is_idle()
+}
+
 fn no_data(idle: Duration) -> String {
     format!("no data for {idle:?}")
 }
@@ -191,7 +197,7 @@ impl<'a> TcpRelay<'a> {
         let departure = port.removal_token(&self.held);
         let (mut departure, mut is_watched) = (pin!(departure.cancelled()), false);
         let (mut agent_stops, mut quiet) = (pin!(permit.agent_stops()), pin!(self.until_quiet()));
-        let mut still = pin!(until_timeout(&self.activity, idle));
+        let mut still = pin!(self.until_expired(idle));
         let node = NodeWatch::new(self.held.endpoint().address.ip());
         let is_released = || self.held.load().is_closed() && self.is_idle();
         // Allocated only for the connections of a removed endpoint.
@@ -228,6 +234,16 @@ impl<'a> TcpRelay<'a> {
             still.as_mut().poll(context).map(|()| Err(no_data(idle)))
         })
         .await
+    }
+
+    async fn until_expired(&self, idle: Duration) {
+        loop {
+            until_timeout(&self.activity, idle).await;
+            // Nothing else would end a connection that is stalled or half closed.
+            if self.held_up.get() > 0 || !outlasts_timeout(&self.requests.borrow(), idle) {
+                return;
+            }
+        }
     }
 
     fn is_idle(&self) -> bool {
@@ -421,4 +437,22 @@ fn copy_available(
         seen(bytes);
         Poll::Ready(Ok((bytes.len(), bytes[written..].to_vec())))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_timeout_closes_no_connection_that_may_be_waiting() {
+        let (mut query, mut http) = (Http1Tracker::default(), Http1Tracker::default());
+        assert!(!outlasts_timeout(&query, DEFAULT_IDLE_TIMEOUT), "nothing was sent");
+        query.client_sent(b"\0\0\0\x08query");
+        assert!(outlasts_timeout(&query, DEFAULT_IDLE_TIMEOUT));
+        assert!(!outlasts_timeout(&query, Duration::from_secs(60)));
+        http.client_sent(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n");
+        assert!(outlasts_timeout(&http, DEFAULT_IDLE_TIMEOUT));
+        http.instance_sent(b"HTTP/1.1 204 No Content\r\n\r\n", |_| {});
+        assert!(!outlasts_timeout(&http, DEFAULT_IDLE_TIMEOUT));
+    }
 }
