@@ -3,12 +3,14 @@
 //! Invariant: ring is the only crypto provider. A certificate that does not match its key is rejected before any port
 //! uses it.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use rustls::{
     ServerConfig,
+    client::verify_server_name,
     crypto::ring,
-    server::{Acceptor, ClientHello, ResolvesServerCert},
+    pki_types::ServerName,
+    server::{Acceptor, ClientHello, ParsedCertificate, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use skein_agent_core::routes::RouteTable;
@@ -58,6 +60,19 @@ pub(crate) fn config(
     config.ticketer = ring::Ticketer::new()?;
     config.send_tls13_tickets = 1;
     Ok(Some(Arc::new(config)))
+}
+
+/// Removes the certificates that clients would reject, where another route of the host has one that covers it.
+pub(crate) fn prefer_covering(certificates: &mut Vec<(String, Arc<CertifiedKey>)>) {
+    let covers = |host: &str, key: &CertifiedKey| {
+        let leaf = key.cert.first().and_then(|der| ParsedCertificate::try_from(der).ok());
+        // Any name below a wildcard stands for all of them.
+        let name = ServerName::try_from(host.replace('*', "any")).ok();
+        leaf.zip(name).is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
+    };
+    let covering = certificates.iter().filter(|(host, key)| covers(host, key));
+    let covered: BTreeSet<_> = covering.map(|(host, _)| host.clone()).collect();
+    certificates.retain(|(host, key)| !covered.contains(host) || covers(host, key));
 }
 
 /// A self-signed certificate for a port that has no other yet. A CDN that connects only over TLS could otherwise never

@@ -3,14 +3,17 @@
 //!
 //! Invariant: only what a command changes is checked, so an expired certificate does not block unrelated updates.
 
+use std::sync::Arc;
+
 use skein_common::{
-    ConfigId, Timestamp, Violations,
+    ConfigId, Revision, Timestamp, Violations,
     access::htpasswd::{self, InvalidHtpasswd},
     cluster::ClusterConfig,
+    config::ConfigRef,
     service::{RouteTls, STACK_LABEL, ServiceSpec},
 };
 use skein_master_state::{
-    Command, CommandKind,
+    ClusterState, Command, CommandKind,
     access::AccessCommand,
     command::Actor,
     deployments::{DeployStack, add_under},
@@ -36,8 +39,11 @@ impl CertificateReader<'_> {
                 self.check_routes(spec, now, &mut found);
             }
             CommandKind::ConfigureCluster { config, .. } => self.check_settings(config, now, &mut found),
-            CommandKind::Access(AccessCommand::SetSecret { name, sealed, .. }) => {
+            CommandKind::Access(AccessCommand::SetSecret { name, sealed, defer_rollout, .. }) => {
                 self.check_secret(name, sealed, now, &mut found);
+                if !defer_rollout {
+                    self.check_hosts(name, sealed, self.state, &mut found);
+                }
                 self.check_password_list(name, sealed, &mut found);
             }
             CommandKind::DeployStack(deploy) => self.check_deployment(deploy, now, &mut found),
@@ -62,6 +68,54 @@ impl CertificateReader<'_> {
             let mut own = Violations::default();
             CertificateReader { state: &state, ..self }.check_routes(spec, now, &mut own);
             add_under(found, "services", position, own);
+        }
+        let routes = self.state.services().flat_map(|service| &service.spec.routes);
+        let mut certificates = routes.filter_map(|route| Some(&route.tls.as_ref()?.certificate.config));
+        if !certificates.any(|used| deploy.secret_names().any(|name| name == used)) {
+            return;
+        }
+        // The deployment may change a host together with its certificate.
+        let (mut after, kind) = (self.state.clone(), CommandKind::DeployStack(Arc::new(deploy.clone())));
+        if after.apply(Revision(after.revision().0 + 1), &Command::by(Actor::User, kind)).outcome.is_err() {
+            return;
+        }
+        for (position, secret) in deploy.secrets.iter().enumerate() {
+            let AccessCommand::SetSecret { name, sealed, .. } = secret else { continue };
+            let mut own = Violations::default();
+            self.check_hosts(name, sealed, &after, &mut own);
+            add_under(found, "secrets", position, own);
+        }
+    }
+
+    /// Rejects a certificate that lacks a host which the current one covers, and which still uses it in `after`.
+    fn check_hosts(self, name: &str, sealed: &[u8], after: &ClusterState, found: &mut Violations) {
+        let uses = |state: &ClusterState| -> Vec<(String, ConfigRef)> {
+            let routes = state.services().filter(|one| !one.deleting).flat_map(|one| &one.spec.routes);
+            let files = routes.filter_map(|route| Some((&route.host, &route.tls.as_ref()?.certificate)));
+            let files = files.filter(|(_, file)| file.config == name);
+            let console = &state.settings().config.console;
+            let console = console.host.clone().filter(|_| console.secret() == Some(name));
+            let console = console.map(|host| (host, self.latest(name)));
+            files.map(|(host, file)| (host.clone(), file.clone())).chain(console).collect()
+        };
+        let Ok(new) = SiteCertificate::parse(&self.security.open(name, sealed).unwrap_or_default()) else {
+            return;
+        };
+        let remaining = uses(after);
+        let lost = uses(self.state).into_iter().find(|(host, file)| {
+            !new.covers(host)
+                && remaining.iter().any(|(other, _)| other == host)
+                && SiteCertificate::parse(&self.content(file).unwrap_or_default())
+                    .is_ok_and(|old| old.covers(host))
+        });
+        if let Some((host, _)) = lost {
+            found.add(
+                "content",
+                format!(
+                    "secret {name} is the certificate of {host}, which the new version does not cover: check the file, \
+                     or first give that host another secret"
+                ),
+            );
         }
     }
 

@@ -66,6 +66,9 @@ async fn unusable_certificates_are_rejected_when_deployed_or_replaced() {
     admin.set_secret(valid.concat()).await.unwrap();
     admin.deploy(HOST, tls()).await.unwrap();
     assert_rejected(admin.set_secret(valid[0].clone() + &expired[1]).await, "key does not match");
+    let other = rcgen::generate_simple_self_signed(["other.example".to_owned()]).unwrap();
+    let other = other.cert.pem() + &other.signing_key.serialize_pem();
+    assert_rejected(admin.set_secret(other).await, "does not cover");
     assert_eq!(admin.certificate().await.state(), CertificateState::Valid);
     admin.deploy("blog.example", tls()).await.unwrap();
     assert_eq!(admin.certificate().await.state(), CertificateState::Invalid);

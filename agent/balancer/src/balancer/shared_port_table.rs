@@ -114,6 +114,7 @@ impl SharedPortTable {
             let known = self.built_port(port);
             if known.made_from != draft.made_from {
                 known.made_from.clone_from(&draft.made_from);
+                tls::prefer_covering(&mut draft.certificates);
                 known.fingerprints = draft.fingerprints();
                 draft.state.challenges = Challenges::new(&thumbprints);
                 known.shared_port.update(finished(port, draft));

@@ -331,3 +331,23 @@ async fn trusted_proxy_that_terminated_tls_gets_the_routes_of_the_tls_port() {
     }
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn a_wrong_certificate_of_another_route_does_not_replace_a_valid_one() {
+    let (one, shelf) = (TestEndpoint::start(1).await, TestCertificateStore::default());
+    let (wrong, valid) = (shelf.put(1, &["other.example"]), shelf.put(2, &["shop.example"]));
+    let mut rig = TestBalancer::bare(shelf.fetch()).await;
+    let routes = [
+        ("other.example", "/", 1),
+        ("www.shop.example", "/", 2),
+        ("shop.example", "/api", 1),
+        ("shop.example", "/", 2),
+    ]
+    .map(|(host, path, id)| with_tls(route(host, path, rig.port), id, None));
+    rig.route(&[("web", &one, routes.into())]).await;
+    // These wait until both certificates are loaded.
+    assert_eq!(ask(&rig, "other.example", "/who").await.0, wrong);
+    assert_eq!(ask(&rig, "www.shop.example", "/who").await.0, valid);
+    assert_eq!(ask(&rig, "shop.example", "/who").await.0, valid);
+    rig.stop().await;
+}
