@@ -1,10 +1,12 @@
-//! Warns about the parts of a spec that work only with routed networks.
+//! Warns about the parts of a spec that work only with routed networks, or that cut off the clients of a service.
+
+use std::collections::BTreeSet;
 
 use skein_common::{
     cluster::NetworkMode,
-    service::{PortPublishing, ServicePath, ServiceSpec},
+    service::{PortPublishing, Route, ServicePath, ServiceSpec},
 };
-use skein_master_state::ClusterState;
+use skein_master_state::{ClusterState, state::Service};
 
 const TASKS: &str = "tasks.";
 
@@ -65,7 +67,52 @@ pub fn network_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String>
         }
     }
     warnings.dedup();
+    warnings.extend(other_proxies(state, spec));
+    warnings.extend(stranded_clients(state, spec).filter(|_| mode == NetworkMode::Routed));
     warnings
+}
+
+fn other_proxies(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
+    let ranges =
+        |spec: &ServiceSpec| spec.balance.proxy_from.iter().map(ToString::to_string).collect::<BTreeSet<_>>();
+    let ports: BTreeSet<_> =
+        spec.routes.iter().flat_map(Route::claimed_keys).map(|(key, _)| key.listen).collect();
+    let mut sharing = ports.into_iter().flat_map(|port| state.sharing(port).map(move |(id, _)| (port, id)));
+    sharing.find_map(|(port, id)| {
+        let other = &state.service(id)?.spec;
+        (other.name != spec.name && ranges(other) != ranges(spec)).then(|| {
+            format!(
+                "spec.balance.proxy_from: service {} has another value, and port {port} expects a PROXY header from \
+                 the addresses of both: give all services on the port the same value",
+                other.name
+            )
+        })
+    })
+}
+
+/// Warns if the service moves to other networks together with a client, whose running instances stay behind.
+fn stranded_clients(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
+    let networks = |spec: &ServiceSpec| spec.networks().into_keys().collect::<BTreeSet<_>>();
+    let earlier = |service: &Service| -> BTreeSet<String> {
+        let live = state.instances_of(service.id).filter(|one| one.is_live());
+        let old = live.filter(|one| one.generation != service.generation);
+        old.filter_map(|one| state.spec_of(one)).flat_map(|spec| networks(spec)).collect()
+    };
+    let service = state.service_by_name(&spec.name)?;
+    let (before, after) = (earlier(service), networks(&service.spec));
+    let left = before.difference(&after).next()?;
+    let client = state.services_of_stack(spec.stack()).find(|other| {
+        let running = earlier(other);
+        other.id != service.id
+            && !running.is_disjoint(&before)
+            && running.is_disjoint(&after)
+            && !networks(&other.spec).is_disjoint(&after)
+    })?;
+    Some(format!(
+        "spec.networking.networks: {} cannot reach this service until its instances are replaced, even if its update \
+         fails: to avoid that, add the new network first, and leave {left} in a later deployment",
+        client.spec.name
+    ))
 }
 
 /// Whether the port is open on the nodes. A match without a port counts as a task name only if the service exists.
@@ -97,7 +144,7 @@ fn find_task_names(text: &str) -> impl Iterator<Item = TaskName<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, publishing, spec};
+    use crate::testing::{Cluster, Planning, in_networks, publishing, spec};
 
     #[test]
     fn only_clusters_with_host_ports_warn() {
@@ -121,6 +168,19 @@ mod tests {
         ] {
             assert_eq!(network_warnings(&flat.state, &spec).len(), count, "{:?}", spec.container.command);
             assert!(network_warnings(&Cluster::routed(0).state, &spec).is_empty());
+        }
+    }
+
+    #[test]
+    fn moving_a_service_and_its_client_to_another_network_warns() {
+        for (networks, count) in [(&["b"][..], 1), (&["a", "b"], 0)] {
+            let mut cluster = Cluster::routed(1);
+            let services = ["web", "api"].map(|name| (cluster.create(in_networks(spec(name), &["a"])), name));
+            cluster.settle();
+            for (id, name) in services {
+                cluster.update(id, in_networks(spec(name), networks));
+            }
+            assert_eq!(network_warnings(&cluster.state, &in_networks(spec("api"), networks)).len(), count);
         }
     }
 

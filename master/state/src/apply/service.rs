@@ -21,7 +21,7 @@ use super::{
     networks, precondition, stops,
 };
 use crate::{
-    command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
+    command::{Actor, CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     command_runs::PendingSteps,
     state::{ClusterState, Service, completions::keeps_results},
 };
@@ -86,6 +86,7 @@ pub(super) fn insert(
         pending_steps: (is_new && !spec.pre_start.is_empty()).then(PendingSteps::default),
         waits: waits && !has_schedule,
         blocked_by: None,
+        falls_back: false,
         origins: Vec::new(),
         address: None,
         autoscale,
@@ -100,7 +101,7 @@ pub(super) fn insert(
     step.service_event(EventSeverity::Info, "ServiceCreated", &service, message);
 }
 
-fn job_run(generation: Generation, at: Timestamp, origin: SpecOrigin) -> JobRun {
+pub(super) fn job_run(generation: Generation, at: Timestamp, origin: SpecOrigin) -> JobRun {
     let run = JobRun::begin(generation, at);
     match origin {
         SpecOrigin::User => run,
@@ -121,7 +122,7 @@ pub(super) fn update(
     check_no_run(step.state, &service)?;
     let spec = &resolve(step.state, spec)?;
     check_same_identity(&service.spec, spec)?;
-    check_published(step.state, id, spec)?;
+    check_republished(step, &service, spec)?;
     check_no_cycle(step.state, spec)?;
     let restart = spec.container.labels.get(RESTARTED_LABEL);
     let restarts = restart.is_some() && restart != service.spec.container.labels.get(RESTARTED_LABEL);
@@ -148,7 +149,9 @@ pub(super) fn replace(
     early_success::accept(step, service.id);
     let service = Service { autoscale, blocked_by: None, ..service };
     let at = step.state.time;
-    let (updated, message) = if service.spec.can_reuse_instances(spec) {
+    let runs_again =
+        step.state.guards_data() && origin == SpecOrigin::User && gets_another_try(&service, spec);
+    let (updated, message) = if service.spec.can_reuse_instances(spec) && !runs_again {
         let message = format!("service {} updated in place: {}", spec.name, wanted(spec));
         let waits = service.waits && !(spec.depends_on.is_empty() && spec.pre_start.is_empty());
         (Service { spec: spec.clone(), waits, updated_at: at, ..service.clone() }, message)
@@ -164,10 +167,23 @@ pub(super) fn replace(
         let message = format!("service {} updated to generation {generation}: {}", spec.name, wanted(spec));
         (updated, message)
     };
-    let service = generation::with_schedule(&service, updated, at);
+    let had_schedule = service.schedule.is_some();
+    let mut service = generation::with_schedule(&service, updated, at);
+    if had_schedule && step.state.guards_data() {
+        service.job = service.job.map(|run| job_run(run.generation, at, origin));
+    }
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, "ServiceUpdated", &service, message);
     true
+}
+
+/// Whether the spec raises a limit of a job that has failed.
+fn gets_another_try(service: &Service, spec: &ServiceSpec) -> bool {
+    let (old, new) = (service.spec.job, spec.job);
+    let has_more_time =
+        old.active_deadline.is_some_and(|old| new.active_deadline.is_none_or(|new| new > old));
+    service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Failed)
+        && (has_more_time || new.backoff_limit > old.backoff_limit)
 }
 
 /// Deletes the run of a failed `pre_start` step, so that the planner starts another. Returns whether there was one.
@@ -333,6 +349,26 @@ pub(super) fn check_published(
     id: ServiceId,
     spec: &ServiceSpec,
 ) -> Result<(), Rejection> {
+    check_ports(state, id, spec)?;
+    routes::check(state, id, spec, &[])
+}
+
+/// Like [`check_published`], for a service that exists. Stacks that share a port cannot be deployed together, so an
+/// operator may change their `proxy_from` one at a time. A deployer must not decide whom the others trust.
+pub(super) fn check_republished(
+    step: &ApplyContext<'_>,
+    service: &Service,
+    spec: &ServiceSpec,
+) -> Result<(), Rejection> {
+    let may_differ = step.state.guards_data()
+        && !service.pruned
+        && (matches!(step.actor, Actor::User | Actor::Person(_))
+            || service.spec.balance.proxy_from == spec.balance.proxy_from);
+    check_ports(step.state, service.id, spec)?;
+    routes::check(step.state, service.id, spec, if may_differ { &service.spec.routes } else { &[] })
+}
+
+fn check_ports(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
     let named = |id: ServiceId| state.services.get(&id).map(|service| service.spec.name.clone());
     for (position, port) in spec.ports.iter().enumerate() {
         let PortPublishing::Ingress { port: Some(number) } = port.publish else { continue };
@@ -362,7 +398,7 @@ pub(super) fn check_published(
             ));
         }
     }
-    routes::check(state, id, spec)
+    Ok(())
 }
 
 fn wanted(spec: &ServiceSpec) -> impl fmt::Display {

@@ -1,13 +1,13 @@
 //! Checks that the routes of different services on a shared port do not conflict.
 //!
 //! Invariant: no two services have the same route. A port is either shared by routes or published by one service. All
-//! routes on a port agree on whether it uses TLS. They also trust the same proxies, because the PROXY protocol header
-//! precedes the data that selects the route.
+//! routes on a port agree on whether it uses TLS. A service that joins a port trusts the same proxies as the others,
+//! because the PROXY protocol header precedes the data that selects the route.
 
 use skein_common::{
     FieldViolation, ServiceId,
     network::cidr::Cidr,
-    service::{Protocol, ServiceSpec},
+    service::{Protocol, Route, ServiceSpec},
 };
 
 use crate::{
@@ -16,8 +16,14 @@ use crate::{
     state::ClusterState,
 };
 
-/// Checks the routes against all other services, including those that are being deleted.
-pub(super) fn check(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
+/// Checks the routes against all other services, including those that are being deleted. On the ports of `exempt`,
+/// `proxy_from` may differ.
+pub(super) fn check(
+    state: &ClusterState,
+    id: ServiceId,
+    spec: &ServiceSpec,
+    exempt: &[Route],
+) -> Result<(), Rejection> {
     let name = |id: ServiceId| {
         state.services.get(&id).map_or_else(|| id.to_string(), |service| service.spec.name.clone())
     };
@@ -40,7 +46,9 @@ pub(super) fn check(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> 
                 let (is, other) = if has_tls { ("with", "without") } else { ("without", "with") };
                 return refuse(format!("port {listen} {is} TLS: service {} shares it {other}", name(owner)));
             }
-            if let Some(owner) = proxy_conflicts(state, spec, listen).find(others) {
+            if let Some(owner) = proxy_conflicts(state, spec, listen).find(others)
+                && exempt.iter().flat_map(Route::claimed_keys).all(|(own, _)| own.listen != listen)
+            {
                 return refuse(format!(
                     "port {listen} is shared with service {}: both must have the same balance.proxy_from",
                     name(owner)
@@ -90,15 +98,15 @@ mod tests {
     use std::{collections::BTreeMap, sync::Arc};
 
     use skein_common::{
-        ConfigId,
+        ConfigId, Revision,
         config::{ConfigRef, ConfigSpec},
         service::{PortPublishing, PortSpec, Route, RouteTls},
     };
 
     use super::*;
     use crate::{
-        CommandKind,
-        command::CommandOutcome,
+        Command, CommandKind, FeatureLevel,
+        command::{Actor, CommandOutcome},
         testing::{Cluster, spec},
     };
 
@@ -202,5 +210,27 @@ mod tests {
         assert_eq!(create(&mut cluster, 4, routed("tls", None, &[("other.example", 443, true)])), "");
         assert_eq!(crate::invariant::check(&cluster.state), []);
         assert_eq!(cluster.state.reloaded(), cluster.state);
+    }
+
+    #[test]
+    fn only_an_operator_changes_the_proxies_of_a_shared_port() {
+        let deployer = Actor::Deployer { name: "bob".to_owned(), authorized_at: Revision(u64::MAX) };
+        for (level, actor, is_accepted) in [
+            (FeatureLevel::FIFTH, Actor::User, true),
+            (FeatureLevel::FIFTH, deployer, false),
+            (FeatureLevel::FOURTH, Actor::User, false),
+        ] {
+            let mut cluster = Cluster::new(1);
+            cluster.state.level = level;
+            let mut spec = routed("a", None, &[("a", 80, false)]);
+            let id = cluster.create(spec.clone());
+            cluster.create(routed("b", None, &[("b", 80, false)]));
+            spec.balance.proxy_from = vec!["10.0.0.0/8".parse().unwrap()];
+            let kind = CommandKind::UpdateService { id, expected: None, spec: Arc::new(spec) };
+            let revision = Revision(cluster.state.revision().0 + 1);
+            let refused = cluster.state.apply(revision, &Command::by(actor, kind)).outcome.err();
+            assert_eq!(refused.is_none(), is_accepted);
+            assert!(refused.is_none_or(|refused| refused.to_string().contains("proxy_from")));
+        }
     }
 }
