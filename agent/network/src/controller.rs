@@ -1,7 +1,8 @@
 //! Applies the leader's updates to the view, the checkpoint and the kernel. All calls block.
 //!
 //! Invariant: a view is published only when its rules are in the kernel. If it gives a local address to a new instance,
-//! it is saved first, and the previous owner's interface is deleted before the rules change.
+//! it is saved first, and the previous owner's interface is deleted before the rules change. Other changes are written
+//! to the journal first.
 
 use std::{
     collections::BTreeSet,
@@ -24,6 +25,7 @@ use crate::{
     data_path::DataPath,
     driver,
     host_ports::is_port_taken,
+    journal::{Journal, ViewChanges},
     keys::TunnelKeys,
     plan::{LocalFacts, NodePlan, literal},
     routes,
@@ -36,7 +38,7 @@ const ETHERNET_MTU: u16 = 1500;
 /// Limits the writes for changes on other nodes. A large view waits this long for each `MEMBERS_PER_PAUSE`.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 const MEMBERS_PER_PAUSE: usize = 1_000;
-/// After a crash, the agent applies the saved view until a master responds.
+/// After a power loss, the agent may apply a view of this age until a master responds.
 const MAX_PAUSES: u32 = 5;
 /// Shorter failures, such as during a firewall reload, are only retried.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
@@ -58,6 +60,8 @@ pub struct NetworkController {
     /// When the checkpoint must be written; `None` = it is current.
     save_at: Option<Instant>,
     is_save_failing: bool,
+    /// `None` = this process has not written a checkpoint yet, or the journal could not be written.
+    journal: Option<Journal>,
     pub(crate) facts: LocalFacts,
     /// The view or the facts have changed since the table was last updated.
     is_stale: bool,
@@ -90,6 +94,7 @@ impl NetworkController {
             node,
             save_at,
             is_save_failing: false,
+            journal: None,
             is_stale: true,
             reassigned: BTreeSet::new(),
             running: None,
@@ -126,18 +131,25 @@ impl NetworkController {
 
     pub(crate) fn step(&mut self, updates: Vec<NetworkUpdate>, facts: LocalFacts) {
         let mut view = std::mem::take(&mut self.saved.view);
-        let mut has_changed = false;
+        let (mut has_changed, mut changes) = (false, ViewChanges::default());
         for update in updates {
             view.apply_with(update, |change| {
                 has_changed = true;
                 self.note_change(&change);
+                if self.journal.is_some() {
+                    changes.add(change);
+                }
             });
         }
+        self.saved.view = view;
         if has_changed {
             self.is_stale = true;
-            self.save_at.get_or_insert_with(|| Instant::now() + save_delay(view.members.len()));
+            self.save_at.get_or_insert_with(|| Instant::now() + save_delay(self.saved.view.members.len()));
+            self.journal = self.journal.take().and_then(|journal| journal.append(&changes).ok());
+            if self.journal.is_none() && !self.is_save_failing {
+                self.save();
+            }
         }
-        self.saved.view = view;
         self.set_facts(facts);
         let result = self.converge();
         // Without a data path no routed container starts, but the rest of the agent still needs the view.
@@ -225,7 +237,8 @@ impl NetworkController {
         if self.save_at.is_none() {
             return;
         }
-        let failure = self.saved.save(&self.config.data_dir).err();
+        let failure =
+            self.saved.save(&self.config.data_dir).map(|journal| self.journal = Some(journal)).err();
         if let Some(error) = failure.as_ref().filter(|_| !self.is_save_failing) {
             tracing::warn!(%error, "failed to write the network checkpoint; retrying");
         }

@@ -17,6 +17,7 @@ mod fixtures;
 mod flows;
 mod handle;
 mod host_ports;
+mod journal;
 mod keys;
 mod links;
 mod loopback_addresses;

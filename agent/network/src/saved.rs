@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 use skein_common::routed::{MemberState, NetworkView};
 use skein_os::durable_file::{self, FileFormat};
 
-use crate::keys::TunnelKeys;
+use crate::{
+    journal::{self, Journal},
+    keys::TunnelKeys,
+};
 
 const FILE: &str = "network";
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINNET", version: 1 };
@@ -33,6 +36,9 @@ struct Stored<Keys> {
     /// The members that `view` lists as unready instead.
     #[serde(default)]
     fallbacks: Vec<Ipv4Addr>,
+    /// Identifies the journal's records that follow this checkpoint.
+    #[serde(default)]
+    id: u64,
 }
 
 fn with_state(mut view: NetworkView, addresses: &[Ipv4Addr], state: MemberState) -> NetworkView {
@@ -56,20 +62,23 @@ impl SavedNetwork {
                 "the network checkpoint is corrupt; keeping the kernel's state until a master responds"
             );
         }
-        Ok(saved.map(|Stored { keys, view, hosts, fallbacks }| Self {
-            keys,
-            view: with_state(view, &fallbacks, MemberState::Fallback),
-            hosts,
+        Ok(saved.map(|Stored { keys, view, hosts, fallbacks, id }| {
+            let mut view = with_state(view, &fallbacks, MemberState::Fallback);
+            journal::replay(directory, id, &mut view);
+            Self { keys, view, hosts }
         }))
     }
 
-    pub(crate) fn save(&self, directory: &Path) -> io::Result<()> {
+    /// Returns the journal for the changes from now on.
+    pub(crate) fn save(&self, directory: &Path) -> io::Result<Journal> {
         let fallbacks = self.view.members.values().filter(|member| member.state == MemberState::Fallback);
         let fallbacks: Vec<_> = fallbacks.map(|member| member.address).collect();
         let view = with_state(self.view.clone(), &fallbacks, MemberState::Unready);
-        let stored = Stored { keys: &self.keys, view, hosts: self.hosts.clone(), fallbacks };
+        let stored =
+            Stored { keys: &self.keys, view, hosts: self.hosts.clone(), fallbacks, id: rand::random() };
         let content = rmp_serde::to_vec_named(&stored).map_err(io::Error::other)?;
-        durable_file::replace_private(directory, FILE, &FORMAT.encode(&content))
+        durable_file::replace_private(directory, FILE, &FORMAT.encode(&content))?;
+        Journal::begin(directory, stored.id)
     }
 }
 
