@@ -133,9 +133,24 @@ impl NodePlan {
                 self.skipping_idle.extend(service.skips_idle_connections.then_some(address));
                 continue;
             };
+            // While a service changes its networks, a local client may share none with some of its instances.
+            let is_cut_off = |member: &NetworkMember| {
+                let is_client = |local: &&NetworkMember| {
+                    local.service != service.service
+                        && service.networks.keys().any(|name| local.networks.contains(name))
+                };
+                let mut clients = self.local.values().filter(is_client);
+                service.networks.keys().any(|name| !member.networks.contains(name))
+                    && clients.any(|client| client.networks.is_disjoint(&member.networks))
+            };
             // A probe can be wrong, so it never leaves a service without backends.
             let rank = |member: &&NetworkMember| {
-                (member.state, unreachable.contains(&member.node), view.avoids(node, member.node))
+                (
+                    member.state,
+                    unreachable.contains(&member.node),
+                    is_cut_off(member),
+                    view.avoids(node, member.node),
+                )
             };
             let best = members.iter().map(rank).min();
             members.retain(|member| Some(rank(member)) == best);
@@ -308,5 +323,18 @@ mod tests {
         assert_eq!(plan(&view).backends[&service_address(1)], [address(1, 2)]);
         add_member(&mut view, (2, 2), 1, "front");
         assert_eq!(plan(&view).backends[&service_address(1)], [address(2, 2)]);
+    }
+
+    #[test]
+    fn backends_share_a_network_with_the_local_clients() {
+        let mut view = view();
+        add_member(&mut view, (2, 2), 1, "a");
+        add_member(&mut view, (2, 3), 1, "a").networks.insert("b".to_owned());
+        let service = view.members[&address(2, 3)].service;
+        view.services[&service].networks.insert("b".to_owned(), Vec::new());
+        add_member(&mut view, (1, 2), 2, "a");
+        assert_eq!(plan(&view).backends[&service_address(1)].len(), 2);
+        add_member(&mut view, (1, 3), 3, "b");
+        assert_eq!(plan(&view).backends[&service_address(1)], [address(2, 3)]);
     }
 }

@@ -69,6 +69,8 @@ impl RoutedZone {
     #[must_use]
     pub fn new(view: &Arc<NetworkView>) -> Self {
         let mut zone = Self { view: Arc::clone(view), ..Self::default() };
+        let scaled: BTreeSet<_> =
+            view.members.values().filter(|one| one.slot > 1).map(|one| one.service).collect();
         for service in view.services.values() {
             zone.by_address.extend(service.address.map(|address| (address, service.service)));
             let short = short_name(&service.name, &service.stack);
@@ -81,9 +83,17 @@ impl RoutedZone {
             } else if !service.hostname.is_empty() {
                 zone.add(&service.hostname, service, NameKind::Declared, false);
             }
+            // A project gives each service the name of its first container as an alias.
+            let first = short.filter(|_| service.in_project && scaled.contains(&service.service));
+            let first = first.map(|short| format!("{}-{short}-1", service.stack));
             for (network, aliases) in &service.networks {
                 for alias in aliases {
-                    zone.add_within_stack(alias, service, NameKind::Alias { network: network.clone() });
+                    let kind = if first.as_ref() == Some(alias) {
+                        NameKind::Slot(1)
+                    } else {
+                        NameKind::Alias { network: network.clone() }
+                    };
+                    zone.add_within_stack(alias, service, kind);
                 }
             }
         }

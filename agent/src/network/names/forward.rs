@@ -47,13 +47,15 @@ pub(super) async fn forward_to_resolvers(
     by_tcp: bool,
 ) -> Option<Vec<u8>> {
     let (mut question, mut failure) = (packet.to_vec(), None);
-    for resolver in resolvers {
+    for (position, resolver) in resolvers.iter().enumerate() {
         let number: [u8; 2] = rand::rng().random();
         question.get_mut(..2)?.copy_from_slice(&number);
         let asked = async {
             if by_tcp { over_tcp(*resolver, &question).await } else { over_udp(*resolver, &question).await }
         };
-        let Ok(Ok(mut answer)) = time::timeout(PATIENCE, asked).await else { continue };
+        let Ok(Ok(mut answer)) = time::timeout(timeout_of(position, resolvers.len()), asked).await else {
+            continue;
+        };
         answer.get_mut(..2)?.copy_from_slice(packet.get(..2)?);
         if !wire::is_failure(&answer) {
             return Some(answer);
@@ -61,6 +63,12 @@ pub(super) async fn forward_to_resolvers(
         failure = failure.or(Some(answer));
     }
     failure
+}
+
+/// The last resolver also gets the time of those that are not configured.
+fn timeout_of(position: usize, count: usize) -> Duration {
+    let shares = if position + 1 == count { RESOLVERS_MAX.saturating_sub(position).max(1) } else { 1 };
+    PATIENCE * u32::try_from(shares).unwrap_or(1)
 }
 
 /// Returns the machine's resolvers. If none is configured, the default is localhost, as resolv.conf(5) specifies.
@@ -148,6 +156,16 @@ mod tests {
         ] {
             let found = machine_resolvers(ResolverSettings::parse(text), Ipv4Addr::new(10, 254, 0, 1));
             assert_eq!(found.iter().map(ToString::to_string).collect::<Vec<_>>(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_resolvers_together_get_the_same_time() {
+        for count in 1..=RESOLVERS_MAX {
+            assert_eq!(
+                (0..count).map(|position| timeout_of(position, count)).sum::<Duration>(),
+                PATIENCE * 3
+            );
         }
     }
 }

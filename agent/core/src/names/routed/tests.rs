@@ -255,3 +255,15 @@ fn a_container_of_a_project_finds_itself_and_services_that_are_not_ready() {
     view.members.remove(&at(51));
     check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &[(WEB, "ring", "50")]);
 }
+
+#[test]
+fn the_first_container_name_of_a_scaled_service_is_its_first_replica() {
+    let mut view = view();
+    for (number, alias) in [(1, "shop-web-1"), (2, "shop-db-1")] {
+        let service = &mut view.services[&ServiceId::from_random(number)];
+        service.in_project = true;
+        service.networks.insert("back".to_owned(), vec![alias.to_owned()]);
+    }
+    let cases = [(WEB, "shop-db-1", "20"), (24, "shop-db-1", "20"), (DB, "shop-web-1", "1")];
+    check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &cases);
+}
