@@ -6,9 +6,9 @@
 //! See `docs/design/data.md` for the rationale, and `grpc/request/storage.rs` in the `master` crate for the survey.
 
 mod changed_mounts;
+mod empty_paths;
 mod first_use;
 mod other_names;
-mod read_only_paths;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_common::{
     NodeId,
     instance::Slot,
+    node::Liveness,
     service::{FOREIGN_WRITERS_LABEL, Mount, MountKind, ServiceSpec},
 };
 use skein_master_state::{
@@ -153,7 +154,7 @@ impl<'a> StorageAdmission<'a> {
         let full_names = uses.iter().filter_map(|one| other_names::under_full_name(self, one)).collect();
         let dropped =
             self.new_specs().flat_map(|spec| changed_mounts::unverified(self.before, &spec)).collect();
-        [uses, full_names, dropped, read_only_paths::added(self)].concat()
+        [uses, full_names, dropped, empty_paths::added_readers(self)].concat()
     }
 
     /// The specs that the command starts, each under the name that its data is recorded for.
@@ -212,11 +213,16 @@ impl<'a> StorageAdmission<'a> {
     /// The nodes whose reports are needed.
     #[must_use]
     pub fn nodes(self) -> BTreeSet<NodeId> {
-        let known: Option<_> = self
-            .surveyed()
-            .iter()
-            .map(|one| self.recorded_node(one).filter(|_| !self.is_deployment()))
-            .collect();
+        let required = self.required();
+        if required.is_empty() {
+            // A warning is not worth the wait for a node that is unresponsive.
+            let open = self.open_uses();
+            let ready = self.after.nodes().filter(|node| node.liveness == Liveness::Ready);
+            let suiting = ready.filter(|node| open.iter().any(|one| node.suits(&one.service.spec)));
+            return suiting.map(|node| node.id).collect();
+        }
+        let known: Option<_> =
+            required.iter().map(|one| self.recorded_node(one).filter(|_| !self.is_deployment())).collect();
         known.unwrap_or_else(|| self.after.nodes().map(|node| node.id).collect())
     }
 
@@ -252,12 +258,15 @@ impl<'a> StorageAdmission<'a> {
             uses.iter().try_for_each(|one| self.check_conflicts(one, survey))?;
             first_use::locate(self, uses, survey, &mut admitted)?;
         }
+        for one in &all {
+            admitted.adopted.extend(empty_paths::prepared(self.after, one, survey, &admitted.adopted));
+        }
         admitted.warnings.extend(findings(&all, |one| {
             other_names::shortened_project(self, one, survey)
                 .or_else(|| other_names::renamed_service(self, one, survey))
         }));
-        admitted.warnings.extend(findings(&read_only_paths::added(self), |one| {
-            read_only_paths::empty_elsewhere(self.after, one, survey, &admitted.adopted)
+        admitted.warnings.extend(findings(&empty_paths::added_readers(self), |one| {
+            empty_paths::empty_elsewhere(self.after, one, survey, &admitted.adopted)
         }));
         // Other stacks follow Swarm, where each node has its own volume of a name, so a warning must do.
         let (changes, doubts) = admitted.warnings.split_at(changed);
