@@ -9,7 +9,7 @@
 
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase},
-    service::{Dependency, DependencyCondition, JobPhase, ServiceMode},
+    service::{Dependency, DependencyCondition, JobPhase, ServiceMode, rollout::RolloutPhase},
 };
 use skein_master_state::state::{ClusterState, Service};
 
@@ -18,12 +18,34 @@ pub(super) fn missing(state: &ClusterState, service: &Service) -> Option<String>
     if let Some(name) = &service.blocked_by {
         return Some(format!("not starting, because its dependency {name} was rolled back"));
     }
+    if is_ordered_rollback(service) {
+        let mut returning = service.spec.depends_on.iter().filter(|each| is_returning(state, each));
+        return returning.find_map(|each| unmet(state, each)).map(|what| format!("waiting for {what}"));
+    }
     let unmet = service.spec.depends_on.iter().filter_map(|each| unmet(state, each));
     let sharers = state.pruned_sharers(&service.spec).map(|other| {
         format!("{} to release its volumes", state.name_for_readers_of(service.id, &other.spec))
     });
     let missing: Vec<_> = unmet.chain(sharers).collect();
     (!missing.is_empty()).then(|| format!("waiting for {}", missing.join(" and ")))
+}
+
+/// Whether the service waits only to keep the order of a stack's rollback. Meanwhile, it runs the unwanted version.
+fn is_ordered_rollback(service: &Service) -> bool {
+    service.falls_back
+        && service.pending_steps.is_none()
+        && service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback)
+}
+
+/// Whether the dependency's own rollback is advancing. Its progress deadline therefore bounds the wait.
+fn is_returning(state: &ClusterState, dependency: &Dependency) -> bool {
+    state.service_by_name(&dependency.service).is_some_and(|other| {
+        let rollout = other.rollout.as_ref().filter(|one| one.is_rollback && one.reason.is_empty());
+        let live = state.instances_of(other.id).filter(|one| one.is_live());
+        rollout.is_some_and(|one| one.phase == RolloutPhase::Running)
+            && !(other.deleting || state.is_held_for_handover(other.id))
+            && live.filter_map(|one| state.node(one.node?)).all(|node| node.takes_instances())
+    })
 }
 
 /// Names the `pre_start` step that the service is waiting for.
@@ -87,6 +109,9 @@ fn is_healthy(state: &ClusterState, service: &Service) -> bool {
 
 /// Whether a job or step that must complete has failed. The service then cannot start until a user intervenes.
 pub(super) fn has_failed_dependency(state: &ClusterState, service: &Service) -> bool {
+    if is_ordered_rollback(service) {
+        return service.blocked_by.is_some();
+    }
     let must_complete =
         service.spec.depends_on.iter().filter(|one| one.condition != DependencyCondition::Started);
     let mut jobs = must_complete.filter_map(|one| state.service_by_name(&one.service));

@@ -137,11 +137,9 @@ fn verdict(
     }
 }
 
-/// Whether a service that has only canaries may get more instances: it is autoscaled, or was changed during the rollout.
+/// Whether a service that has only canaries may get more instances: it is autoscaled, or was scaled down while it waited.
 fn may_grow(service: &Service, rollout: &Rollout) -> bool {
-    rollout.phase == RolloutPhase::AwaitingPromotion
-        || service.autoscale.is_some()
-        || service.updated_at > rollout.started_at
+    rollout.phase == RolloutPhase::AwaitingPromotion || service.autoscale.is_some()
 }
 
 fn failed(policy: &UpdatePolicy, rollout: &Rollout, reason: String) -> Option<(RolloutVerdict, String)> {

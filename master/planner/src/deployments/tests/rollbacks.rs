@@ -231,23 +231,19 @@ fn a_service_rollback_skips_restarts() {
 }
 
 #[test]
-fn a_rollback_waits_for_the_dependencies_that_it_replaces_unless_another_is_unmet() {
-    for is_cache_removed in [false, true] {
-        let version = |image| {
-            let mut web = after("db", service("web", image));
-            web.depends_on.extend(after("cache", service("web", image)).depends_on);
-            stack([service("db", image), web])
-        };
-        let mut test = Test::new();
-        let cache = test.cluster.create(spec("cache"));
-        assert_eq!([test.finish(version("v1")), test.finish(version("v2"))], [Succeeded; 2]);
-        if is_cache_removed {
-            test.cluster.accept(CommandKind::DeleteService { id: cache, expected: None });
-        }
+fn a_rollback_waits_for_a_dependency_only_while_that_is_rolling_back() {
+    for is_paused in [false, true] {
+        let version = |image| stack([service("db", image), after("db", service("web", image))]);
+        let mut test = Test::deployed(version("v1"));
+        test.finish(version("v2"));
         test.deploy(rollback::command(&test.cluster.state, STACK, None, 0).unwrap()).unwrap();
+        if is_paused {
+            let (id, control) = (test.service("db").id, RolloutControl::Pause);
+            test.cluster.accept(CommandKind::ControlRollout { id, expected: None, control });
+        }
         test.cluster.plan_out();
-        assert_eq!(test.service("web").waits, !is_cache_removed);
+        assert_eq!(test.service("web").waits, !is_paused);
         test.run(60);
-        assert_eq!(test.latest().result.outcome, Succeeded);
+        assert_eq!(test.running(), [if is_paused { "db=v2" } else { "db=v1" }, "web=v1"]);
     }
 }
