@@ -15,6 +15,9 @@ use tonic::Code;
 use super::{local_node, writer};
 use crate::{app::App, failure::Failure, images::spec_of};
 
+/// The extensions of SQLite files.
+const DATABASES: [&str; 3] = ["db", "sqlite", "sqlite3"];
+
 /// `known` has the stack's deployed services. `prunes` and `accepts_change` are the flags of the deployment.
 pub async fn check_paths(
     app: &App,
@@ -36,7 +39,7 @@ pub async fn check_paths(
             let is_source = role == PathRole::Source || (role == PathRole::Unknown && outer == "./");
             match (is_source, is_known) {
                 (true, true) => {}
-                (false, false) => problems.push(separate_copy(path, outer)),
+                (false, false) if !is_setting(path, outer) => problems.push(separate_copy(path, outer)),
                 _ => warnings.push(separate_copy(path, outer)),
             }
         }
@@ -58,6 +61,12 @@ pub async fn check_paths(
         app.terminal.print_stderr(&printable(&format!("warning: {warning}")));
     }
     Ok(())
+}
+
+/// Projects ignore files such as `.env` and keys, which a service that mounts the whole project rarely changes.
+fn is_setting(path: &ProjectPath, outer: &str) -> bool {
+    let is_database = path.local.extension().is_some_and(|own| DATABASES.iter().any(|one| own == *one));
+    outer == "./" && !path.is_directory && !is_database
 }
 
 /// The cluster keeps the files of a project for some time after `down`.
@@ -113,8 +122,8 @@ async fn check_no_local_writer(
     paths.retain(|path| path.local.exists() && exclusive().any(|mount| mount.source == path.name));
     let nodes = if paths.is_empty() { Vec::new() } else { app.api.nodes().await? };
     let Some(node) = local_node::find(&nodes) else { return Ok(()) };
-    let sources =
-        paths.iter().flat_map(|path| [path.local.display().to_string(), path.name.clone()]).collect();
+    let own = paths.iter().flat_map(|path| [path.local.display().to_string(), path.name.clone()]);
+    let sources = own.chain(paths.first().copied().map(next_to_project)).collect();
     let found = match app.api.survey_node(&node.id, sources).await {
         Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
             Vec::new()
@@ -124,14 +133,21 @@ async fn check_no_local_writer(
     paths.iter().find_map(|path| local_writer(path, &found)).map_or(Ok(()), |text| Err(Failure::Failed(text)))
 }
 
+/// Only a tool that mounts a directory above the project, such as an editor or a CI runner, can write to this path.
+fn next_to_project(path: &ProjectPath) -> String {
+    path.project.with_file_name(".skein-probe").display().to_string()
+}
+
 fn local_writer(path: &ProjectPath, found: &[FoundStorage]) -> Option<String> {
     let is_first_use = !found.iter().any(|one| one.source == path.name && one.exists);
     let local = found.iter().find(|one| is_first_use && path.local.as_os_str() == one.source.as_str())?;
+    let tools = found.iter().find(|one| one.source == next_to_project(path));
+    let is_tool = |name: &String| tools.is_some_and(|tools| tools.foreign_writers.contains(name));
     Some(format!(
         "container {} does not belong to the cluster, and can write to {} during and after its copy\nnext: run docker \
          compose down, or stop and remove the container; if it writes nothing there, add {FOREIGN_WRITERS_LABEL}=true \
          to deploy.labels",
-        printable(local.foreign_writers.first()?),
+        printable(local.foreign_writers.iter().find(|name| !is_tool(name))?),
         path.key
     ))
 }
@@ -171,6 +187,15 @@ mod tests {
     }
 
     #[test]
+    fn an_ignored_file_of_the_whole_project_is_a_setting_unless_it_is_a_database() {
+        let found = [(".env", "./"), ("db.sqlite3", "./"), ("data/key", "./data")].map(|(name, outer)| {
+            let path = project("a", &format!("./{name}:/a:ro")).paths.remove(0);
+            is_setting(&ProjectPath { is_directory: false, ..path }, outer)
+        });
+        assert_eq!(found, [true, false, false]);
+    }
+
+    #[test]
     fn a_path_outside_the_project_or_an_absolute_one_gets_a_warning() {
         let warns = |mount| deliberate_location(&project("a", mount).paths[0]).is_some();
         assert_eq!(["./data:/d", "../common:/d", "/srv/shop/data:/d"].map(warns), [false, true, true]);
@@ -179,7 +204,9 @@ mod tests {
     #[test]
     fn a_directory_is_not_copied_while_another_container_can_write_to_it() {
         let path = project("db", "./data:/d").paths.remove(0);
-        for exists in [false, true] {
+        for (exists, tool, is_rejected) in
+            [(false, "editor", true), (true, "editor", false), (false, "prod-db-1", false)]
+        {
             let found = [
                 FoundStorage {
                     source: "/srv/shop/data".to_owned(),
@@ -187,8 +214,13 @@ mod tests {
                     ..Default::default()
                 },
                 FoundStorage { source: path.name.clone(), exists, ..Default::default() },
+                FoundStorage {
+                    source: "/srv/.skein-probe".to_owned(),
+                    foreign_writers: vec![tool.to_owned()],
+                    ..Default::default()
+                },
             ];
-            assert_eq!(local_writer(&path, &found).is_none(), exists);
+            assert_eq!(local_writer(&path, &found).is_some(), is_rejected);
         }
     }
 }

@@ -43,7 +43,7 @@ pub struct WritableMount {
     pub project: PathBuf,
     /// Replaces the owners of the local files.
     pub owner: Option<(u32, u32)>,
-    /// Identifies the path if it is on a node, where the containers of Docker Compose may have written to it.
+    /// `NODE:PATH` if the path is on a node, where the containers of Docker Compose may have written to it.
     pub origin: Option<String>,
 }
 

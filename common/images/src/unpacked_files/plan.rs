@@ -72,18 +72,20 @@ pub(super) fn plan(
     planner.find_disputes();
     planner.remove();
     planner.write();
-    // No other checkout has the content of an ignored directory.
+    if !before.files.iter().any(|file| is_content(&file)) && wanted.iter().any(|file| is_content(&file)) {
+        planner.after.origin = planner.after.origin.take().or_else(|| checkout.origin.clone());
+    }
+    // No other checkout has the content of an ignored mount, or the ignored directories of a server. Those of other
+    // computers are build output.
     let is_imported = wanted.iter().filter(is_content).any(|(path, _)| {
-        matches!(planner.group(path, false), Some(IgnoredGroup::Directory(_) | IgnoredGroup::Content(_)))
+        matches!(planner.group(path, false), Some(IgnoredGroup::Directory(top) | IgnoredGroup::Content(top))
+            if top == ROOT || planner.after.origin.is_some())
     });
     let Planner { mut after, written, conflicts, .. } = planner;
     let holds_data = is_imported
         || !written.is_empty()
         || !after.data.is_empty()
         || after.retained.iter().any(|path| !wanted.contains_key(path));
-    if !before.files.iter().any(|file| is_content(&file)) && wanted.iter().any(|file| is_content(&file)) {
-        after.origin = after.origin.take().or_else(|| checkout.origin.clone());
-    }
     // Names of individual files, such as logs, would accumulate.
     after.data.retain(|group| !matches!(group, IgnoredGroup::Files(_)));
     let relative =
@@ -168,7 +170,7 @@ impl<'a> Planner<'a> {
         files.any(|file| file != path && matches!(self.state(file.as_ref()), PathState::Written { .. }))
     }
 
-    /// An ignored mount that was taken over from a node is data for every other checkout, even before a write.
+    /// An ignored mount that was taken over from a node is data for every other computer, even before a write.
     fn is_data(&self, group: &IgnoredGroup) -> bool {
         let is_mount =
             matches!(group, IgnoredGroup::Directory(top) | IgnoredGroup::Content(top) if top == ROOT);

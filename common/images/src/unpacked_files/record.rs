@@ -83,13 +83,19 @@ pub(super) enum PathState {
 }
 
 impl Record {
+    /// Whether the checkout is on another computer than `origin`. A server may have one directory for each release.
     pub fn is_foreign(&self, checkout: &CheckoutDetails) -> bool {
+        let [own, other] = [&self.origin, &checkout.origin].map(|one| one.as_ref()?.split(':').next());
+        own.is_some() && own != other
+    }
+
+    pub fn is_other_checkout(&self, checkout: &CheckoutDetails) -> bool {
         self.origin.is_some() && self.origin != checkout.origin
     }
 
     /// Whether this checkout follows the one on the node, whose untracked files and local edits it lacks.
     pub fn is_handover(&self, checkout: &CheckoutDetails) -> bool {
-        self.is_foreign(checkout) && !self.is_handed_over
+        self.is_other_checkout(checkout) && !self.is_handed_over
     }
 
     /// `None` = it is missing or corrupt. A container may have created the file.

@@ -467,8 +467,11 @@ fn a_directory_above_the_limit_is_rejected_before_it_is_read() {
 
 #[test]
 fn an_ignored_directory_binds_its_replica_before_any_write() {
-    for (rules, binds) in [("project", true), ("uploads", true), (".env", false)] {
+    for (rules, is_on_node, binds) in
+        [("project", false, true), ("uploads", true, true), ("uploads", false, false), (".env", true, false)]
+    {
         let mut test = Test::new();
+        test.origin = is_on_node.then(|| "n1:/shop".to_owned());
         test.write(".gitignore", rules);
         test.deploy_only(".env=1 uploads/photo=1");
         assert_eq!(test.is_written(), binds, "{rules}");

@@ -157,7 +157,11 @@ impl Update<'_> {
         let is_settled =
             |path: &_| self.version.entries.contains_key(path) && !record.disputed.contains_key(path);
         record.mixed.retain(|path| record.files.contains_key(path) && !is_settled(path));
-        record.is_handed_over = record.is_foreign(&self.version.checkout);
+        // The files that a foreign checkout may not change are still those of the origin.
+        let checkout = &self.version.checkout;
+        let has_withheld = record.is_foreign(checkout) && record.conflicts.iter().any(String::is_empty);
+        record.is_handed_over =
+            record.is_other_checkout(checkout) && (record.is_handed_over || !has_withheld);
         if !self.sync_individually(&pending)? {
             rustix::fs::syncfs(File::open(self.root.parent().unwrap_or(&self.root))?)?;
         }

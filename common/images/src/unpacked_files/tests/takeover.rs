@@ -5,7 +5,7 @@ use super::*;
 fn taken_over(rules_file: &str, rules: &str, files: &str) -> Test {
     let mut test = Test::new();
     test.write(rules_file, rules);
-    test.origin = Some("server".to_owned());
+    test.origin = Some("server:/releases/1".to_owned());
     test.deploy_only(files);
     test.origin = None;
     test
@@ -19,8 +19,9 @@ fn only_the_server_changes_an_ignored_mount_that_came_from_it() {
             assert_eq!(test.deploy_only("a.db=developer b=1"), [""]);
             assert_eq!(test.on_node(), "a.db=production");
         }
-        test.origin = Some("server".to_owned());
+        test.origin = Some("server:/releases/2".to_owned());
         assert_eq!((test.deploy_only("a.db=edited").len(), test.on_node().as_str()), (0, "a.db=edited"));
+        assert_eq!(test.files("removed-files").into_values().collect::<String>(), "production");
     }
 }
 
