@@ -23,6 +23,7 @@ mod past_objects;
 mod pools;
 mod read;
 mod removed_images;
+mod rollback_targets;
 mod sizing;
 mod snapshot_format;
 mod time_reset;
@@ -293,6 +294,9 @@ pub struct Service {
     /// there, such as a migration, so it does not start until it is deployed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_by: Option<String>,
+    /// While this generation waits for its dependencies, new instances run the generation that its rollout replaces.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub falls_back: bool,
     /// The virtual address of the service. It stays the same until the service is deleted.
     #[serde(default)]
     pub address: Option<Ipv4Addr>,

@@ -62,8 +62,7 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
     let waits = draft.release_or_missing(service).is_some();
     if waits || draft.state.is_held_for_handover(service.id) {
         // Running instances continue. They are not replaced by instances that could not start yet.
-        let is_blocked = service.pending_steps.is_some() || service.blocked_by.is_some();
-        if !waits || (is_blocked && service.held_generation().is_some()) {
+        if !waits || service.held_generation().is_some() {
             // A failure can block the rollout indefinitely, so drains proceed.
             let to_stop = replace(draft, slots, &policy, survey, 0);
             pulls::replace_when_pulled(draft, slots, &to_stop);

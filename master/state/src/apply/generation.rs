@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use skein_common::{
     Timestamp,
-    service::{Generation, JobRun, KEPT_GENERATIONS, ScheduleState, ServiceSpec, rollout::Rollout},
+    service::{
+        Generation, JobRun, KEPT_GENERATIONS, RestartCondition, ScheduleState, ServiceSpec, rollout::Rollout,
+    },
 };
 
 use super::{ApplyContext, completions};
@@ -50,6 +52,14 @@ pub(super) fn begin(
         .then_some(PendingSteps { next: 0, fallback });
     // A rollback must not wait for dependencies.
     let waits = !spec.depends_on.is_empty() && spec.schedule.is_none() && !is_rollback;
+    // Only a version that was meant to be running is a fallback, and none that must not start twice.
+    let falls_back = step.state.guards_data()
+        && !(is_job || spec.depends_on.is_empty() || service.is_stopped() || service.is_scaled_to_zero())
+        && (!service.waits || service.held_generation().is_some())
+        && step
+            .state
+            .spec(service.id, from)
+            .is_some_and(|old| old.restart.condition != RestartCondition::None);
     // If no generation has passed its steps, this is still a first deployment. A rollout could fall back to one of them.
     let is_first = step.state.level >= FeatureLevel::FOURTH
         && !is_rollback
@@ -66,6 +76,7 @@ pub(super) fn begin(
         kept,
         failed,
         blocked_by: None,
+        falls_back,
         rollout: (!is_job && !is_first).then_some(rollout),
         job,
         waits: waits || pending_steps.is_some(),

@@ -125,6 +125,7 @@ pub(super) fn new_run(
         kept: Vec::new(),
         failed: Vec::new(),
         blocked_by: None,
+        falls_back: false,
         origins: Vec::new(),
         rollout: None,
         job: Some(JobRun::begin(Generation(1), step.state.time)),

@@ -32,6 +32,7 @@ pub(super) fn stop(step: &mut ApplyContext<'_>, id: ServiceId) -> bool {
     let mut service = Service::clone(service);
     let since = earlier.map_or(step.state.revision, |stop| stop.since);
     service.lifecycle.stop = Some(ServiceStop { phase, since });
+    service.falls_back = false;
     early_success::accept(step, id);
     step.put_service(service);
     earlier.is_none()

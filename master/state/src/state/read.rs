@@ -471,12 +471,6 @@ impl Service {
         self.rollout.as_ref().filter(|rollout| rollout.is_in_progress()).map(|rollout| rollout.from)
     }
 
-    /// The rollback target when the user does not specify a generation.
-    #[must_use]
-    pub fn rollback_target(&self) -> Option<Generation> {
-        self.rolls_out_from().or_else(|| self.last_good_generation())
-    }
-
     /// The latest earlier generation that has not failed.
     #[must_use]
     pub fn last_good_generation(&self) -> Option<Generation> {
@@ -515,7 +509,7 @@ impl Service {
     }
 
     /// The last generation whose rollout was complete, while the current rollout is paused, is blocked, or waits for a
-    /// step or a handover.
+    /// dependency, a step or a handover.
     #[must_use]
     pub fn held_generation(&self) -> Option<Generation> {
         if let Some(held) = self.held_as.filter(|held| self.kept.contains(&held.generation)) {
@@ -524,10 +518,8 @@ impl Service {
         if let Some(steps) = self.pending_steps {
             return steps.fallback.filter(|fallback| self.kept.contains(fallback));
         }
-        let rollout = self
-            .rollout
-            .as_ref()
-            .filter(|rollout| rollout.is_waiting_for_user() || self.blocked_by.is_some())?;
+        let is_held = self.blocked_by.is_some() || (self.waits && self.falls_back);
+        let rollout = self.rollout.as_ref().filter(|rollout| is_held || rollout.is_waiting_for_user())?;
         self.kept.contains(&rollout.from).then_some(rollout.from)
     }
 

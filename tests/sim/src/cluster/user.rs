@@ -365,8 +365,17 @@ impl SimCluster {
         let is_blocked = |name: &str| {
             self.raft.state.service_by_name(name).is_some_and(|one| one.blocked_by.is_some() && !one.deleting)
         };
+        // A version that can never run is retried for as long as its successor waits for a dependency.
+        let holds_bad_version = |name: &str| {
+            let state = &self.raft.state;
+            let service = state.service_by_name(name).filter(|one| one.waits && !one.deleting);
+            let service = service.filter(|one| super::rules::missing(state, one).is_some());
+            let held = service.and_then(|one| state.spec(one.id, one.held_generation()?));
+            held.is_some_and(|spec| is_bad(&spec.container.image))
+        };
         let is_bad = |spec: &&Arc<ServiceSpec>| {
             is_bad(&spec.container.image)
+                || holds_bad_version(&spec.name)
                 || is_blocked(&spec.name)
                 || spec.pre_start.iter().any(|step| step.process.command == [FAILING_COMMAND])
         };
@@ -384,6 +393,9 @@ impl SimCluster {
             let mut spec = ServiceSpec::clone(&bad);
             if is_blocked(&spec.name) {
                 spec.container.command = vec![format!("retry{}", self.now)];
+            }
+            if holds_bad_version(&spec.name) {
+                spec.depends_on.clear();
             }
             spec.pre_start.clear();
             "plain:1".clone_into(&mut spec.container.image);

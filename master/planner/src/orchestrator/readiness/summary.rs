@@ -39,6 +39,13 @@ pub fn summary(state: &ClusterState, service: &Service, readiness: &ServiceReadi
         {
             obstacle.message.clone()
         }
+        // An update has no pending instance that would show the cause.
+        (Some(obstacle), None)
+            if obstacle.cause == ObstacleCause::WaitingForDependencies
+                && service.rolls_out_from().is_some() =>
+        {
+            obstacle.message.clone()
+        }
         (Some(obstacle), _) if obstacle.cause == RecoveryOpen => {
             "is waiting for the recovery to finish".to_owned()
         }
