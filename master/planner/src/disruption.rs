@@ -26,7 +26,10 @@ pub use self::{
     rules::{Obstacle, Purpose, Ruling},
 };
 pub(crate) use self::{
-    instance::{PLACEMENT_TIMEOUT, prefers_permanent_node},
+    instance::{
+        PLACEMENT_TIMEOUT, is_repeated_by, is_spared_from_preemption, prefers_permanent_node,
+        waiting_replacement, waits_for_lost_node,
+    },
     machine::is_unverified,
     relief::overfilled_node,
 };

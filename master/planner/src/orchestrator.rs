@@ -133,7 +133,11 @@ fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
     if service.spec.schedule.is_some() {
         return;
     }
-    draft.release_or_missing(service);
+    let is_released = draft.release_or_missing(service).is_none() && service.waits;
+    if is_released && service.falls_back {
+        // Until the release is applied, new instances would still get the previous generation.
+        return;
+    }
     let mut slots = ServiceSlots::of(draft, service);
     if service.spec.mode.is_job() {
         job::advance(draft, &mut slots);
@@ -145,6 +149,8 @@ fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
     history::trim(draft, &slots);
 }
 
+#[cfg(test)]
+mod run_once_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -4,10 +4,15 @@ use std::{borrow::Cow, time::Duration};
 
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
-    node::Availability,
-    service::{DATA_GROUP_LABEL, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder},
+    node::{Availability, maintenance::DrainedBy},
+    service::{
+        DATA_GROUP_LABEL, Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder,
+    },
 };
-use skein_master_state::state::{ClusterState, Service, completions::may_be_one_shot};
+use skein_master_state::{
+    command_runs::RunPurpose,
+    state::{ClusterState, Service, completions::may_be_one_shot},
+};
 
 use super::{Assessment, Blocker, Obstacle, Ruling};
 use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
@@ -137,6 +142,54 @@ pub(super) fn is_only_record_of_exit(state: &ClusterState, instance: &Instance) 
         && !service.lifecycle.has_finished(instance.slot)
 }
 
+/// Whether a second start would repeat work that the user has limited to one attempt.
+fn runs_once(service: &Service, own: &ServiceSpec) -> bool {
+    if own.mode.is_job() {
+        service.spec.job.backoff_limit == 0
+    } else {
+        own.restart.condition == RestartCondition::None
+    }
+}
+
+fn has_opted_out(spec: &ServiceSpec) -> bool {
+    spec.labels.get(MOVABLE_LABEL).is_some_and(|value| value == "false")
+}
+
+pub(crate) fn is_spared_from_preemption(state: &ClusterState, instance: &Instance) -> bool {
+    let known = state.service(instance.service).zip(state.spec_of(instance));
+    known.is_some_and(|(service, own)| runs_once(service, own) || has_opted_out(&service.spec))
+}
+
+/// Whether a lost instance must not start over until a user drains its node. Its phase is no evidence that it has not
+/// started, because the report may have been lost. `pre_start` steps are required to be idempotent.
+pub(crate) fn waits_for_lost_node(state: &ClusterState, instance: &Instance) -> bool {
+    let (Some(service), Some(own)) = (state.service(instance.service), state.spec_of(instance)) else {
+        return false;
+    };
+    let node = instance.node.and_then(|node| state.node(node));
+    state.tracks_data()
+        && instance.desired == DesiredState::Run
+        && runs_once(service, own)
+        && !matches!(service.purpose, Some(RunPurpose::PreStart { .. }))
+        && node.is_some_and(|node| state.drained_by(node) != Some(DrainedBy::User))
+}
+
+/// Whether a successor of this generation would repeat the instance's work. A restart or a change of the service is a
+/// request to run it again, and so is every generation of a job.
+pub(crate) fn is_repeated_by(state: &ClusterState, instance: &Instance, generation: Generation) -> bool {
+    instance.generation == generation
+        || state.is_current(instance) && state.spec_of(instance).is_some_and(|spec| !spec.mode.is_job())
+}
+
+/// The pending instance that waits for the node of this lost one.
+pub(crate) fn waiting_replacement<'a>(state: &'a ClusterState, lost: &Instance) -> Option<&'a Instance> {
+    (lost.lost && waits_for_lost_node(state, lost)).then_some(())?;
+    let mut others = state.instances_in(lost.service, lost.slot).map(AsRef::as_ref);
+    others.find(|new: &&Instance| {
+        new.is_live() && new.node.is_none() && is_repeated_by(state, lost, new.generation)
+    })
+}
+
 /// Whether the service's only instance would keep a pool from deleting its machine.
 pub(crate) fn prefers_permanent_node(service: &Service) -> bool {
     let spec = &service.spec;
@@ -162,7 +215,7 @@ fn declared_obstacle(latest: &ServiceSpec, own: &ServiceSpec) -> Option<(Obstacl
         (Obstacle::HostAddress, "it uses the host's network")
     } else if has_host_port && latest.replicas() == Some(1) {
         (Obstacle::HostAddress, "it is the only replica, and publishes a port in host mode")
-    } else if latest.labels.get(MOVABLE_LABEL).is_some_and(|value| value == "false") {
+    } else if has_opted_out(latest) {
         (Obstacle::OptedOut, "its service has the label io.skein.movable=false")
     } else {
         return None;

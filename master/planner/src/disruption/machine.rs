@@ -9,7 +9,7 @@ use skein_master_state::state::{DataKind, DataNeed, NodeData};
 
 use super::{
     Assessment, Blocker, Obstacle, Ruling,
-    instance::{is_only_record_of_exit, stops_first},
+    instance::{is_only_record_of_exit, stops_first, waiting_replacement},
 };
 
 const UNVERIFIED: &str = "it may have data or a master that the cluster has no record of";
@@ -48,6 +48,9 @@ impl Assessment<'_> {
                     "{name} has exited, and would run again on another node; update or remove its service"
                 ),
             );
+        }
+        for instance in state.instances_on(node.id).filter(|one| waiting_replacement(state, one).is_some()) {
+            add(Obstacle::LostRun, &format!("{} must not run twice", state.instance_name(instance)));
         }
         found.retain(|one| self.is_blocked_by(one.obstacle));
         found

@@ -31,6 +31,8 @@ pub enum Obstacle {
     Job,
     /// The instance must not be restarted, so a replacement would repeat its work.
     RunsOnce,
+    /// Such an instance was lost with the node, and only its record keeps the replacement from starting.
+    LostRun,
     InstanceData,
     /// Clients reach the instance at its node's address.
     HostAddress,
@@ -79,6 +81,7 @@ impl Obstacle {
             | Self::HostAddress
             | Self::OptedOut
             | Self::Budget =>          [Block, Block,   Block, Block,   Stay,    Restart, Allow, Allow, Allow],
+            Self::LostRun =>           [Allow, Allow,   Allow, Allow,   Allow,   Allow,   Block, Block, Allow],
             Self::WritableFiles =>     [Block, Block,   Block, Restart, Restart, Restart, Allow, Allow, Allow],
             Self::Singleton =>         [Block, Restart, Block, Restart, Restart, Restart, Allow, Allow, Allow],
             Self::NoRoom

@@ -124,6 +124,11 @@ fn leave_data_behind(cluster: &mut Cluster) {
     cluster.settle();
 }
 
+fn lose_node(cluster: &mut Cluster) {
+    cluster.judge(cluster.node("n1"), skein_common::node::Liveness::Down);
+    cluster.settle();
+}
+
 fn push_image(cluster: &mut Cluster) {
     let config = ImageBlob { digest: BlobDigest::from_hash([1; 32]), size: 10 };
     let manifest = ImageManifest { layers: vec![config.clone()], config, platform: String::new() };
@@ -168,6 +173,7 @@ fn every_purpose_meets_every_obstacle() {
         Global =>            ("BBSSSS---", running(|spec| *spec = global("log"))),
         Job =>               ("BBBBBS---", running(make_job)),
         RunsOnce =>          ("BBBBSR---", running(|spec| spec.restart.condition = RestartCondition::None)),
+        LostRun =>           ("------BB-", after(running(|spec| spec.restart.condition = RestartCondition::None), lose_node)),
         InstanceData =>      ("BBBBSR---", with_data()),
         HostAddress =>       ("BBBBSR---", running(|spec| spec.networking.host = true)),
         OptedOut =>          ("BBBBSR---", running(|spec| *spec = movable("false"))),

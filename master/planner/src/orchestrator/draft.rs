@@ -26,7 +26,7 @@ use skein_master_state::{
 
 pub use self::queue::explain;
 use super::{PlannerOutput, dependencies, image_pulls::ImagePulls, retries, scope::MAX_PARTS};
-use crate::data_placement::PlannedNodes;
+use crate::{data_placement::PlannedNodes, disruption};
 
 pub(super) struct PlanDraft<'a> {
     pub(super) state: &'a ClusterState,
@@ -84,6 +84,11 @@ impl<'a> PlanDraft<'a> {
 
     pub(super) fn is_instance_lost(&self, instance: &Instance) -> bool {
         instance.lost || self.lost.contains(&instance.id)
+    }
+
+    /// Whether the instance is lost, and its slot waits for it instead of starting over.
+    pub(super) fn is_awaited(&self, instance: &Instance) -> bool {
+        self.is_instance_lost(instance) && disruption::waits_for_lost_node(self.state, instance)
     }
 
     pub(super) fn node_of(&self, instance: &Instance) -> Option<&'a Node> {

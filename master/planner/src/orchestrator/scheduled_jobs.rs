@@ -47,7 +47,7 @@ fn tick(draft: &mut PlanDraft<'_>, service: &Service, schedule: &Schedule, state
     let late = schedule.tolerance().is_some_and(|tolerance| draft.now.since(due) > tolerance);
     let passed = count(&calendar, first, due);
     if schedule.concurrency == ConcurrencyPolicy::Forbid && !late {
-        end_outdated_runs(draft, service);
+        end_stuck_runs(draft, service);
     }
     draft.due(service, due, passed, late);
     // Wakes the planner for the next time, even if nothing else happens.
@@ -56,18 +56,21 @@ fn tick(draft: &mut PlanDraft<'_>, service: &Service, schedule: &Schedule, state
     }
 }
 
-/// Cancels runs of the service's earlier spec if none of their containers is running. Otherwise a run that fits on no
-/// node would block the corrected service forever.
-fn end_outdated_runs(draft: &mut PlanDraft<'_>, service: &Service) {
+/// Cancels runs without a running container that have an earlier spec or wait for a lost node. Otherwise they could block
+/// the schedule forever.
+fn end_stuck_runs(draft: &mut PlanDraft<'_>, service: &Service) {
     let state = draft.state;
     for run in state.active_runs(service.id) {
         let is_running =
             state.instances_of(run.id).any(|i| i.occupies().is_some() && !draft.is_instance_lost(i));
-        let Some(job) = run.job.as_ref().filter(|_| !is_running && is_outdated(run, service)) else {
+        let Some(job) = run.job.as_ref().filter(|_| !is_running) else { continue };
+        let reason = if state.instances_of(run.id).any(|one| draft.is_awaited(one)) {
+            "replaced by the next run: its node is down".to_owned()
+        } else if is_outdated(run, service) {
+            format!("replaced by the next run: it never started, and {} has changed", service.spec.name)
+        } else {
             continue;
         };
-        let reason =
-            format!("replaced by the next run: it never started, and {} has changed", service.spec.name);
         let (service, generation, verdict) = (run.id, job.generation, JobVerdict::Fail);
         draft.judge_job(JobStep { service, generation, verdict, reason });
     }

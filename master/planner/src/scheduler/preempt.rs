@@ -79,6 +79,7 @@ pub(super) struct PreemptionState<'a> {
     promised: BTreeMap<usize, u8>,
     /// Lowest priority of all services; looked up when an instance does not fit.
     least_important: Option<u8>,
+    is_spared: Option<fn(&ClusterState, &Instance) -> bool>,
 }
 
 /// Lower is better: the highest priority among the victims, their number, and the position.
@@ -90,6 +91,13 @@ impl<'a> Scheduler<'a> {
     #[must_use]
     pub fn without(mut self, ending: &BTreeSet<InstanceId>) -> Self {
         self.preemptions.gone.extend(ending);
+        self
+    }
+
+    /// Protects the instances for which `is_spared` is true from preemption.
+    #[must_use]
+    pub fn sparing(mut self, is_spared: fn(&ClusterState, &Instance) -> bool) -> Self {
+        self.preemptions.is_spared = Some(is_spared);
         self
     }
 
@@ -144,6 +152,11 @@ impl<'a> Scheduler<'a> {
         let threshold = self.max_victim_priority(group.spec.placement.priority)?;
         if self.preemptions.candidates.is_empty() {
             self.preemptions.candidates = candidates(self.state, &self.fleet);
+            if let Some(is_spared) = self.preemptions.is_spared {
+                for there in &mut self.preemptions.candidates {
+                    there.retain(|candidate| !is_spared(self.state, candidate.instance));
+                }
+            }
             let services = self.preemptions.candidates.iter().flatten().map(|c| c.instance.service);
             let services: BTreeSet<_> = services.collect();
             let gone = &self.preemptions.gone;

@@ -146,9 +146,7 @@ impl SimCluster {
         };
         let forgotten = state.instances_of(service.id).filter(is_due).find(|one| {
             self.coverage.check(Promise::InstancesArePlaced);
-            !self
-                .coverage
-                .excuses(Promise::InstancesArePlaced, self.lacks_room(one).then_some(Excuse::NoRoom))
+            !self.coverage.excuses(Promise::InstancesArePlaced, self.cause_of_pending(one))
         })?;
         Some(format!("{} is pending: {}", state.instance_name(forgotten), forgotten.explanation))
     }

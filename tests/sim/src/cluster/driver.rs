@@ -140,6 +140,7 @@ impl SimCluster {
             CommandKind::Plan(plan) => {
                 let baseless = plans::disruption(state, plan, now)
                     .or_else(|| rules::released_too_early(state, plan))
+                    .or_else(|| rules::repeated_lost_run(state, plan))
                     .or_else(|| rules::premature_rollout_step(state, plan, now))
                     .or_else(|| super::pace::unmonitored_rollout(state, plan, now));
                 self.check_stops_have_reasons(master, plan);

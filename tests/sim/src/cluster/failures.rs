@@ -119,7 +119,7 @@ impl SimCluster {
         } else if self.raft.state.instances_of(service).any(|one| self.awaits_data(one)) {
             Some(Excuse::GivenUp)
         } else {
-            self.raft.state.instances_of(service).any(|one| self.lacks_room(one)).then_some(Excuse::NoRoom)
+            self.raft.state.instances_of(service).find_map(|one| self.cause_of_pending(one))
         }
     }
 

@@ -181,7 +181,7 @@ impl SimCluster {
             (is_bound || state.instances_of(instance.service).any(|one| lacks_room(one)))
                 .then_some(Excuse::NoRoom)
         } else {
-            lacks_room(instance).then_some(Excuse::NoRoom)
+            self.cause_of_pending(instance).or_else(|| lacks_room(instance).then_some(Excuse::NoRoom))
         }
     }
 

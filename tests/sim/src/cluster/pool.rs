@@ -150,7 +150,7 @@ impl SimCluster {
         Some(format!("{} becomes a master", self.nodes[node].name))
     }
 
-    /// An operator who is alerted confirms that a machine with data or a master is gone.
+    /// An operator who is alerted confirms that a machine with data, a master or work that must run once is gone.
     pub(super) fn confirm_lost_machine(&mut self) -> Option<()> {
         let state = &self.raft.state;
         state.pool_by_name(NAME)?.obstacles.get(&PoolObstacle::Repair)?;
@@ -160,13 +160,22 @@ impl SimCluster {
         let leader = self.raft.leader?;
         let lost = destroyed.find(|node| {
             state.node(node.id).is_some()
-                && is_precious(node)
-                && (node.system.has_master || !state.data_on(node.id, state.time()).is_empty())
+                && (self.has_awaited_run(node)
+                    || is_precious(node)
+                        && (node.system.has_master || !state.data_on(node.id, state.time()).is_empty()))
         })?;
         let removal = CommandKind::DeleteNode { id: lost.id, expected: None, force: true };
         self.narrate(&format!("the user removes {}", lost.name));
         self.propose_as("operator", leader, self.raft.term, removal, ProposalOrigin::Unawaited);
         Some(())
+    }
+
+    fn has_awaited_run(&self, machine: &SimNode) -> bool {
+        let state = &self.raft.state;
+        state.pending().any(|one| {
+            super::rules::node_of_lost_run(state, one.service, one.slot, one.generation)
+                .is_some_and(|node| node.id == machine.id)
+        })
     }
 
     /// Restarts the count toward [`HUNG_LIMIT`] while the pool has a reason to keep a hung machine, and shows it.
@@ -200,6 +209,9 @@ impl SimCluster {
         let is_blocked = state.pool_by_name(NAME)?.obstacles.contains_key(&PoolObstacle::Repair);
         if is_blocked && is_precious(machine) {
             return Some(Excuse::PreciousMachine);
+        }
+        if is_blocked && self.has_awaited_run(machine) {
+            return Some(Excuse::RunsOnce);
         }
         if is_blocked && machine.was_delisted {
             return Some(Excuse::Unlisted);

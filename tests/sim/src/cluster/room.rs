@@ -12,7 +12,8 @@ use skein_common::{
 };
 use skein_master_state::{ClusterState, command::Plan};
 
-use super::{SimCluster, engine::storage_of, sizing::memory_of};
+use super::{SimCluster, engine::storage_of, rules, sizing::memory_of};
+use crate::coverage::Excuse;
 
 /// A victim's priority is lower by at least this.
 const PREEMPTION_GAP: u8 = 10;
@@ -81,7 +82,7 @@ pub(super) fn is_preempted(state: &ClusterState, plan: &Plan, victim: &Instance)
         let highest = priority(spec).and_then(|own| own.checked_sub(PREEMPTION_GAP));
         let staying = occupants(state, node.id).filter(|one| one.is_live());
         let staying = staying.filter_map(|one| state.spec_of(one)).filter(|one| priority(one) > highest);
-        state.spec_of(victim).is_some_and(|own| priority(own) <= highest)
+        state.spec_of(victim).is_some_and(|own| priority(own) <= highest && !rules::runs_once(own))
             && admits(state, node, spec)
             && (spec.job.gang || !holds(node, present.iter().copied().chain([spec])))
             && holds(node, staying.map(AsRef::as_ref).chain([spec]))
@@ -89,6 +90,15 @@ pub(super) fn is_preempted(state: &ClusterState, plan: &Plan, victim: &Instance)
 }
 
 impl SimCluster {
+    /// Why a pending instance may get no node.
+    pub(super) fn cause_of_pending(&self, one: &Instance) -> Option<Excuse> {
+        let lost = rules::node_of_lost_run(&self.raft.state, one.service, one.slot, one.generation);
+        if one.node.is_none() && lost.is_some() {
+            return Some(Excuse::RunsOnce);
+        }
+        self.lacks_room(one).then_some(Excuse::NoRoom)
+    }
+
     /// Whether the instance is pending, and no machine that it may use can take it.
     pub(super) fn lacks_room(&self, instance: &Instance) -> bool {
         let state = &self.raft.state;

@@ -7,15 +7,15 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::{
-    Timestamp,
-    instance::{DesiredState, Instance, InstancePhase},
-    node::{Availability, Liveness, Node},
+    ServiceId, Timestamp,
+    instance::{DesiredState, Instance, InstancePhase, Slot},
+    node::{Availability, Liveness, Node, maintenance::DrainedBy},
     service::{
-        ConcurrencyPolicy, Dependency, DependencyCondition, JobPhase, ServiceMode, ServiceSpec,
-        rollout::RolloutPhase,
+        ConcurrencyPolicy, Dependency, DependencyCondition, Generation, JobPhase, RestartCondition,
+        ServiceMode, ServiceSpec, rollout::RolloutPhase,
     },
 };
-use skein_master_state::{ClusterState, command::Plan, state::Service};
+use skein_master_state::{ClusterState, command::Plan, command_runs::RunPurpose, state::Service};
 
 /// Returns the first invariant that this commit violates.
 pub fn broken(
@@ -137,8 +137,50 @@ pub fn premature_rollout_step(state: &ClusterState, plan: &Plan, now: Timestamp)
 pub fn released_too_early(state: &ClusterState, plan: &Plan) -> Option<String> {
     plan.released.iter().find_map(|release| {
         let service = state.service(release.service)?;
-        let missing = missing(state, service)?;
+        // A rollback does not require its dependencies to be met.
+        let is_rollback = service.falls_back && service.rollout.as_ref().is_some_and(|one| one.is_rollback);
+        let missing = missing(state, service).filter(|_| !is_rollback)?;
         Some(format!("{} is released although {missing} is missing", service.spec.name))
+    })
+}
+
+/// Whether the user allows only one attempt.
+pub fn runs_once(spec: &ServiceSpec) -> bool {
+    if spec.mode.is_job() {
+        spec.job.backoff_limit == 0
+    } else {
+        spec.restart.condition == RestartCondition::None
+    }
+}
+
+/// The node that is down with an unfinished instance of this slot and version that must not run twice.
+pub fn node_of_lost_run(
+    state: &ClusterState,
+    id: ServiceId,
+    slot: Slot,
+    generation: Generation,
+) -> Option<&Node> {
+    let is_step = matches!(state.service(id)?.purpose, Some(RunPurpose::PreStart { .. }));
+    state.instances_in(id, slot).filter(|_| state.tracks_data() && !is_step).find_map(|old| {
+        let spec = state.spec_of(old).filter(|spec| runs_once(spec))?;
+        let is_same = old.generation == generation || !spec.mode.is_job() && state.is_current(old);
+        let node = state.node(old.occupies()?)?;
+        let is_lost = node.liveness == Liveness::Down && state.drained_by(node) != Some(DrainedBy::User);
+        (is_same && is_lost && old.desired == DesiredState::Run).then_some(node.as_ref())
+    })
+}
+
+/// Returns an instance that a plan places although it repeats such work.
+pub fn repeated_lost_run(state: &ClusterState, plan: &Plan) -> Option<String> {
+    let known = plan.place.iter().filter_map(|one| state.instance(one.instance));
+    let new = plan.create.iter().filter(|new| new.placed.is_some());
+    let known = known.map(|one| (one.service, one.slot, one.generation));
+    known.chain(new.map(|new| (new.service, new.slot, new.generation))).find_map(|(id, slot, generation)| {
+        let node = &node_of_lost_run(state, id, slot, generation)?.description.name;
+        Some(format!(
+            "{} must run once, and starts again without {node}",
+            state.slot_name(state.service(id)?, slot)
+        ))
     })
 }
 

@@ -167,7 +167,10 @@ impl<'a> PlanDraft<'a> {
         if groups.is_empty() {
             return;
         }
-        let mut scheduler = Scheduler::new(self.state).with_measured(self.measured).without(&self.changed);
+        let mut scheduler = Scheduler::new(self.state)
+            .with_measured(self.measured)
+            .without(&self.changed)
+            .sparing(disruption::is_spared_from_preemption);
         let near = scheduler.near(&chances.nodes);
         groups.retain(|group| group.is_sure || scheduler.may_take(group.service, group.spec, &near));
         groups.sort_by_cached_key(|group| {
@@ -280,6 +283,10 @@ impl<'a> PlanDraft<'a> {
             self.wake(self.now + SHARER_RECHECK);
             return false;
         }
+        if let Some(text) = self.wait_for_lost_run(waiting) {
+            self.explain(waiting, &text);
+            return false;
+        }
         // After a scale-down, the predecessor of the only replica can have any number.
         let others = run.filter(|run| {
             let spec = &run.spec;
@@ -299,6 +306,17 @@ impl<'a> PlanDraft<'a> {
             self.explain(waiting, WAITS_FOR_PREDECESSOR);
         }
         !vacating
+    }
+
+    /// Describes the wait for a lost predecessor whose work the instance must not repeat.
+    fn wait_for_lost_run(&self, waiting: &QueuedInstance) -> Option<String> {
+        let state = self.state;
+        let is_same_work = |old: &Instance| disruption::is_repeated_by(state, old, waiting.generation);
+        let mut earlier = state.instances_in(waiting.service, waiting.slot);
+        let node = state.node_name(earlier.find(|old| self.is_awaited(old) && is_same_work(old))?.node?);
+        Some(format!(
+            "waiting for node {node}, because it may have started there and must not run twice; to run it again, drain or remove the node"
+        ))
     }
 
     /// The backup or restore for which another user of the instance's volumes is stopped.
@@ -533,12 +551,13 @@ impl<'a> PlanDraft<'a> {
     }
 }
 
-/// The name of an earlier run that this one replaces and that has not stopped yet.
+/// The name of a run that was replaced or has failed, has not stopped yet, and must not overlap with this one.
 fn replaced_run<'a>(state: &'a ClusterState, run: &Service) -> Option<&'a str> {
     let owner = state.service(run.owner?)?;
-    let replaces = owner.spec.schedule.as_ref().is_some_and(|s| s.concurrency == ConcurrencyPolicy::Replace);
-    let mut earlier =
-        state.scheduled_runs_of(owner.id).filter(|other| replaces && other.deleting && other.id != run.id);
+    owner.spec.schedule.as_ref().filter(|schedule| schedule.concurrency != ConcurrencyPolicy::Allow)?;
+    let mut earlier = state
+        .scheduled_runs_of(owner.id)
+        .filter(|other| other.id != run.id && (other.deleting || !other.runs_now()));
     let runs = |run: &Service| state.instances_of(run.id).any(|i| i.occupies().is_some() && !i.lost);
     earlier.find(|other| runs(other)).map(|other| other.spec.name.as_str())
 }
