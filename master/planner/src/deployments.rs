@@ -2,7 +2,7 @@
 //!
 //! A deployment succeeds when each of its services runs as specified and has stayed ready, and the services that it
 //! pruned are gone. It fails when one service has failed and the others have finished, or with the first failure if the
-//! masters are to roll it back.
+//! masters are to roll it back and that interrupts no job.
 //!
 //! Invariant: only the count of exits is kept in the leader's memory. A new leader counts from zero, which can delay a
 //! failure but never causes one.
@@ -18,7 +18,7 @@ use skein_master_state::{
     ClusterState,
     deployments::{
         DeployStack, Deployment, DeploymentOutcome, DeploymentResult, DeploymentVerdict, ServiceChange,
-        ServiceFailure,
+        ServiceFailure, definition,
     },
 };
 
@@ -54,7 +54,7 @@ impl DeploymentJudge {
             let mut exits = known.remove(&deployment.revision).unwrap_or_default();
             fail_crash_loops(state, deployment, &mut services, &mut exits);
             self.exits.insert(deployment.revision, exits);
-            verdict(state, deployment, &services, id_seed ^ deployment.revision.0)
+            verdict(state, deployment, &services, now, id_seed ^ deployment.revision.0)
         };
         state.open_deployments().filter(|_| state.recovery().is_none()).filter_map(judge).collect()
     }
@@ -64,6 +64,7 @@ fn verdict(
     state: &ClusterState,
     deployment: &Deployment,
     services: &[ServiceProgress],
+    now: Timestamp,
     id_seed: u64,
 ) -> Option<DraftVerdict> {
     use ProgressState::{Converging, Done, Failed, RollingBack, Superseded};
@@ -99,6 +100,17 @@ fn verdict(
     (result.outcome, result.reason) =
         (DeploymentOutcome::Failed, format!("{}: {}", first.name, first.message));
     match deployment.info.rollback_on_failure.then(|| automatic_rollback(state, deployment, id_seed)) {
+        Some(Ok(command)) if let Some(job) = interrupted_job(state, &command) => {
+            // The job may be waiting for the service that has failed.
+            let deadline = state.service(first.id).map(|one| one.spec.update.progress_deadline);
+            if deadline.is_some_and(|limit| limit.is_zero() || now.since(deployment.created_at) < limit) {
+                return None;
+            }
+            result.reason = format!(
+                "{}; not rolled back, because {job} is still running: to stop it, run skein stack rollback {}",
+                result.reason, deployment.stack
+            );
+        }
         Some(Ok(command)) => *rollback = Some(command),
         _ if with(&[Converging, RollingBack]).next().is_some() => return None,
         Some(Err(why)) => result.reason = format!("{}; not rolled back, because {why}", result.reason),
@@ -133,11 +145,23 @@ fn automatic_rollback(
     if let Some(other) = services.find(|one| one.user_revision > deployment.revision && !declared(one.id)) {
         return Err(format!("a user has changed {} in the meantime", other.spec.name));
     }
-    let mut command = rollback::command(state, &deployment.stack, None, id_seed)
-        .map_err(|_| "no deployment has succeeded yet")?;
+    let mut command =
+        rollback::after_failure(state, deployment, id_seed).map_err(|_| "no deployment has succeeded yet")?;
     command.info.message = format!("deployment {} failed", deployment.number);
     command.info.monitor = deployment.info.monitor;
     Ok(command)
+}
+
+/// A job or a `pre_start` step that the rollback would stop halfway, such as a migration without a transaction.
+fn interrupted_job(state: &ClusterState, rollback: &DeployStack) -> Option<String> {
+    let replaced = rollback.services.iter().filter_map(|spec| {
+        let service = state.service_by_name(&spec.name)?;
+        (!definition(&service.spec).can_reuse_instances(&definition(spec))).then_some(service)
+    });
+    let ended = replaced.chain(state.pruned_by(rollback));
+    let runs = ended.flat_map(|service| state.step_run(service).into_iter().chain([service]));
+    let is_placed = |id| state.instances_of(id).any(|one| one.is_live() && one.node.is_some());
+    runs.filter(|run| run.runs_now()).find(|run| is_placed(run.id)).map(|run| run.spec.name.clone())
 }
 
 #[cfg(test)]

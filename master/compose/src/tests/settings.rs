@@ -185,6 +185,13 @@ fn restart_applies_only_without_a_restart_policy() {
 }
 
 #[test]
+fn a_job_without_restarts_is_not_retried_by_default() {
+    let job = "deploy: { mode: replicated-job, restart_policy: { condition: none } }";
+    assert_eq!(only(job).job.backoff_limit, 0);
+    assert_eq!(only(&format!("{job}\nx-skein: {{ job: {{ backoff_limit: 2 }} }}")).job.backoff_limit, 2);
+}
+
+#[test]
 fn parses_rollout_and_placement_settings() {
     let body = "deploy:\n  update_config: { parallelism: 0, order: start-first, delay: 10s, monitor: 0s, \
                 max_failure_ratio: 0.25, failure_action: rollback }\n  rollback_config: { order: stop-first }\n  placement:\n    \

@@ -17,6 +17,7 @@ use skein_master_state::{
 };
 
 use crate::{
+    disruption,
     monitored::{self, MonitoredInstance},
     orchestrator::readiness::{self, ObstacleCause, ReadinessObstacle, summary},
     port_conflicts::node_ports,
@@ -216,6 +217,12 @@ fn of_obstacle(
             let message = format!("no instance became ready for {seconds} s; {message}");
             return done.because(ProgressState::Failed, "InstancesFailed", message);
         }
+        Cause::JobRunning
+            if has_missed_deadline(state, deployment, service, now)
+                && let Some(message) = wait_for_lost_node(state, service) =>
+        {
+            return done.because(ProgressState::Failed, "InstancesFailed", message);
+        }
         Cause::Deleting
         | Cause::PreStartRunning
         | Cause::RollingOut
@@ -240,6 +247,13 @@ fn port_conflict(state: &ClusterState, service: &Service) -> Option<String> {
     })?;
     let (name, node) = (state.instance_name(blocked), state.node_name(blocked.node?));
     Some(format!("{name} on {node}: {}", blocked.observed.message))
+}
+
+/// Describes a wait that only a user can end if the node does not return.
+fn wait_for_lost_node(state: &ClusterState, service: &Service) -> Option<String> {
+    let waiting =
+        state.instances_of(service.id).find_map(|lost| disruption::waiting_replacement(state, lost))?;
+    Some(format!("{}: {}", state.instance_name(waiting), waiting.explanation))
 }
 
 /// A missing path or image that enough nodes have reported. Further attempts would not find it.

@@ -2,7 +2,9 @@
 
 mod completions;
 mod detached;
+mod jobs;
 mod lifecycle;
+mod partial;
 mod rollbacks;
 mod traffic;
 

@@ -17,9 +17,12 @@ use skein_common::{
     Timestamp,
     instance::{DesiredState, InstancePhase, Slot},
     node::{Availability, Liveness, Node},
-    service::{JobPhase, JobRun, ServiceMode},
+    service::{ConcurrencyPolicy, DEFAULT_BACKOFF_LIMIT, JobPhase, JobRun, RestartCondition, ServiceMode},
 };
-use skein_master_state::command::{JobStep, JobVerdict};
+use skein_master_state::{
+    command::{JobStep, JobVerdict},
+    state::{ClusterState, Service},
+};
 
 use super::{
     draft::PlanDraft,
@@ -170,15 +173,23 @@ fn verdict(
 ) -> Option<(JobVerdict, String)> {
     let policy = slots.service.spec.job;
     let failures = failures(slots).saturating_add(run.past_failures);
-    if failures > u64::from(policy.backoff_limit) {
+    if failures > u64::from(policy.backoff_limit) && !may_try_another_node(slots, run, failures) {
         let last = slots.latest_message().map(|words| format!(", last: {words}")).unwrap_or_default();
         let reason =
             format!("{failures} failures exceeded the backoff limit of {}{last}", policy.backoff_limit);
         return Some((JobVerdict::Fail, reason));
     }
+    let mut holders = slots.held().filter_map(|(_, hold)| hold.instance());
+    if let Some(last) = holders.find(|one| retries::has_exhausted_restarts(draft.state, one)) {
+        let reason = format!("slot {} has reached its restart limit: {}", last.slot, last.observed.message);
+        return Some((JobVerdict::Fail, reason));
+    }
     let done = |slot: &Slot| is_done(slots, run, *slot);
     if !wanted.is_empty() && wanted.iter().all(done) {
         return Some((JobVerdict::Complete, skipped_nodes(draft, slots)));
+    }
+    if let Some(reason) = missed_start(draft, slots, run) {
+        return Some((JobVerdict::Fail, reason));
     }
     // The deadline counts from the time when the job's dependencies are met.
     if slots.service.waits {
@@ -192,6 +203,42 @@ fn verdict(
     let left = wanted.iter().filter(|slot| !done(slot)).count();
     let limit = policy.active_deadline.unwrap_or_default().as_secs();
     Some((JobVerdict::Fail, format!("did not complete within {limit} s: {left} of {} left", wanted.len())))
+}
+
+/// A job whose restart policy allows one attempt has not had it while nodes only reject its instances. Any other failure
+/// ends the job, so the earlier ones were rejections. Commands and a project's own jobs fail without that delay.
+fn may_try_another_node(slots: &ServiceSlots<'_>, run: &JobRun, failures: u64) -> bool {
+    let (service, spec) = (slots.service, &slots.service.spec);
+    let has_run = |hold| matches!(hold, SlotHolder::Failed(one) if one.observed.progress.phase != InstancePhase::Rejected);
+    (spec.restart.condition, spec.job.backoff_limit, run.past_failures) == (RestartCondition::None, 0, 0)
+        && service.purpose.is_none()
+        && (service.owner.is_some() || !spec.is_in_project())
+        && failures <= u64::from(DEFAULT_BACKOFF_LIMIT)
+        && !slots.held().any(|(_, hold)| has_run(hold))
+}
+
+/// Why a scheduled run that is still waiting, for its dependencies or for a node, may no longer start.
+fn missed_start(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, run: &JobRun) -> Option<String> {
+    let (state, service) = (draft.state, slots.service);
+    let owner = state.service(service.owner?).filter(|_| service.purpose.is_none())?;
+    // Without overlaps, a run may have to wait for the previous one to stop.
+    let schedule = owner
+        .spec
+        .schedule
+        .as_ref()
+        .filter(|one| service.waits || one.concurrency == ConcurrencyPolicy::Allow)?;
+    let limit = schedule.starting_deadline?;
+    if !run.done.is_empty() || state.instances_of(service.id).any(|one| one.node.is_some()) {
+        return None;
+    }
+    let due = service.scheduled_for? + limit;
+    if due > draft.now {
+        draft.wake(due);
+        return None;
+    }
+    let cause =
+        slots.live().find(|one| !one.explanation.is_empty()).map(|one| format!(": {}", one.explanation));
+    Some(format!("did not start within {} s{}", limit.as_secs(), cause.unwrap_or_default()))
 }
 
 /// Whether the slot's instance exited with code 0. Its record may have been removed with its node.
@@ -225,9 +272,21 @@ fn clean_up_finished<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>
     let due = finished + ttl;
     if due > draft.now {
         draft.wake(due);
-    } else {
+    } else if !is_result_needed(draft.state, slots.service, run) {
         draft.expire(slots.service.id);
     }
+}
+
+/// Every update of a dependent reads the job's result. A deployment takes a job that is gone for completed.
+fn is_result_needed(state: &ClusterState, job: &Service, run: &JobRun) -> bool {
+    let is_dependent = |other: &Service| other.spec.depends_on.iter().any(|one| one.service == job.spec.name);
+    let is_judged = || {
+        let open = state.deployments(job.spec.stack()).iter().filter(|one| one.is_in_progress());
+        open.flat_map(|one| one.declared()).any(|one| one.id == job.id)
+    };
+    job.owner.is_none()
+        && (state.services().any(|other| !other.deleting && is_dependent(other))
+            || run.phase == JobPhase::Failed && is_judged())
 }
 
 #[cfg(test)]

@@ -125,6 +125,35 @@ fn in_place_restarts_still_count_after_the_instance_is_replaced() {
 }
 
 #[test]
+fn job_fails_when_an_instance_has_exhausted_its_restarts() {
+    let (mut cluster, mut spec) = (Cluster::new(1), job(1, 1));
+    spec.restart.max_attempts = Some(1);
+    let service = cluster.create(spec);
+    cluster.settle();
+    cluster.report_change(live(&cluster, service)[0], |observed| {
+        observed.progress = AttemptProgress { attempt: 2, phase: InstancePhase::Failed };
+        (observed.container_id, observed.message) = ("c".to_owned(), "exit code 1".to_owned());
+    });
+    cluster.settle();
+    assert_eq!(run(&cluster, service).reason, "slot 1 has reached its restart limit: exit code 1");
+}
+
+#[test]
+fn a_rejection_does_not_use_up_the_only_attempt() {
+    let (mut cluster, mut spec) = (Cluster::new(2), job(1, 1));
+    (spec.restart.condition, spec.job.backoff_limit) = (RestartCondition::None, 0);
+    let service = cluster.create(spec);
+    for (end, then) in
+        [(InstancePhase::Rejected, JobPhase::Running), (InstancePhase::Failed, JobPhase::Failed)]
+    {
+        cluster.plan_out();
+        cluster.report(live(&cluster, service)[0], end);
+        cluster.plan_out();
+        assert_eq!(run(&cluster, service).phase, then);
+    }
+}
+
+#[test]
 fn job_fails_when_its_deadline_is_exceeded() {
     let mut cluster = Cluster::new(1);
     let limit = Some(Duration::from_secs(60));

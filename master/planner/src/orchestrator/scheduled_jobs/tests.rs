@@ -210,6 +210,52 @@ fn replacing_run_waits_for_the_previous_run_to_stop() {
     assert!(cluster.live(next)[0].node.is_some(), "{}", waits(&cluster));
 }
 
+#[test]
+fn forbid_waits_for_a_run_that_missed_its_deadline_to_stop() {
+    let mut cluster = Cluster::new(2);
+    let mut spec = with(|schedule| schedule.concurrency = ConcurrencyPolicy::Forbid);
+    spec.job.active_deadline = Some(Duration::from_secs(55));
+    let owner = cluster.create(spec);
+    wake(&mut cluster);
+    cluster.settle();
+    jump(&mut cluster, 55);
+    jump(&mut cluster, 5);
+    let next = runs(&cluster, owner)[1].id;
+    assert_eq!(cluster.live(next)[0].explanation, "waiting for backup-20231114t2214 to stop");
+    cluster.settle();
+    assert!(cluster.live(next)[0].is_ready());
+}
+
+#[test]
+fn starting_deadline_ends_only_a_run_that_is_still_waiting() {
+    for (nodes, phase) in [(0, JobPhase::Failed), (1, JobPhase::Running)] {
+        let mut cluster = Cluster::new(nodes);
+        let owner =
+            cluster.create(with(|schedule| schedule.starting_deadline = Some(Duration::from_secs(5))));
+        wake(&mut cluster);
+        wake(&mut cluster);
+        assert_eq!(runs(&cluster, owner)[0].job.as_ref().map(|run| run.phase), Some(phase));
+    }
+}
+
+#[test]
+fn a_run_that_waits_for_its_lost_node_does_not_block_the_next_one() {
+    let mut cluster = Cluster::new(2);
+    cluster.accept(CommandKind::RaiseLevel { level: skein_master_state::FeatureLevel::NEWEST });
+    let mut spec = with(|schedule| schedule.concurrency = ConcurrencyPolicy::Forbid);
+    spec.job.backoff_limit = 0;
+    let owner = cluster.create(spec);
+    wake(&mut cluster);
+    cluster.settle();
+    let first = runs(&cluster, owner)[0].id;
+    cluster.judge(cluster.live(first)[0].node.unwrap(), skein_common::node::Liveness::Down);
+    cluster.settle();
+    assert_eq!(cluster.live(first)[0].node, None);
+    jump(&mut cluster, 60);
+    assert!(cluster.live(first).is_empty());
+    assert!(cluster.live(runs(&cluster, owner)[1].id)[0].node.is_some());
+}
+
 /// Whether a run that fits on no node is superseded by the next one depends on what has changed since.
 #[test]
 fn a_corrected_service_runs_although_its_last_run_is_stuck() {
