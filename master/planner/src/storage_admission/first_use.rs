@@ -8,7 +8,7 @@ use skein_common::{
     node::{Availability, Node},
     service::MountKind,
 };
-use skein_master_state::{ClusterState, Rejection, data_locations::FoundData, state::DataKind};
+use skein_master_state::{ClusterState, CommandKind, Rejection, data_locations::FoundData, state::DataKind};
 
 use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, data_owner, describe};
 use crate::data_placement::{PlannedNodes, Replica, keeps_replicas_together};
@@ -26,7 +26,7 @@ enum CopyEvidence {
     /// The state has the volume's node, so placement already follows it.
     Tracked,
     HasData,
-    /// Someone has prepared the volume or directory there, but another one loses nothing.
+    /// Someone has prepared the volume there, but another one loses nothing.
     Empty,
 }
 
@@ -52,7 +52,9 @@ pub(super) fn locate(
         if let Some(node) = admission.recorded_node(one) {
             doubts.extend(departure(state, one, node));
             let other = || unknown_copy(state, one, node, survey).filter(|_| admission.is_deployment());
-            doubts.extend(deletion(state, one, node, survey).or_else(other));
+            // A schedule would recreate the volume as well, and no deployment could confirm that.
+            let is_job_run = matches!(admission.command, CommandKind::RunJob { .. });
+            doubts.extend(deletion(state, one, node, survey).filter(|_| !is_job_run).or_else(other));
         } else if let Some(copies) = copies(state, one, survey, &admitted.adopted) {
             found.push(copies);
         } else if one.mount.options.files.is_none() && one.slot == 1 {
@@ -197,14 +199,9 @@ fn copies<'a>(
     let reports = survey.iter().filter(|(node, _)| !excluded.contains(node));
     let reports = reports.filter_map(|(node, all)| Some((*node, all.get(&of.source)?)));
     let with_data = reports.clone().filter(|(_, one)| one.has_data).map(|(node, _)| node).collect();
-    let is_prepared = if of.mount.kind == MountKind::Bind {
-        // An empty directory does not separate a service from the data of its partners.
-        let mut partners = Replica { state, service: of.service, slot }.partners();
-        partners.all(|one| state.latest_data(one, one.generation, slot).is_none())
-    } else {
-        // If this checkout lacks a project path, only its volume has what was deployed earlier.
-        of.mount.options.files.as_ref().is_none_or(String::is_empty)
-    };
+    // If this checkout lacks a project path, only its volume has what was deployed earlier.
+    let is_prepared =
+        of.mount.kind == MountKind::Volume && of.mount.options.files.as_ref().is_none_or(String::is_empty);
     let is_drained =
         |id: &NodeId| state.node(*id).is_some_and(|node| node.availability == Availability::Drained);
     let empty = reports.filter(|(node, one)| one.exists && is_prepared && !is_drained(node));

@@ -74,16 +74,14 @@ pub(super) fn renamed_service(
 ) -> Option<String> {
     let CommandKind::DeployStack(deploy) = admission.command else { return None };
     let (state, prefix) = (admission.after, format!("{}_project", deploy.stack));
-    let remaining = || {
-        let listed = deploy.services.iter().map(|spec| &spec.name).chain(&deploy.keep);
-        listed.filter_map(|name| state.service_by_name(name))
-    };
+    let listed = || deploy.services.iter().map(|spec| &spec.name).chain(&deploy.keep);
     let (owner, record) = written_at_target(admission, one, survey).into_iter().find(|(owner, record)| {
+        let mut mounts = listed()
+            .filter_map(|name| state.service_by_name(name))
+            .flat_map(|other| &other.spec.container.mounts);
         record.source.starts_with(&prefix)
-            && remaining().all(|other| {
-                other.spec.name != *owner
-                    && other.spec.container.mounts.iter().all(|mount| mount.source != record.source)
-            })
+            && listed().all(|name| name != owner)
+            && mounts.all(|mount| mount.source != record.source)
     })?;
     Some(format!(
         "{} would start with a copy of the local files at {}, but what {owner} has written there is in volume {} on \

@@ -19,6 +19,16 @@ fn with_directory(stack: &str, key: &str, directory: &str) -> ServiceSpec {
     spec
 }
 
+fn deployment(services: Vec<ServiceSpec>, keep: &[&str]) -> CommandKind {
+    CommandKind::DeployStack(Arc::new(DeployStack {
+        stack: "shop".to_owned(),
+        services: services.into_iter().map(Arc::new).collect(),
+        keep: keep.iter().map(|name| (*name).to_owned()).collect(),
+        id_seed: 7,
+        ..Default::default()
+    }))
+}
+
 impl SurveyedCluster {
     fn put(&mut self, node: &'static str, source: &str, has_data: bool) {
         self.disks.insert(
@@ -72,6 +82,25 @@ fn a_service_follows_an_empty_host_path() {
         site.put(node, "/srv/inbox", false);
         site.runs_on(project("scanner", &["/srv/inbox"]), node);
     }
+}
+
+#[test]
+fn an_empty_host_path_does_not_separate_a_project_from_its_data() {
+    for node in ["n1", "n2"] {
+        let mut site = SurveyedCluster::with_data(&[(node, "rows")]);
+        site.put("n1", "/srv/inbox", false);
+        site.put("n2", "/srv/inbox", false);
+        let specs = [project("app", &["/srv/inbox"]), project("db", &["/srv/inbox", "rows"])];
+        site.submit(deployment(specs.into(), &[])).unwrap();
+        assert!(site.cluster.state.instances().all(|one| one.node == Some(site.cluster.node(node))));
+    }
+}
+
+#[test]
+fn a_service_that_is_still_in_the_files_was_not_renamed() {
+    let (mut site, old) = SurveyedCluster::with_written_directory();
+    remove(&mut site.cluster, old);
+    site.submit(deployment(vec![with_directory("shop", "minio", "minio")], &["shop_postgres"])).unwrap();
 }
 
 #[test]
