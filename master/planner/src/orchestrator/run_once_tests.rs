@@ -61,7 +61,7 @@ fn a_user_can_run_a_lost_instance_again() {
         match request {
             "drain" => cluster.set_availability(node, Availability::Drained),
             "remove" => {
-                drop(cluster.accept(CommandKind::DeleteNode { id: node, expected: None, force: true }))
+                drop(cluster.accept(CommandKind::DeleteNode { id: node, expected: None, force: true }));
             }
             _ => {
                 spec.container.labels.insert(RESTARTED_LABEL.to_owned(), "now".to_owned());
@@ -78,7 +78,7 @@ fn a_replacement_does_not_avoid_the_wait_in_a_lower_slot() {
     let [import, _] = run_once();
     let (mut cluster, id) = started(ServiceSpec { mode: ServiceMode::Replicated { replicas: 2 }, ..import });
     cluster.report_change(cluster.live(id)[0].id, |observed| {
-        observed.readiness = observed.readiness.with(false)
+        observed.readiness = observed.readiness.with(false);
     });
     cluster.scale(id, 1);
     cluster.settle();
