@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-use skein_common::Revision;
+use skein_common::{NodeId, Revision};
 use skein_master::{
     backup::BackupPlan,
     backup::restore::{RestoreError, restore},
@@ -20,7 +20,7 @@ use skein_master_consensus::{
     store::FatalHandler,
 };
 use skein_master_planner::testing::replicated;
-use skein_master_state::FeatureLevel;
+use skein_master_state::{CommandKind, FeatureLevel, command::Actor};
 use skein_proto::v1::{
     self, Consistency, backup_service_client::BackupServiceClient,
     secret_service_client::SecretServiceClient, service_service_client::ServiceServiceClient,
@@ -350,9 +350,13 @@ async fn only_an_actual_removal_of_a_node_completes_the_upgrade_during_a_recover
     let bound = Master::bind(earlier).await.unwrap();
     let masters = vec![("m1".to_owned(), bound.cluster_address().to_string())];
     let master = bound.with_initial_masters(masters).start().await.unwrap();
-    let (agent, _) = ScriptedAgent::join(master.api_address(), hello(1)).await;
+    let node = skein_master_planner::testing::node("n1");
+    let (id, description) = (NodeId::from_random(1), node.into());
+    let register = CommandKind::RegisterNode { id, description, incarnation: 1, replaces: None };
+    until("a cluster", async || master.store().snapshot().cluster_id()).await;
+    let command = skein_master_state::Command::by(Actor::Agent(id), register);
+    master.store().propose(command).await.unwrap().outcome.unwrap();
     master.halt().await;
-    drop(agent);
     recover(&folder.path().join("data"), RecoverCause::OutdatedState).await.unwrap();
     let master = Master::start(config).await.unwrap();
     until("a leader", async || master.store().linearize().await.ok()).await;
