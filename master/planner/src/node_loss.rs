@@ -20,10 +20,7 @@ use skein_master_state::{
     volume_backups::{ReplicaBackups, StopCause},
 };
 
-use crate::{
-    scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
-    volume_tasks::coverage::awaiting_node,
-};
+use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
 
 /// A replica whose node has been lost for longer than the configured delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,6 +118,16 @@ fn target<'a>(
 pub fn other_node(state: &ClusterState, service: &Service, slot: Slot) -> Result<NodeId, String> {
     awaiting_node(state, service, slot)
         .map_or_else(|| place(state, &mut after_restores(state), service, slot), Ok)
+}
+
+/// The node on which a restore has resumed the services that share this replica's volumes, while it stays stopped.
+pub(crate) fn awaiting_node(state: &ClusterState, service: &Service, slot: Slot) -> Option<NodeId> {
+    let &StopCause::Restore { node, .. } = state.stopped_for(service.id, slot)? else { return None };
+    let (own, users) = (state.volume_names(service, slot), state.volume_users(node));
+    let mut users = own.iter().filter_map(|name| users.get(name)).flatten();
+    let is_shared = users.any(|(id, other)| *other == slot && state.stopped_for(*id, slot).is_none());
+    let is_up = state.node(node)?.liveness == Liveness::Ready;
+    (is_shared && is_up && state.data_node(service.id, slot) != Some(node)).then_some(node)
 }
 
 fn place<'a>(

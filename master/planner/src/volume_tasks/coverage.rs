@@ -2,15 +2,14 @@
 //!
 //! Invariant: a dump writes no volume, so it never moves a volume that has backups of its own.
 
-use skein_common::{NodeId, instance::Slot, node::Liveness};
+use skein_common::NodeId;
 use skein_master_state::{
     ClusterState,
-    state::Service,
-    volume_backups::StopCause,
     volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
 use super::{ReplicaKey, VolumePlanner, catalog::Snapshot, sharers};
+use crate::node_loss::awaiting_node;
 
 /// Whether only the replica's own backups can bring its data to the node.
 pub(super) fn needs_own_restore(state: &ClusterState, (id, slot): ReplicaKey, node: NodeId) -> bool {
@@ -18,16 +17,6 @@ pub(super) fn needs_own_restore(state: &ClusterState, (id, slot): ReplicaKey, no
     let is_elsewhere = state.data_node(id, slot).is_some_and(|own| own != node);
     (known.last.is_some() && is_elsewhere)
         || (known.lacks_data() && state.service(id).is_some_and(|service| service.spec.backup.is_some()))
-}
-
-/// The node on which a restore has resumed the services that share this replica's volumes, while it stays stopped.
-pub fn awaiting_node(state: &ClusterState, service: &Service, slot: Slot) -> Option<NodeId> {
-    let &StopCause::Restore { node, .. } = state.stopped_for(service.id, slot)? else { return None };
-    let (own, users) = (state.volume_names(service, slot), state.volume_users(node));
-    let mut users = own.iter().filter_map(|name| users.get(name)).flatten();
-    let is_shared = users.any(|(id, other)| *other == slot && state.stopped_for(*id, slot).is_none());
-    let is_up = state.node(node)?.liveness == Liveness::Ready;
-    (is_shared && is_up && state.data_node(service.id, slot) != Some(node)).then_some(node)
 }
 
 /// Rejects a move that would separate a shared volume from its data.
