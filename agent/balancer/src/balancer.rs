@@ -11,7 +11,6 @@ mod endpoint_feed;
 mod health_checks;
 mod host_names;
 pub(crate) mod load_meter;
-mod port_claims;
 mod port_warnings;
 pub(crate) mod saved_endpoints;
 mod service_firewall;
@@ -185,8 +184,6 @@ pub struct Balancer {
     certificates: watch::Sender<ServedCertificates>,
     /// Ports of routes: open, or the error that was logged.
     shared: BTreeMap<u16, io::Result<OpenPort>>,
-    /// When the ports of the node were last known to be open in this process.
-    claims: BTreeMap<(Protocol, u16), Instant>,
     meter: Arc<LoadMeter>,
     signals: PortSignals,
     virtual_addresses: Option<VirtualAddresses>,
@@ -304,7 +301,6 @@ impl Balancer {
             datagrams: BTreeMap::new(),
             shared_ports: SharedPortTable::new(CertificateCache::new(None)),
             shared: BTreeMap::new(),
-            claims: BTreeMap::new(),
             certificates,
             signals: PortSignals { demand: Arc::clone(meter.demand()), log: None },
             meter,
@@ -472,7 +468,6 @@ impl Balancer {
             endpoints.map(|endpoint| endpoint.host.as_str()).chain(down_nodes::hosts(&view, true)).collect();
         self.retry_at = self.hosts.refresh_due_hosts(hosts.into_iter()).await;
         let wanted: BTreeSet<PortKey> = services.iter().flat_map(|service| keys(service)).collect();
-        self.renew_claims();
         // Before new ports are opened, so that a port can move from one service to another.
         let (kept, gone) =
             std::mem::take(&mut self.served).into_iter().partition(|(key, _)| wanted.contains(key));
@@ -588,7 +583,6 @@ impl Balancer {
     }
 
     async fn listen(&mut self, address: SocketAddr, owner: &PortOwner) -> io::Result<OpenPort> {
-        self.claim(Protocol::Tcp, address)?;
         self.threads()?.listen(address, owner).await
     }
 

@@ -238,7 +238,7 @@ fn ended() -> io::Error {
 }
 
 /// Binds a port that other threads also listen on. This fails if another process uses the port without `SO_REUSEPORT`.
-/// See `balancer::port_claims` for one that has the option.
+/// It succeeds if another agent of the same user has the port, so agents on one machine need different addresses.
 fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.ip() == Ipv6Addr::UNSPECIFIED {

@@ -117,15 +117,6 @@ impl SocketStore {
         Ok(sockets)
     }
 
-    /// Whether a stored socket receives the traffic for this address.
-    pub(crate) fn covers(&self, protocol: Protocol, address: SocketAddr) -> bool {
-        let covers = |key: &SocketKey| {
-            (key.protocol, key.address.port()) == (protocol, address.port())
-                && (key.address.ip().is_unspecified() || key.address.ip() == address.ip())
-        };
-        self.0.as_ref().is_some_and(|store| store.lock().keys().any(covers))
-    }
-
     /// Releases one use of these sockets. They stay open until [`Self::close_unused`], in case another service takes
     /// over the port.
     pub fn release(&self, key: SocketKey) {
