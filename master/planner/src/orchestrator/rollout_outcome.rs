@@ -12,7 +12,7 @@ use skein_common::{
     Timestamp,
     instance::{Instance, InstancePhase},
     service::{
-        FailureAction, HealthTest, RestartCondition, ServiceSpec, UpdatePolicy,
+        FailureAction, HealthTest, RestartCondition, UpdatePolicy,
         rollout::{Rollout, RolloutPhase},
     },
 };
@@ -158,9 +158,12 @@ fn too_many_failures(
     survey: &RolloutSurvey,
     rollout: &Rollout,
 ) -> Option<String> {
+    let server = why_it_is_a_server(slots, rollout);
     let mut failures = slots.all().filter_map(|(_, records)| {
-        let spec = &slots.service.spec;
-        records.iter().rev().find_map(|one| failure(one, rollout).or_else(|| clean_exit(one, spec, rollout)))
+        records
+            .iter()
+            .rev()
+            .find_map(|one| failure(one, rollout).or_else(|| clean_exit(one, rollout, server?)))
     });
     let first = failures.next()?;
     let count = 1 + failures.count();
@@ -189,15 +192,26 @@ fn failure(instance: &Instance, rollout: &Rollout) -> Option<String> {
     concerns.then(|| format!("slot {} {what}{cause}", instance.slot))
 }
 
+/// The evidence that an exit is not the end of the service's work. `None` also if every exit leads to a restart.
+fn why_it_is_a_server(slots: &ServiceSlots<'_>, rollout: &Rollout) -> Option<&'static str> {
+    let spec = &slots.service.spec;
+    if spec.restart.condition == RestartCondition::Any {
+        return None;
+    }
+    if !may_be_one_shot(spec) {
+        return Some("it publishes a port or a route");
+    }
+    let outlasts = slots.live().any(|one| one.generation != rollout.generation && one.is_ready());
+    (outlasts && !rollout.is_rollback).then_some("the previous version keeps running")
+}
+
 /// A server that exits with 0 and is not restarted serves as little as one that crashes.
-fn clean_exit(instance: &Instance, spec: &ServiceSpec, rollout: &Rollout) -> Option<String> {
+fn clean_exit(instance: &Instance, rollout: &Rollout, evidence: &str) -> Option<String> {
     let has_exited = instance.has_completed()
         && instance.generation == rollout.generation
         && instance.modified_revision > rollout.since
         && !instance.lost;
-    (has_exited && spec.restart.condition != RestartCondition::Any && !may_be_one_shot(spec)).then(|| {
-        format!("slot {} exited with code 0, although it publishes a port or a route", instance.slot)
-    })
+    has_exited.then(|| format!("slot {} exited with code 0, although {evidence}", instance.slot))
 }
 
 /// Whether all instances of the new spec have been Ready for the monitoring time.

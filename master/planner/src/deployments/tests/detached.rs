@@ -17,7 +17,29 @@ fn up(web: &str, worker: &str) -> DeployStack {
     deploy
 }
 
+fn server(image: &str, port: Option<u16>) -> DeployStack {
+    let mut deploy = up(image, "v1");
+    let web = ServiceSpec::clone(&deploy.services[0]);
+    let mut web = publishing(web, 80, PortPublishing::Ingress { port });
+    (web.mode, web.restart.condition) =
+        (ServiceMode::Replicated { replicas: 3 }, RestartCondition::OnFailure);
+    deploy.services[0] = Arc::new(web);
+    deploy
+}
+
 impl Test {
+    /// The first of three replicas has exited with 0 in a rollout.
+    fn after_a_clean_exit(port: Option<u16>) -> Self {
+        let mut test = Self::deployed(server("v1", port));
+        test.deploy(server("v2", port)).unwrap();
+        test.run(1);
+        let live = test.cluster.live(test.service("web").id);
+        let new = live.iter().find(|one| test.cluster.state.is_current(one)).unwrap().id;
+        test.cluster.report_exit(new, InstancePhase::Stopped, Some(0), "");
+        test.run(60);
+        test
+    }
+
     /// The second deployment has been ready for this long.
     fn updated(deploy: DeployStack, seconds: u32) -> Self {
         let mut test = Self::deployed(up("v1", "v1"));
@@ -86,23 +108,15 @@ fn a_withdrawn_version_leaves_the_deployments_that_omitted_it() {
 
 #[test]
 fn up_does_not_resume_a_server_that_exits_with_zero() {
-    let server = |image| {
-        let mut deploy = up(image, "v1");
-        let web = ServiceSpec::clone(&deploy.services[0]);
-        let mut web = publishing(web, 80, PortPublishing::Ingress { port: Some(8080) });
-        (web.mode, web.restart.condition) =
-            (ServiceMode::Replicated { replicas: 3 }, RestartCondition::OnFailure);
-        deploy.services[0] = Arc::new(web);
-        deploy
-    };
-    let mut test = Test::deployed(server("v1"));
-    test.deploy(server("v2")).unwrap();
-    test.run(1);
-    let live = test.cluster.live(test.service("web").id);
-    let new = live.iter().find(|one| test.cluster.state.is_current(one)).unwrap().id;
-    test.cluster.report_exit(new, InstancePhase::Stopped, Some(0), "");
-    test.run(60);
-    assert_eq!((test.finish(server("v2")), test.phase("web")), (Failed, RolloutPhase::Paused));
+    let mut test = Test::after_a_clean_exit(Some(8080));
+    assert_eq!((test.finish(server("v2", Some(8080))), test.phase("web")), (Failed, RolloutPhase::Paused));
+    assert_eq!(test.running(), ["web=v1", "web=v1", "worker=v1"]);
+}
+
+#[test]
+fn a_worker_that_exits_with_zero_does_not_replace_those_that_run() {
+    let test = Test::after_a_clean_exit(None);
+    assert_eq!((test.outcomes()[1], test.phase("web")), (Failed, RolloutPhase::Paused));
     assert_eq!(test.running(), ["web=v1", "web=v1", "worker=v1"]);
 }
 
