@@ -83,8 +83,10 @@ fn build(
     let others = state.services_of_stack(stack).map(|one| &one.spec.name).filter(|name| !is_in_scope(name));
     let keep: BTreeSet<_> = others.chain(converted.iter().map(|spec| &spec.name)).cloned().collect();
     let latest = state.deployments(stack).last().map(|latest| state.release_of(latest)).unwrap_or_default();
-    let services: Vec<_> = specs.into_iter().map(|spec| restored(state, target, &latest, spec)).collect();
+    let services: Vec<_> = specs.iter().map(|spec| restored(state, target, &latest, spec)).collect();
     let mut warnings = warnings(state, target, &services, &keep);
+    let other_modes = specs.iter().filter(|spec| keeps_its_mode(state, spec));
+    warnings.extend(other_modes.map(|spec| format!("{} keeps its current mode", spec.name)));
     warnings.extend(converted.iter().map(|spec| {
         format!("{} keeps its current version, because a rollback cannot change its mode", spec.name)
     }));
@@ -115,6 +117,15 @@ fn is_converted_one_shot(state: &ClusterState, recorded: &ServiceSpec) -> bool {
     };
     let current = state.service_by_name(&recorded.name).filter(|one| !one.deleting && state.guards_data());
     current.is_some_and(|one| converts(&one.spec, recorded) || converts(recorded, &one.spec))
+}
+
+/// Whether a replicated service has become global since, or the reverse. Its earlier version runs in either mode.
+fn keeps_its_mode(state: &ClusterState, recorded: &ServiceSpec) -> bool {
+    let current = state.service_by_name(&recorded.name).filter(|one| !one.deleting && state.guards_data());
+    current.is_some_and(|one| {
+        let (now, then) = (one.spec.mode, recorded.mode);
+        !now.is_job() && !then.is_job() && now.is_per_node() != then.is_per_node()
+    })
 }
 
 /// A rollback starts nothing in a stack that is stopped as a whole, not even the services that it creates again.
@@ -155,6 +166,10 @@ fn restored(
     let Some(service) = state.service_by_name(&spec.name) else { return Arc::new(spec) };
     if latest.iter().any(|one| one.spec.name == spec.name && one.spec.mode == spec.mode) {
         spec.mode = state.declared_spec(service, service.generation).mode;
+    }
+    if keeps_its_mode(state, recorded) {
+        let current = state.declared_spec(service, service.generation);
+        (spec.mode, spec.autoscale) = (current.mode, current.autoscale.clone());
     }
     if let Some((schedule, current)) = spec.schedule.as_mut().zip(service.spec.schedule.as_ref()) {
         let [then, now] = [target.number, u64::MAX].map(|until| declared_suspension(state, recorded, until));

@@ -247,3 +247,14 @@ fn a_rollback_waits_for_a_dependency_only_while_that_is_rolling_back() {
         assert_eq!(test.running(), [if is_paused { "db=v2" } else { "db=v1" }, "web=v1"]);
     }
 }
+
+#[test]
+fn a_service_that_became_global_is_rolled_back_in_that_mode() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    test.cluster.accept(CommandKind::DeleteService { id: test.service("web").id, expected: None });
+    test.run(10);
+    test.finish(stack([ServiceSpec { mode: ServiceMode::Global, ..service("web", "v2") }]));
+    assert_eq!(test.roll_back(), Succeeded);
+    assert_eq!(test.running(), ["web=v1", "web=v1"]);
+    assert!(test.latest().info.warnings.concat().contains("web keeps its current mode"));
+}
