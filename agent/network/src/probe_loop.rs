@@ -33,17 +33,36 @@ impl NetworkHandle {
                         self.probe().watch(namespace, has_names, || wanted() == Some(pair)).await;
                     }
                     Err(error) => {
-                        if failures == QUIET_FAILURES {
+                        let (warns, delay) = after_failure(failures);
+                        if warns {
                             tracing::warn!(%error, "failed to start the network probe; check skein-probe.socket");
                         }
-                        if failures >= QUIET_FAILURES {
-                            sleep(RETRY_SETUP_AFTER).await;
-                        }
+                        sleep(delay).await;
                         failures = failures.saturating_add(1);
                     }
                 }
             }
             sleep(ATTEMPT_EVERY).await;
         }
+    }
+}
+
+/// Whether to warn, and the additional delay before the next attempt. `earlier` counts the consecutive failures before
+/// this one.
+const fn after_failure(earlier: u32) -> (bool, Duration) {
+    (earlier == QUIET_FAILURES, if earlier < QUIET_FAILURES { Duration::ZERO } else { RETRY_SETUP_AFTER })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setup_is_retried_quietly_then_warns_once_and_slows_down() {
+        let (quick, slow) = (Duration::ZERO, RETRY_SETUP_AFTER);
+        assert_eq!(
+            [0, 1, 2, 3].map(after_failure),
+            [(false, quick), (false, quick), (true, slow), (false, slow)]
+        );
     }
 }
