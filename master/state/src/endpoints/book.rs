@@ -11,7 +11,6 @@ use std::{
 use skein_common::{
     ServiceId,
     endpoint::{EndpointsUpdate, ServiceEndpoints},
-    event::EventSubject,
 };
 
 use crate::{ClusterState, state::StateChange};
@@ -19,6 +18,10 @@ use crate::{ClusterState, state::StateChange};
 /// Maximum number of deleted services that are remembered. An agent that has not received the deletion of a forgotten
 /// one gets all endpoints again.
 const GONE_MAX: usize = 1024;
+/// The reasons of the events after which the name of a secret or a config can refer to other content. A deployment can
+/// restore an earlier version of a secret.
+const FILE_EVENTS: [&str; 6] =
+    ["SecretSet", "SecretDeleted", "ConfigCreated", "ConfigDeleted", "DeploymentStarted", "StackRolledBack"];
 
 /// The numbers are valid for one leader only.
 #[derive(Debug, Default)]
@@ -111,6 +114,7 @@ pub fn touched<'a>(
 ) -> BTreeSet<ServiceId> {
     // These services serve routes that belong to others.
     let mut touched: BTreeSet<_> = state.handovers.values().map(|handover| handover.from).collect();
+    let mut has_new_files = false;
     for change in changes {
         match change {
             StateChange::Service { service, .. } => _ = touched.insert(service.id),
@@ -121,11 +125,11 @@ pub fn touched<'a>(
             }
             StateChange::Settings(_) => touched.extend(state.acme_entries()),
             // Nothing else shows that a secret was set.
-            StateChange::Event(event) if matches!(event.subject, EventSubject::Cluster) => {
-                touched.extend(state.with_user_lists());
-            }
-            StateChange::Event(_) => {}
+            StateChange::Event(event) => has_new_files |= FILE_EVENTS.contains(&&*event.reason),
         }
+    }
+    if has_new_files {
+        touched.extend(state.with_user_lists());
     }
     touched
 }
