@@ -42,9 +42,13 @@ impl Balancer {
         self.node.map(|own| avoided_hosts(&self.network_view(), own)).unwrap_or_default()
     }
 
-    /// Omits the instances that have ended, and those on withdrawn nodes unless they are the last.
+    /// Omits instances that have ended or lost their address, and those on withdrawn nodes unless they are the last.
     pub(super) fn usable<'a>(&self, endpoints: &'a [Endpoint]) -> Vec<&'a Endpoint> {
         let mut usable: Vec<_> = endpoints.iter().filter(|one| !self.ended.contains(one.instance)).collect();
+        if !self.told.table.is_synced() {
+            let view = self.network_view();
+            usable.retain(|one| !is_reassigned(&view, one));
+        }
         if usable.iter().any(|one| one.weight > 0 && !self.avoided.contains(&one.host)) {
             usable.retain(|one| !self.avoided.contains(&one.host));
         }
@@ -71,6 +75,12 @@ impl Balancer {
             threads.abort_connections(&self.lost).await;
         }
     }
+}
+
+/// Whether another instance has the endpoint's address. After a crash, the saved endpoints can be older than the view.
+fn is_reassigned(view: &NetworkView, endpoint: &Endpoint) -> bool {
+    let member = endpoint.host.parse::<Ipv4Addr>().ok().and_then(|address| view.members.get(&address));
+    member.is_some_and(|member| member.instance != endpoint.instance)
 }
 
 pub(super) fn hosts(view: &NetworkView, is_down: bool) -> impl Iterator<Item = &str> {
@@ -117,5 +127,32 @@ mod tests {
             [true, true, false]
         );
         assert!(avoided_hosts(&view, node).is_empty());
+    }
+
+    #[test]
+    fn an_endpoint_is_stale_if_another_instance_has_its_address() {
+        use skein_common::{InstanceId, ServiceId, routed::NetworkMember};
+        let (address, mut view) = (Ipv4Addr::new(10, 248, 0, 2), NetworkView::default());
+        let endpoint = |id| Endpoint {
+            instance: InstanceId::from_random(id),
+            host: address.to_string(),
+            port: 80,
+            weight: 100,
+            place: None,
+        };
+        assert!(!is_reassigned(&view, &endpoint(1)));
+        let member = NetworkMember {
+            address,
+            instance: InstanceId::from_random(2),
+            service: ServiceId::from_random(1),
+            node: NodeId::from_random(1),
+            slot: 1,
+            hostname: String::new(),
+            networks: BTreeSet::new(),
+            internal: false,
+            state: MemberState::Serving,
+        };
+        view.members.insert(address, member);
+        assert!(is_reassigned(&view, &endpoint(1)) && !is_reassigned(&view, &endpoint(2)));
     }
 }

@@ -2,8 +2,8 @@
 //! down.
 //!
 //! Invariant: saving never delays traffic. Only one write runs at a time. It saves the latest endpoints and is followed
-//! by a pause. An unreadable file is treated as missing. The certificates include private keys, so their directory is
-//! readable only by the agent's user.
+//! by a pause, which a change of who may reach a service ends. An unreadable file is treated as missing. The
+//! certificates include private keys, so their directory is readable only by the agent's user.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -115,7 +115,7 @@ impl SavedEndpoints {
             // The order matters: a certificate is fetched only after its endpoints have been published.
             self.newer_certificates().clear();
             let (memory, remembered) = (self.clone(), told.borrow_and_update().clone());
-            let began = Instant::now();
+            let (began, written) = (Instant::now(), remembered.services.clone());
             let saved = task::spawn_blocking(move || memory.save(&remembered)).await;
             let failed = saved.unwrap_or_else(|panicked| Err(io::Error::other(panicked))).err();
             if let Some(error) = failed.as_ref().filter(|_| !is_failing) {
@@ -127,7 +127,11 @@ impl SavedEndpoints {
             }
             is_failing = failed.is_some();
             let pause = (began.elapsed() * PAUSE_FACTOR).min(LONGEST_PAUSE);
-            stop.run_until_cancelled(time::sleep(pause)).await;
+            // Another receiver, so that `told` still reports the change.
+            let mut watching = told.clone();
+            let urgent =
+                async { drop(watching.wait_for(|now| !has_same_access(&written, &now.services)).await) };
+            stop.run_until_cancelled(time::timeout(pause, urgent)).await;
         }
     }
 
@@ -185,6 +189,23 @@ impl SavedEndpoints {
     }
 }
 
+/// Whether only instances differ. After a crash, stale instances cost retries, but stale rules reopen what was closed.
+fn has_same_access(before: &[Arc<ServiceEndpoints>], now: &[Arc<ServiceEndpoints>]) -> bool {
+    let published = |service: &ServiceEndpoints| -> Vec<_> {
+        service
+            .ports
+            .iter()
+            .filter_map(|port| Some((port.protocol, port.published?, port.container_port)))
+            .collect()
+    };
+    let is_same = |(one, other): (&Arc<ServiceEndpoints>, &Arc<ServiceEndpoints>)| {
+        Arc::ptr_eq(one, other)
+            || (one.service, &one.policy, &one.routes) == (other.service, &other.policy, &other.routes)
+                && published(one) == published(other)
+    };
+    before.len() == now.len() && before.iter().zip(now).all(is_same)
+}
+
 fn warn_unreadable<T>(error: &(dyn std::error::Error + 'static)) -> Option<T> {
     tracing::warn!(error, "saved endpoints are unreadable; no ports are served until a master is reachable");
     None
@@ -222,5 +243,39 @@ mod tests {
         saved.newer_certificates().clear();
         saved.save(&EndpointsToSave::default()).unwrap();
         assert_eq!(runtime.block_on(saved.certificate(id)), None);
+    }
+
+    #[test]
+    fn only_a_change_of_access_ends_the_pause() {
+        use skein_common::{
+            ServiceId,
+            endpoint::BalancedPort,
+            service::{BalancePolicy, Protocol},
+        };
+        let port = BalancedPort {
+            container_port: 80,
+            protocol: Protocol::Tcp,
+            published: Some(80),
+            endpoints: Vec::new(),
+        };
+        let before = ServiceEndpoints {
+            service: ServiceId::from_random(1),
+            name: "web".to_owned(),
+            stack: String::new(),
+            aliases: Vec::new(),
+            address: None,
+            policy: BalancePolicy::default(),
+            ports: vec![port],
+            routes: Vec::new(),
+        };
+        let is_same = |change: fn(&mut ServiceEndpoints)| {
+            let mut now = before.clone();
+            change(&mut now);
+            has_same_access(&[Arc::new(before.clone())], &[Arc::new(now)])
+        };
+        assert!(is_same(|now| now.aliases.push("www".to_owned())));
+        assert!(!is_same(|now| now.policy.loopback_ports.push(80)));
+        assert!(!is_same(|now| now.ports[0].published = None));
+        assert!(!is_same(|now| now.routes.push(Route::new("a.example", "/", 80))));
     }
 }
