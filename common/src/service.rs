@@ -44,7 +44,7 @@ pub use self::balance::{
     ActiveCheck, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts, BalancingAlgorithm,
     DEFAULT_IDLE_TIMEOUT, DEFAULT_WEIGHT, DEFAULT_ZONE_LABEL, EjectionPolicy, HashBy, LocalityPreference,
     MAX_HOLD, MAX_INSTANCE_WEIGHT, MAX_RETRIES, MAX_TRUSTED, MAX_WEIGHTS, MIN_CHECK_INTERVAL, NodeWeight,
-    PortProtocol, UpstreamProtocol,
+    PortAddress, PortProtocol, UpstreamProtocol,
 };
 pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides, RESTARTED_LABEL};
 pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES};

@@ -3388,9 +3388,12 @@ pub struct BalancePolicy {
     /// Timeout for receiving the response headers. Default: 60 s.
     #[prost(message, optional, tag = "11")]
     pub request_timeout: ::core::option::Option<::prost_types::Duration>,
-    /// Timeout for idle connections. Default: 5 min.
+    /// Timeout for idle connections. Default: 5 min, except in tcp mode for connections that may be waiting for a response.
     #[prost(message, optional, tag = "12")]
     pub idle_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// Like `explicit_drain`, for an `idle_timeout` of 5 min.
+    #[prost(bool, tag = "77")]
+    pub explicit_idle: bool,
     /// How long requests and connections have to complete before an instance is stopped. Default: 10 s, without waiting
     /// for idle connections if no other instance serves.
     #[prost(message, optional, tag = "13")]
@@ -3453,6 +3456,9 @@ pub struct BalancePolicy {
     /// The published ports on which nodes listen only at 127.0.0.1, so that other machines cannot reach them.
     #[prost(uint32, repeated, tag = "44")]
     pub loopback_ports: ::prost::alloc::vec::Vec<u32>,
+    /// Exceptions to `loopback_ports`. Masters and agents before version 0.5 ignore them, so the ports stay closed.
+    #[prost(message, repeated, tag = "78")]
+    pub port_addresses: ::prost::alloc::vec::Vec<PortAddress>,
     /// Maximum client connections per node on the service's own ports (excluding ports shared through routes). Further
     /// connections are closed immediately. Default: 15000.
     #[prost(uint32, optional, tag = "42")]
@@ -3498,6 +3504,21 @@ pub struct ActiveCheck {
     /// Number of consecutive successful checks that restore an instance. Default: 2.
     #[prost(uint32, optional, tag = "5")]
     pub rise: ::core::option::Option<u32>,
+}
+/// The address at which nodes listen on one published port.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct PortAddress {
+    /// The published port.
+    #[prost(uint32, tag = "1")]
+    pub port: u32,
+    /// Whether this is the UDP port. Default: the TCP port.
+    #[prost(bool, tag = "2")]
+    pub udp: bool,
+    /// An IP address. Only the nodes that have it listen. Default: all addresses.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
 }
 /// The protocol of one container port.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -216,6 +216,10 @@ fn balance(dice: u16) -> BalancePolicy {
     BalancePolicy {
         mode: BalanceMode::Http,
         loopback_ports: vec![5432],
+        port_addresses: vec![
+            PortAddress { protocol: Protocol::Tcp, port: 5432, address: None },
+            PortAddress { protocol: Protocol::Udp, port: 5432, address: Some([10, 0, 0, 1].into()) },
+        ],
         ports: [(443, None, UpstreamProtocol::Https), (9000, Some(BalanceMode::Tcp), UpstreamProtocol::H2)]
             .map(|(port, mode, upstream)| skein_common::service::PortProtocol {
                 port,
@@ -232,6 +236,7 @@ fn balance(dice: u16) -> BalancePolicy {
             request: Duration::from_secs(9),
             hold: Some(Duration::from_secs(30)),
             explicit_drain: dice.is_multiple_of(2),
+            explicit_idle: dice.is_multiple_of(3),
             ..BalanceTimeouts::default()
         },
         upstream: if dice.is_multiple_of(2) { UpstreamProtocol::H2c } else { UpstreamProtocol::Http1 },

@@ -15,10 +15,15 @@ fn a_value_is_explicit_unless_it_was_filled_in() {
 
     let written = v1::ServiceSpec {
         update: Some(v1::UpdatePolicy { monitor: seconds(5), ..Default::default() }),
-        balance: Some(Box::new(v1::BalancePolicy { drain_timeout: seconds(10), ..Default::default() })),
+        balance: Some(Box::new(v1::BalancePolicy {
+            drain_timeout: seconds(10),
+            idle_timeout: seconds(300),
+            ..Default::default()
+        })),
         ..filled_in
     };
     let explicit = ServiceSpec::try_from(written).unwrap();
     assert!(!explicit.update.has_default_monitor() && !explicit.balance.timeouts.skips_idle_connections());
+    assert!(default.balance.timeouts.has_default_idle() && !explicit.balance.timeouts.has_default_idle());
     assert_eq!(ServiceSpec::try_from(v1::ServiceSpec::from(&explicit)).unwrap(), explicit);
 }

@@ -20,7 +20,7 @@ use std::{
 };
 
 use skein_agent_core::balance::{AttemptResult, ResolvedEndpoint, http1::Http1Tracker, key};
-use skein_common::service::{BalancingAlgorithm, DEFAULT_IDLE_TIMEOUT};
+use skein_common::service::{BalanceTimeouts, BalancingAlgorithm};
 use skein_os::open_files;
 use socket2::SockRef;
 use tokio::{
@@ -152,8 +152,8 @@ async fn forward_connection(
 
 /// Whether a silent connection stays open. It may wait for a long query or a notification, so the default timeout applies
 /// only where nothing can be outstanding. Keep-alive probes detect a peer that is gone.
-fn outlasts_timeout(requests: &Http1Tracker, idle: Duration) -> bool {
-    idle == DEFAULT_IDLE_TIMEOUT && !requests.is_idle()
+fn outlasts_timeout(requests: &Http1Tracker, timeouts: &BalanceTimeouts) -> bool {
+    timeouts.has_default_idle() && !requests.is_idle()
 }
 
 fn no_data(idle: Duration) -> String {
@@ -240,7 +240,9 @@ impl<'a> TcpRelay<'a> {
         loop {
             until_timeout(&self.activity, idle).await;
             // Nothing else would end a connection that is stalled or half closed.
-            if self.held_up.get() > 0 || !outlasts_timeout(&self.requests.borrow(), idle) {
+            if self.held_up.get() > 0
+                || !outlasts_timeout(&self.requests.borrow(), &self.held.policy().timeouts)
+            {
                 return;
             }
         }
@@ -445,14 +447,19 @@ mod tests {
 
     #[test]
     fn the_default_timeout_closes_no_connection_that_may_be_waiting() {
+        let default = BalanceTimeouts::default();
         let (mut query, mut http) = (Http1Tracker::default(), Http1Tracker::default());
-        assert!(!outlasts_timeout(&query, DEFAULT_IDLE_TIMEOUT), "nothing was sent");
+        assert!(!outlasts_timeout(&query, &default), "nothing was sent");
         query.client_sent(b"\0\0\0\x08query");
-        assert!(outlasts_timeout(&query, DEFAULT_IDLE_TIMEOUT));
-        assert!(!outlasts_timeout(&query, Duration::from_secs(60)));
+        assert!(outlasts_timeout(&query, &default));
+        for idle in [Duration::from_secs(60), default.idle] {
+            let mut chosen = default;
+            chosen.set_idle(idle);
+            assert!(!outlasts_timeout(&query, &chosen), "{idle:?}");
+        }
         http.client_sent(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n");
-        assert!(outlasts_timeout(&http, DEFAULT_IDLE_TIMEOUT));
+        assert!(outlasts_timeout(&http, &default));
         http.instance_sent(b"HTTP/1.1 204 No Content\r\n\r\n", |_| {});
-        assert!(!outlasts_timeout(&http, DEFAULT_IDLE_TIMEOUT));
+        assert!(!outlasts_timeout(&http, &default));
     }
 }

@@ -99,7 +99,7 @@ pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, 
     }
     let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let deployed = images::deployed_specs(&known);
-    for warning in stack.check_private_ports(&deployed).map_err(Failure::File)? {
+    for warning in stack.limit_private_ports(&deployed) {
         app.terminal.print_stderr(&warning.to_string());
     }
     stack.keep_restarts(&deployed);

@@ -4,10 +4,16 @@
 //!
 //! See `balance` in `agent/core` for how each node selects an instance for a request.
 
-use std::{borrow::Cow, time::Duration};
+use std::{
+    borrow::Cow,
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
+use super::Protocol;
 use crate::network::cidr::Cidr;
 
 /// Consecutive failures after which an instance is ejected (Envoy's default).
@@ -82,6 +88,9 @@ pub struct BalancePolicy {
     /// The published ports on which nodes listen only at 127.0.0.1.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loopback_ports: Vec<u16>,
+    /// Exceptions to `loopback_ports`. Versions before 0.5 ignore them, and thus keep the ports closed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub port_addresses: Vec<PortAddress>,
     /// Weights by the node of an instance. The first match applies, otherwise [`DEFAULT_WEIGHT`]. At most
     /// [`MAX_WEIGHTS`].
     pub weights: Vec<NodeWeight>,
@@ -97,6 +106,15 @@ pub struct BalancePolicy {
     pub prefer: Option<LocalityPreference>,
     /// Balancers log every request, connection or UDP session.
     pub access_log: bool,
+}
+
+/// Where nodes listen on one published port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortAddress {
+    pub protocol: Protocol,
+    pub port: u16,
+    /// `None` = all addresses.
+    pub address: Option<IpAddr>,
 }
 
 /// The protocol of one container port. `None` = as in the service's policy.
@@ -238,6 +256,9 @@ pub struct BalanceTimeouts {
     pub request: Duration,
     /// Time without data on a connection.
     pub idle: Duration,
+    /// A user has chosen `idle`, although it equals the default.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub explicit_idle: bool,
     /// Time for requests in flight to finish when an instance should stop.
     pub drain: Duration,
     /// A user has chosen `drain`, although it equals the default.
@@ -248,6 +269,31 @@ pub struct BalanceTimeouts {
 }
 
 impl BalancePolicy {
+    /// The only address at which nodes listen on a published port; `None` = all addresses.
+    #[must_use]
+    pub fn address_of(&self, protocol: Protocol, port: u16) -> Option<IpAddr> {
+        if !self.loopback_ports.contains(&port) {
+            return None;
+        }
+        let exception = self.port_addresses.iter().find(|one| (one.protocol, one.port) == (protocol, port));
+        exception.map_or(Some(Ipv4Addr::LOCALHOST.into()), |one| one.address)
+    }
+
+    /// Sets the result of [`Self::address_of`]. `ports` must list all published ports.
+    pub fn set_addresses(&mut self, mut ports: Vec<PortAddress>) {
+        let limited: BTreeSet<_> =
+            ports.iter().filter(|one| one.address.is_some()).map(|one| one.port).collect();
+        ports.retain(|one| limited.contains(&one.port) && one.address != Some(Ipv4Addr::LOCALHOST.into()));
+        self.loopback_ports = limited.into_iter().collect();
+        self.port_addresses = ports;
+    }
+
+    /// Limits the published ports to the same addresses as `other` does.
+    pub fn copy_addresses(&mut self, other: &Self) {
+        self.loopback_ports.clone_from(&other.loopback_ports);
+        self.port_addresses.clone_from(&other.port_addresses);
+    }
+
     /// The policy of one container port.
     #[must_use]
     pub fn for_port(&self, port: u16) -> Cow<'_, Self> {
@@ -279,6 +325,7 @@ impl Default for BalancePolicy {
             proxy_from: Vec::new(),
             forwarded_from: Vec::new(),
             loopback_ports: Vec::new(),
+            port_addresses: Vec::new(),
             weights: Vec::new(),
             canary_permille: None,
             check: None,
@@ -319,6 +366,17 @@ impl Default for BalanceLimits {
 }
 
 impl BalanceTimeouts {
+    /// Sets the idle timeout that a user has chosen.
+    pub fn set_idle(&mut self, idle: Duration) {
+        (self.idle, self.explicit_idle) = (idle, idle == DEFAULT_IDLE_TIMEOUT);
+    }
+
+    /// Whether no user has chosen the idle timeout.
+    #[must_use]
+    pub fn has_default_idle(&self) -> bool {
+        self.idle == DEFAULT_IDLE_TIMEOUT && !self.explicit_idle
+    }
+
     /// Sets the drain timeout that a user has chosen.
     pub fn set_drain(&mut self, drain: Duration) {
         (self.drain, self.explicit_drain) = (drain, drain == DEFAULT_DRAIN_TIMEOUT);
@@ -338,6 +396,7 @@ impl Default for BalanceTimeouts {
             connect: DEFAULT_CONNECT_TIMEOUT,
             request: DEFAULT_REQUEST_TIMEOUT,
             idle: DEFAULT_IDLE_TIMEOUT,
+            explicit_idle: false,
             drain: DEFAULT_DRAIN_TIMEOUT,
             explicit_drain: false,
             hold: None,

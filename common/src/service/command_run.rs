@@ -118,7 +118,7 @@ impl OneOff {
             sizing: None,
             ..self.job(own)
         };
-        spec.balance.loopback_ports.clone_from(&own.balance.loopback_ports);
+        spec.balance.copy_addresses(&own.balance);
         spec.job.ttl_after_finished = own.job.ttl_after_finished.or(spec.job.ttl_after_finished);
         Some(spec)
     }

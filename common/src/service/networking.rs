@@ -121,7 +121,8 @@ impl ServiceSpec {
         let mut plain = BalancePolicy::default();
         plain.timeouts.drain = self.balance.timeouts.drain;
         plain.timeouts.explicit_drain = self.balance.timeouts.explicit_drain;
-        plain.loopback_ports.clone_from(&self.balance.loopback_ports);
+        plain.timeouts.explicit_idle = self.balance.timeouts.explicit_idle;
+        plain.copy_addresses(&self.balance);
         if self.balance == plain {
             self.autoscale.is_some().then_some("autoscaling")
         } else {

@@ -118,12 +118,14 @@ impl ServiceSpec {
     #[must_use]
     pub fn has_explicit_defaults(&self) -> bool {
         self.balance.timeouts.explicit_drain
+            || self.balance.timeouts.explicit_idle
             || self.rollback.iter().chain([&self.update]).any(UpdatePolicy::has_monitor_mark)
     }
 
     /// Returns those values to the default, as these masters would.
     pub fn clear_explicit_defaults(&mut self) {
         self.balance.timeouts.explicit_drain = false;
+        self.balance.timeouts.explicit_idle = false;
         for policy in self.rollback.iter_mut().chain([&mut self.update]) {
             *policy = policy.with_recorded_monitor(policy.monitoring_period(), false);
         }

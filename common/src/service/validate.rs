@@ -166,7 +166,8 @@ fn check_balance(policy: &BalancePolicy, found: &mut Violations) {
         found.add("spec.balance.ports", format!("port {} is invalid or listed twice", own.port));
     }
     check_shares(policy, found);
-    let Timeouts { connect, request, idle, drain: _, explicit_drain: _, hold: _ } = policy.timeouts;
+    let Timeouts { connect, request, idle, explicit_idle: _, drain: _, explicit_drain: _, hold: _ } =
+        policy.timeouts;
     for (name, timeout) in [("connect", connect), ("request", request), ("idle", idle)] {
         if timeout.is_zero() {
             found.add(

@@ -87,14 +87,19 @@ pub fn read(
         None if build.is_some() => container.image = build::default_image(around.stack, key),
         None => report.error(field.at, &field.path, "image is required"),
     }
-    let ports::ServicePorts { ports, loopback: loopback_ports, private: private_ports } =
-        ports::read(section.get("ports").as_ref(), section.get("expose").as_ref(), &mut origins, report);
+    let is_project = around.files.variables.is_project;
+    let ports::ServicePorts { ports, loopback: loopback_ports, private: private_ports } = ports::read(
+        section.get("ports").as_ref(),
+        section.get("expose").as_ref(),
+        is_project,
+        &mut origins,
+        report,
+    );
     let mut spec = ServiceSpec {
         labels: std::iter::once((STACK_LABEL.to_owned(), around.stack.to_owned())).collect(),
         ports,
         ..ServiceSpec::new(service_name(around.stack, key), container)
     };
-    let is_project = around.files.variables.is_project;
     if is_project {
         spec.restart.condition = RestartCondition::OnFailure;
     } else {
@@ -124,7 +129,7 @@ pub fn read(
             routes::read(&routes, &mut spec, around.configs, &mut origins, report);
         }
     }
-    spec.balance.loopback_ports = ports::without_kept_open(&loopback_ports, &spec);
+    ports::limit_to_loopback(&loopback_ports, &mut spec);
     if report.errors() == errors_before {
         report_violations(&spec, &origins, report);
     }

@@ -48,6 +48,10 @@ impl Balancer {
 fn warning(port: u16, error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::AddrInUse {
         format!("{PORT_IN_USE} {port}; find it with: ss -lnptu 'sport = :{port}'")
+    } else if error.kind() == io::ErrorKind::AddrNotAvailable {
+        format!(
+            "this node does not listen on published port {port}, because it does not have the port's address"
+        )
     } else {
         format!("this node cannot listen on published port {port}: {error}")
     }

@@ -83,7 +83,7 @@ impl OneOffArgs {
         let mut job = ServiceSpec { sizing: None, ..OneOff::default().job(service) };
         if self.overrides.publishes() {
             job.ports.clone_from(&service.ports);
-            job.balance.loopback_ports.clone_from(&service.balance.loopback_ports);
+            job.balance.copy_addresses(&service.balance);
         }
         // A dependency that only has to start may be failing until this command has run.
         let awaited = service

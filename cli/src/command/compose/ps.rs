@@ -2,6 +2,8 @@
 //!
 //! Invariant: an instance whose node does not report is `unknown`, never `running`.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use serde_json::{Value, json};
 use skein_common::{
     instance::InstanceCause,
@@ -137,7 +139,7 @@ fn health(one: &Instance) -> &'static str {
 
 /// A port that clients can reach on a node.
 pub struct PublishedPort {
-    pub address: &'static str,
+    pub address: IpAddr,
     pub published: u16,
     pub target: u16,
     pub protocol: String,
@@ -149,7 +151,8 @@ pub fn published_ports(spec: &ServiceSpec) -> Vec<PublishedPort> {
             PortPublishing::Ingress { port } => port?,
             PortPublishing::Host { port } => port,
         };
-        let address = if spec.balance.loopback_ports.contains(&published) { "127.0.0.1" } else { "0.0.0.0" };
+        let address =
+            spec.balance.address_of(one.protocol, published).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         Some(PublishedPort {
             address,
             published,

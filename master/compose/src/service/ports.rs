@@ -1,7 +1,7 @@
 //! Reads `ports`: `[published:]target[/protocol]` with ranges, or the long form.
 //!
-//! Invariant: a port on a loopback address is closed to other machines. Any other bind address causes a warning;
-//! see `stack/deployed.rs` for when it is an error.
+//! Invariant: a port on a loopback address is closed to other machines. See `stack/deployed.rs` for the private address
+//! of a project's port. Any other bind address causes a warning.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -9,7 +9,7 @@ use std::{
     ops::RangeInclusive,
 };
 
-use skein_common::service::{PortPublishing, PortSpec, Protocol, ServiceSpec};
+use skein_common::service::{PortAddress, PortPublishing, PortSpec, Protocol, ServiceSpec};
 
 use crate::{
     diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins},
@@ -31,9 +31,9 @@ const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protoc
 pub struct ServicePorts {
     pub ports: Vec<PortSpec>,
     /// The published ports that are on a loopback address.
-    pub loopback: BTreeSet<u16>,
-    /// The ports that are on the address of a private network.
-    pub private: Vec<PortSpec>,
+    pub loopback: BTreeSet<(Protocol, u16)>,
+    /// The ports of a project that are on the address of a private network.
+    pub private: Vec<(PortSpec, IpAddr)>,
 }
 
 /// Reads `expose` and `ports`. `expose` lists ports that are reachable only by the name of the service; a port that is
@@ -41,6 +41,7 @@ pub struct ServicePorts {
 pub fn read(
     ports: Option<&Field<'_>>,
     expose: Option<&Field<'_>>,
+    is_project: bool,
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
 ) -> ServicePorts {
@@ -51,11 +52,12 @@ pub fn read(
     for item in ports.and_then(|field| field.items(report)).unwrap_or_default() {
         let Some(AddressedPorts { address, mut ports }) = item_ports(&item, report) else { continue };
         let is_loopback = address.is_some_and(|address| address.is_loopback());
-        let numbers: Vec<_> = ports.iter().filter_map(published).collect();
+        let numbers: Vec<_> =
+            ports.iter().filter_map(|port| Some((port.protocol, published(port)?))).collect();
         if address == Some(Ipv4Addr::LOCALHOST.into()) {
-            at_localhost.extend(numbers);
+            at_localhost.extend(numbers.iter().copied());
         } else {
-            elsewhere.push((item.path.clone(), item.node.at, is_loopback, numbers));
+            elsewhere.push((item.path.clone(), item.node.at, is_loopback, numbers.clone()));
         }
         if is_loopback {
             // Only the balancer can listen at that address.
@@ -64,19 +66,19 @@ pub fn read(
                 .for_each(|port| port.publish = PortPublishing::Ingress { port: published(port) });
             // The same port is often listed for 127.0.0.1 and for ::1.
             ports.retain(|port| found.iter().all(|(known, ..)| known != port));
-            loopback.extend(ports.iter().filter_map(published));
+            loopback.extend(numbers);
+        } else if let Some(address) = address.filter(|address| is_project && is_private(*address)) {
+            private.extend(ports.iter().map(|port| (*port, address)));
         } else if let Some(address) = address.filter(|address| !address.is_unspecified()) {
             item.warn(report, format!("the address {address} {ADDRESS_IGNORED}"));
-            private.extend(ports.iter().copied().filter(|_| is_private(address)));
         }
         found.extend(ports.into_iter().map(|port| (port, item.path.clone(), item.node.at)));
     }
     for (path, at, is_loopback, numbers) in elsewhere {
-        let is_moved = |port: &u16| loopback.contains(port) && !(is_loopback && at_localhost.contains(port));
-        if let Some(port) = numbers.into_iter().find(is_moved) {
-            let message = format!(
-                "port {port} is open only at 127.0.0.1, which replaces any loopback address and applies to both TCP and UDP"
-            );
+        let is_moved =
+            |port: &(Protocol, u16)| loopback.contains(port) && !(is_loopback && at_localhost.contains(port));
+        if let Some((_, port)) = numbers.into_iter().find(is_moved) {
+            let message = format!("port {port} is open only at 127.0.0.1, which replaces this address");
             report.warn(at, &path, message);
         }
     }
@@ -110,9 +112,15 @@ const fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// Applies [`OPEN_PORTS_LABEL`].
-pub fn without_kept_open(loopback: &BTreeSet<u16>, spec: &ServiceSpec) -> Vec<u16> {
-    loopback.difference(&kept_open(spec)).copied().collect()
+/// Limits the `loopback` ports to 127.0.0.1, except those in [`OPEN_PORTS_LABEL`].
+pub fn limit_to_loopback(loopback: &BTreeSet<(Protocol, u16)>, spec: &mut ServiceSpec) {
+    let open = kept_open(spec);
+    let limited = |spec: &PortSpec| {
+        let (protocol, port) = (spec.protocol, published(spec)?);
+        let is_local = loopback.contains(&(protocol, port)) && !open.contains(&port);
+        Some(PortAddress { protocol, port, address: is_local.then_some(Ipv4Addr::LOCALHOST.into()) })
+    };
+    spec.balance.set_addresses(spec.ports.iter().filter_map(limited).collect());
 }
 
 pub fn kept_open(spec: &ServiceSpec) -> BTreeSet<u16> {

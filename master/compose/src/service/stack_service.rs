@@ -1,5 +1,7 @@
 //! A parsed service: its spec, and the information in the files that is not part of the spec.
 
+use std::net::IpAddr;
+
 use skein_common::service::{PortSpec, ServiceSpec};
 
 use super::build::ImageBuild;
@@ -16,7 +18,7 @@ pub struct StackService {
     /// Indexes of the constraints in the spec that come from Swarm's `node.role`.
     pub roles: Vec<usize>,
     /// The ports that the file binds to the address of a private network.
-    pub private_ports: Vec<PortSpec>,
+    pub private_ports: Vec<(PortSpec, IpAddr)>,
     pub origins: FieldOrigins,
 }
 

@@ -1,10 +1,10 @@
 //! Adapts a stack to the objects that the cluster already has. The CLI and the console both deploy through this.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use skein_common::{
     config::{ConfigMount, ConfigSpec},
-    service::{PortSpec, PullPolicy, ServiceSpec},
+    service::{BalancePolicy, PortAddress, PortPublishing, PortSpec, PullPolicy, ServiceSpec},
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
@@ -103,50 +103,57 @@ impl Stack {
         }
     }
 
-    /// Checks that a project opens no port that Docker Compose would keep from the outside. A port that is already open
-    /// stays open, because clients may rely on it, and gets a warning.
-    ///
-    /// # Errors
-    /// One for each new port of that kind.
-    pub fn check_private_ports(&self, deployed: &DeployedSpecs) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
-        let public = |spec: &ServiceSpec, port: &PortSpec| {
-            let number =
-                ports::published(port).filter(|number| !spec.balance.loopback_ports.contains(number))?;
-            Some((number, port.protocol))
-        };
+    /// Limits a project's ports that Docker Compose would keep private: to their private address, or to loopback
+    /// if the service is only in internal networks. A port that is already open stays open, because clients may rely on
+    /// it. Returns warnings.
+    pub fn limit_private_ports(&mut self, deployed: &DeployedSpecs) -> Vec<Diagnostic> {
         let open: BTreeSet<_> = deployed
             .values()
-            .flat_map(|spec| spec.ports.iter().filter_map(|port| public(spec, port)))
+            .flat_map(|spec| spec.ports.iter().filter_map(|port| address_in(&spec.balance, port)))
+            .filter(|one| one.address.is_none())
+            .map(|one| (one.protocol, one.port))
             .collect();
-        let (mut warnings, mut errors) = (Vec::new(), Vec::new());
-        for service in self.services.iter().filter(|_| self.is_project) {
-            for (position, port) in service.spec.ports.iter().enumerate() {
-                let Some((number, protocol)) = public(&service.spec, port) else { continue };
-                let (reason, remedy) = if service.private_ports.contains(port) {
-                    ("the file limits it to a private address", "remove the address")
-                } else if service.spec.networking.is_internal() {
-                    ("the service is only in internal networks", "add a network that is not internal")
-                } else {
-                    continue;
-                };
-                let found = |verb: &str, outlook: &str| {
-                    let message = format!(
-                        "port {number} {verb} open on all addresses of every node, although {reason}{outlook}: \
-                         publish it at 127.0.0.1, or remove it. To have it open, {remedy}"
-                    );
-                    self.diagnostic_for_field(service, &format!("spec.ports[{position}]"), message)
-                };
-                if open.contains(&(number, protocol)) {
-                    let warning = found("is", ", and will be rejected after skein compose down");
-                    warnings.push(Diagnostic { severity: Severity::Warning, ..warning });
-                } else {
-                    errors.push(found("would be", ""));
+        let (is_project, mut found) = (self.is_project, Vec::new());
+        for (index, service) in self.services.iter_mut().enumerate().filter(|_| is_project) {
+            let (is_internal, mut addresses) = (service.spec.networking.is_internal(), Vec::new());
+            for (position, port) in service.spec.ports.iter_mut().enumerate() {
+                let Some(mut own) = address_in(&service.spec.balance, port) else { continue };
+                let (number, private) = (own.port, service.private_ports.iter().find(|one| one.0 == *port));
+                let limit = private.map(|one| one.1).or(is_internal.then_some(Ipv4Addr::LOCALHOST.into()));
+                match limit.filter(|_| own.address.is_none()) {
+                    Some(limit) if open.contains(&(own.protocol, number)) => {
+                        let message = format!(
+                            "port {number} stays open on all addresses of every node, as it was deployed: to limit it \
+                             to {limit}, deploy once without it"
+                        );
+                        found.push((index, position, message));
+                    }
+                    Some(limit) => {
+                        own.address = Some(limit);
+                        // Only the balancer can listen at one address.
+                        port.publish = PortPublishing::Ingress { port: Some(number) };
+                        if private.is_none() {
+                            let message = format!(
+                                "port {number} is open only at {limit}, because the service is only in internal \
+                                 networks: to open it, add a network that is not internal"
+                            );
+                            found.push((index, position, message));
+                        }
+                    }
+                    None => {}
                 }
+                addresses.push(own);
             }
+            service.spec.balance.set_addresses(addresses);
         }
-        errors.dedup_by(|one, other| one.path == other.path);
+        let warning = |(index, position, message): (usize, usize, String)| {
+            let field = format!("spec.ports[{position}]");
+            let error = self.diagnostic_for_field(self.services.get(index)?, &field, message);
+            Some(Diagnostic { severity: Severity::Warning, ..error })
+        };
+        let mut warnings: Vec<_> = found.into_iter().filter_map(warning).collect();
         warnings.dedup_by(|one, other| one.path == other.path);
-        if errors.is_empty() { Ok(warnings) } else { Err(errors) }
+        warnings
     }
 
     /// Leaves open the loopback ports that a release before 0.4 has opened to other machines, because clients may rely on
@@ -164,6 +171,7 @@ impl Stack {
                 .filter(|port| spec.balance.loopback_ports.contains(port))
                 .collect();
             spec.balance.loopback_ports.retain(|port| !open.contains(port));
+            spec.balance.port_addresses.retain(|one| !open.contains(&one.port));
             let list = open.iter().map(u16::to_string).collect::<Vec<_>>().join(",");
             if !list.is_empty() {
                 spec.labels.insert(ports::OPEN_PORTS_LABEL.to_owned(), list.clone());
@@ -180,4 +188,10 @@ impl Stack {
         };
         kept.into_iter().filter_map(warning).collect()
     }
+}
+
+/// `None` = the port is not published.
+fn address_in(policy: &BalancePolicy, spec: &PortSpec) -> Option<PortAddress> {
+    let (protocol, port) = (spec.protocol, ports::published(spec)?);
+    Some(PortAddress { protocol, port, address: policy.address_of(protocol, port) })
 }

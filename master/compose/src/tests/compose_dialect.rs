@@ -248,28 +248,45 @@ fn a_loopback_port_stays_open_only_if_an_earlier_release_opened_it() {
 }
 
 #[test]
-fn a_project_cannot_open_a_port_that_docker_keeps_private() {
-    for (port, network, is_rejected) in [
-        ("172.17.0.1:1:1", "default", true),
-        ("100.100.0.1:1:1", "default", true),
-        ("1:1", "back", true),
-        ("127.0.0.1:1:1", "back", false),
-        ("203.0.113.1:1:1", "default", false),
+fn a_project_opens_no_new_port_that_docker_keeps_private() {
+    use skein_common::service::Protocol::Tcp;
+    for (ports, network, limit, stays_open) in [
+        ("'172.17.0.1:1:1'", "default", Some("172.17.0.1"), true),
+        (
+            "{ host_ip: 100.100.0.1, published: 1, target: 1, mode: host }",
+            "default",
+            Some("100.100.0.1"),
+            true,
+        ),
+        ("'1:1'", "back", Some("127.0.0.1"), true),
+        ("'127.0.0.1:1:1'", "back", Some("127.0.0.1"), false),
+        ("'203.0.113.1:1:1'", "default", None, false),
+        ("'1:1', '127.0.0.1:1:1/udp'", "default", None, false),
+        ("'1:1', '10.0.0.1:1:1/udp'", "default", None, true),
     ] {
-        let stack = project(&format!(
+        let read = project(&format!(
             "networks: {{ back: {{ internal: true }} }}
-services: {{ db: {{ <<: *a, ports: ['{port}'], networks: [{network}] }} }}"
+services: {{ db: {{ <<: *a, ports: [{ports}], networks: [{network}] }} }}"
         ));
-        assert_eq!(stack.check_private_ports(&DeployedSpecs::new()).is_err(), is_rejected, "{port}");
-        let deployed = DeployedSpecs::from([("shop_db".to_owned(), spec(&stack, "db").clone())]);
-        assert_eq!(stack.check_private_ports(&deployed).unwrap().len(), usize::from(is_rejected));
+        let deploy = |before: Option<&Stack>| {
+            let deployed = before.map(|before| ("shop_db".to_owned(), spec(before, "db").clone()));
+            let mut stack = read.clone();
+            let warnings = stack.limit_private_ports(&deployed.into_iter().collect());
+            (stack, lines(&warnings).contains("stays open"))
+        };
+        let (new, _) = deploy(None);
+        let address = spec(&new, "db").balance.address_of(Tcp, 1);
+        assert_eq!(address, limit.map(|limit| limit.parse::<std::net::IpAddr>().unwrap()), "{ports}");
+        assert_eq!(spec(&deploy(Some(&new)).0, "db"), spec(&new, "db"), "{ports}");
+        let (kept, warns) = deploy(Some(&read));
+        assert_eq!((spec(&kept, "db"), warns), (spec(&read, "db"), stays_open), "{ports}");
     }
 }
 
 #[test]
 fn a_port_that_is_moved_to_localhost_is_reported() {
     for (ports, warns) in [
-        ("'1:1', '127.0.0.1:1:1/udp'", true),
+        ("'1:1', '127.0.0.1:1:1/udp'", false),
         ("'127.0.0.2:1:1'", true),
         ("'[::1]:1:1', '127.0.0.1:1:1', '2:2'", false),
     ] {

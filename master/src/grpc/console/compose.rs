@@ -91,7 +91,7 @@ fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Ve
     stack.warnings.extend(stack.check_docker_socket(state.nodes().count())?);
     let deployed =
         state.services_of_stack(&stack.name).map(|one| (one.spec.name.clone(), (*one.spec).clone()));
-    let warnings = stack.check_private_ports(&deployed.collect())?;
+    let warnings = stack.limit_private_ports(&deployed.collect());
     stack.warnings.extend(warnings);
     if request.stack.is_empty() && root.ends_with(&stack.name) {
         return Err(file_error(first, "the stack has no name: enter one, or add name: to the file"));

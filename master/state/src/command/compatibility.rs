@@ -56,7 +56,7 @@ impl Command {
             adopt.iter_mut().for_each(|instance| strip(&mut instance.observed));
         }
         if level < FeatureLevel::FIFTH {
-            clear_explicit_defaults(&mut self.kind);
+            strip_fifth_level_of_specs(&mut self.kind);
         }
         if level < FeatureLevel::FOURTH
             && let CommandKind::Autoscale { decisions } = &mut self.kind
@@ -96,8 +96,8 @@ impl Command {
     }
 }
 
-/// Rollouts below the fifth level monitor every batch in any case.
-fn clear_explicit_defaults(kind: &mut CommandKind) {
+/// Rollouts below the fifth level monitor every batch in any case. A port without its address is on loopback.
+fn strip_fifth_level_of_specs(kind: &mut CommandKind) {
     let specs = match kind {
         CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } => {
             std::slice::from_mut(spec)
@@ -107,6 +107,9 @@ fn clear_explicit_defaults(kind: &mut CommandKind) {
     };
     for spec in specs.iter_mut().filter(|spec| spec.has_explicit_defaults()) {
         Arc::make_mut(spec).clear_explicit_defaults();
+    }
+    for spec in specs.iter_mut().filter(|spec| !spec.balance.port_addresses.is_empty()) {
+        Arc::make_mut(spec).balance.port_addresses.clear();
     }
 }
 
@@ -330,7 +333,7 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
-    if container.has_tmpfs_flags() || spec.has_explicit_defaults() {
+    if container.has_tmpfs_flags() || spec.has_explicit_defaults() || !spec.balance.port_addresses.is_empty() {
         return FeatureLevel::FIFTH;
     }
     if data.is_some() || sizing.is_some() || spec.has_project_settings() {
@@ -414,6 +417,14 @@ mod tests {
         let explicit = creates(|spec| {
             spec.update.set_monitor(skein_common::service::DEFAULT_MONITOR);
             spec.balance.timeouts.set_drain(spec.balance.timeouts.drain);
+            spec.balance.timeouts.set_idle(spec.balance.timeouts.idle);
+            let protocol = skein_common::service::Protocol::Tcp;
+            let address = Some([10, 0, 0, 1].into());
+            spec.balance.port_addresses.push(skein_common::service::PortAddress {
+                protocol,
+                port: 1,
+                address,
+            });
         });
         let command = Command::by(Actor::User, explicit);
         assert_eq!(required_level(&command), FeatureLevel::FIFTH);

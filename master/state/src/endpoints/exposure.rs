@@ -3,12 +3,15 @@
 //! Invariant: an access rule or a loopback address that a change removes applies until the instances that were deployed
 //! with it are gone. A rule that is only changed takes effect immediately, so that access can be revoked.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use skein_common::{
     ServiceId,
     endpoint::BalancedPort,
-    service::{BalancePolicy, Route, RouteAuth, RouteRules, ServiceSpec},
+    service::{BalancePolicy, PortAddress, Route, RouteAuth, RouteRules, ServiceSpec},
 };
 
 use crate::{
@@ -16,8 +19,8 @@ use crate::{
     state::{ClusterState, Service},
 };
 
-/// No client has this address.
-const NOBODY: &str = "0.0.0.0/32";
+/// An allow list with only this range denies every client. An empty list would admit all.
+const RANGE_WITHOUT_CLIENTS: &str = "0.0.0.0/32";
 
 impl ClusterState {
     /// The specs of the earlier generations that still run, latest first.
@@ -34,26 +37,42 @@ impl ClusterState {
             .collect()
     }
 
-    /// The service's policy, with the ports that an `earlier` version or their next owner has on loopback.
+    /// The service's policy, with the addresses to which an `earlier` version or the next owner limits a port.
     pub(super) fn policy_of(
         &self,
         service: &Service,
         earlier: &[&ServiceSpec],
         ports: &[BalancedPort],
     ) -> BalancePolicy {
-        let mut policy = service.spec.balance.clone();
-        for port in ports {
-            let Some(number) = port.published else { continue };
-            let handover = self.handovers.get(&Frontend::Port(port.protocol, number));
+        let limited = |port: &BalancedPort| {
+            let (protocol, port) = (port.protocol, port.published?);
+            let handover = self.handovers.get(&Frontend::Port(protocol, port));
             let next = handover.and_then(|handover| self.service(handover.to)).map(|next| &*next.spec);
-            let mut specs = earlier.iter().copied().chain(next);
-            if specs.any(|spec| spec.balance.loopback_ports.contains(&number))
-                && !policy.loopback_ports.contains(&number)
-            {
-                policy.loopback_ports.push(number);
-            }
+            let specs = std::iter::once(&*service.spec).chain(earlier.iter().copied()).chain(next);
+            let addresses = specs.filter_map(|spec| spec.balance.address_of(protocol, port));
+            let address = addresses.map(|one| self.allowed_address(one)).min_by_key(|one| !one.is_loopback());
+            Some(PortAddress { protocol, port, address })
+        };
+        let ports: Vec<_> = ports.iter().filter_map(limited).collect();
+        let mut policy = service.spec.balance.clone();
+        if ports.iter().any(|one| one.address != policy.address_of(one.protocol, one.port)) {
+            policy.set_addresses(ports);
         }
         policy
+    }
+
+    /// Replaces an address at which a port would receive the traffic of other services or of the node's own daemons.
+    fn allowed_address(&self, address: IpAddr) -> IpAddr {
+        let config = &self.settings.config.networking;
+        let is_reserved = match address.to_canonical() {
+            IpAddr::V4(address) => {
+                address.is_loopback()
+                    || config.service_addresses().contains(address)
+                    || config.instance_addresses().iter().any(|range| range.contains(address))
+            }
+            IpAddr::V6(address) => address.is_loopback(),
+        };
+        if is_reserved || address.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { address }
     }
 
     /// The new owner's route as the old service serves it: with its own rules, and the restrictions of both.
@@ -109,7 +128,9 @@ impl ClusterState {
         }
         match &old.auth {
             // The balancer cannot authenticate what it does not decrypt.
-            Some(_) if rules.tls_passthrough => rules.allow_from = NOBODY.parse().into_iter().collect(),
+            Some(_) if rules.tls_passthrough => {
+                rules.allow_from = RANGE_WITHOUT_CLIENTS.parse().into_iter().collect()
+            }
             Some(auth) if rules.auth.is_none() => rules.auth = Some(self.with_current_users(auth.clone())),
             _ => {}
         }
@@ -125,7 +146,7 @@ impl ClusterState {
         auth
     }
 
-    /// The services whose endpoints may depend on the latest version of a list of users.
+    /// The services whose endpoints may depend on the latest version of a list of users. This reads all specs.
     pub(super) fn with_user_lists(&self) -> impl Iterator<Item = ServiceId> {
         let has_list = |spec: &ServiceSpec| spec.routes.iter().any(|route| route.rules.users().is_some());
         self.specs.iter().filter(move |(_, spec)| has_list(spec)).map(|((service, _), _)| *service)

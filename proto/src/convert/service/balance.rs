@@ -6,8 +6,8 @@ use skein_common::{
     network::cidr::Cidr,
     service::{
         ActiveCheck, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts, BalancingAlgorithm,
-        DEFAULT_ZONE_LABEL, EjectionPolicy, HashBy, LocalityPreference, MAX_HOLD, NodeWeight, PortProtocol,
-        UpstreamProtocol,
+        DEFAULT_ZONE_LABEL, EjectionPolicy, HashBy, LocalityPreference, MAX_HOLD, NodeWeight, PortAddress,
+        PortProtocol, Protocol, UpstreamProtocol,
     },
 };
 
@@ -32,6 +32,7 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
         request: duration("request_timeout", wire.request_timeout, defaults.timeouts.request),
         idle: duration("idle_timeout", wire.idle_timeout, defaults.timeouts.idle),
         drain: duration("drain_timeout", wire.drain_timeout, defaults.timeouts.drain),
+        explicit_idle: false,
         explicit_drain: false,
         hold: wire.hold_timeout.map(|hold| duration("hold_timeout", Some(hold), MAX_HOLD)),
     };
@@ -39,6 +40,9 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
     let is_filled_in = wire.connect_timeout.and(wire.request_timeout).and(wire.idle_timeout).is_some();
     if wire.drain_timeout.is_some() && (wire.explicit_drain || !is_filled_in) {
         timeouts.set_drain(timeouts.drain);
+    }
+    if wire.idle_timeout.is_some() && (wire.explicit_idle || !is_filled_in) {
+        timeouts.set_idle(timeouts.idle);
     }
     let affinity = wire.affinity.map(|time| duration("affinity", Some(time), Duration::ZERO));
     let check = wire.check.map(|wire| check(&mut duration, wire));
@@ -65,6 +69,7 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
             .iter()
             .map(|port| door.port("spec.balance.loopback_ports", *port))
             .collect(),
+        port_addresses: wire.port_addresses.iter().map(|wire| port_address(door, wire)).collect(),
         weights: wire.weights.into_iter().map(Into::into).collect(),
         // A value that is too large is rejected when the spec is validated.
         canary_permille: wire.canary_permille.map(|permille| u16::try_from(permille).unwrap_or(u16::MAX)),
@@ -72,6 +77,25 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
         affinity,
         prefer: prefer(door, wire.prefer, wire.zone_label),
         access_log: wire.access_log,
+    }
+}
+
+fn port_address(door: &mut FieldReader<'_>, wire: &v1::PortAddress) -> PortAddress {
+    let (field, address) = ("spec.balance.port_addresses", wire.address.parse().ok());
+    if address.is_none() && !wire.address.is_empty() {
+        door.found.add(field, format!("{:?} is not an IP address", wire.address));
+    }
+    let protocol = if wire.udp { Protocol::Udp } else { Protocol::Tcp };
+    PortAddress { protocol, port: door.port(field, wire.port), address }
+}
+
+impl From<PortAddress> for v1::PortAddress {
+    fn from(own: PortAddress) -> Self {
+        Self {
+            port: own.port.into(),
+            udp: own.protocol == Protocol::Udp,
+            address: own.address.as_ref().map(ToString::to_string).unwrap_or_default(),
+        }
     }
 }
 
@@ -194,6 +218,7 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
             request_timeout: Some(duration_to_wire(policy.timeouts.request)),
             idle_timeout: Some(duration_to_wire(policy.timeouts.idle)),
             drain_timeout: Some(duration_to_wire(policy.timeouts.drain)),
+            explicit_idle: policy.timeouts.explicit_idle,
             explicit_drain: policy.timeouts.explicit_drain,
             hold_timeout: policy.timeouts.hold.map(duration_to_wire),
             weights: policy.weights.iter().map(Into::into).collect(),
@@ -206,6 +231,7 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
             proxy_from: policy.proxy_from.iter().map(Cidr::to_string).collect(),
             forwarded_from: policy.forwarded_from.iter().map(Cidr::to_string).collect(),
             loopback_ports: policy.loopback_ports.iter().copied().map(Into::into).collect(),
+            port_addresses: policy.port_addresses.iter().copied().map(Into::into).collect(),
             max_connections: Some(policy.limits.connections),
             max_body_bytes: policy.limits.body_bytes,
         }

@@ -55,7 +55,9 @@ pub fn read(field: &Field<'_>, path: &mut ServicePath, report: &mut DiagnosticRe
     if let Some(timeouts) = section.get("timeouts").and_then(|field| field.section(keys::TIMEOUTS, report)) {
         duration(&timeouts, "connect", &mut policy.timeouts.connect, report);
         duration(&timeouts, "request", &mut policy.timeouts.request, report);
-        duration(&timeouts, "idle", &mut policy.timeouts.idle, report);
+        if let Some(idle) = timeouts.get("idle").and_then(|field| field.duration(report)) {
+            policy.timeouts.set_idle(idle);
+        }
         if let Some(drain) = timeouts.get("drain").and_then(|field| field.duration(report)) {
             policy.timeouts.set_drain(drain);
         }

@@ -180,6 +180,22 @@ fn an_update_removes_restrictions_only_with_the_instances_that_had_them() {
 }
 
 #[test]
+fn a_port_cannot_listen_at_an_address_of_the_cluster() {
+    use skein_common::service::{PortAddress, Protocol::Tcp};
+    for (wanted, used) in [([192_u8, 168, 0, 1], [192_u8, 168, 0, 1]), ([10, 254, 0, 9], [127, 0, 0, 1])] {
+        let mut spec = front("web", "v1", 80);
+        spec.balance.set_addresses(vec![PortAddress {
+            protocol: Tcp,
+            port: 8080,
+            address: Some(wanted.into()),
+        }]);
+        let test = Test::deployed(stack([spec]));
+        let endpoints = test.cluster.state.endpoints_of(test.service("web").id).unwrap();
+        assert_eq!(endpoints.policy.address_of(Tcp, 8080), Some(used.into()));
+    }
+}
+
+#[test]
 fn a_new_port_that_another_process_holds_fails_the_deployment() {
     let without_route = ServiceSpec { routes: Vec::new(), ..front("web", "v1", 80) };
     for (before, held_for, outcome) in [
