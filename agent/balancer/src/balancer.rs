@@ -64,6 +64,7 @@ use super::{
 use crate::{
     host::{
         firewall_table::FirewallTable,
+        port_holders::PortHolders,
         socket_store::{ListeningPart, SocketStore},
     },
     service_port::client_filter::ClientFilter,
@@ -177,6 +178,7 @@ pub struct Balancer {
     threads: Option<ListenerThreads>,
     admission: watch::Receiver<Admission>,
     sockets: SocketStore,
+    holders: PortHolders,
     served: BTreeMap<PortKey, ServedPort>,
     /// Like `served`, for UDP.
     datagrams: BTreeMap<PortKey, ServedPort>,
@@ -235,8 +237,8 @@ impl ServedPort {
         port: &BalancedPort,
     ) -> Option<SocketAddr> {
         let published = port.published?;
-        let is_local = service.policy.loopback_ports.contains(&published) && !ingress.is_loopback();
-        let address = SocketAddr::new(if is_local { Ipv4Addr::LOCALHOST.into() } else { ingress }, published);
+        let limited = service.policy.address_of(port.protocol, published);
+        let address = SocketAddr::new(listen_address(ingress, limited), published);
         if self.address.replace(address) != Some(address) {
             self.listening = None;
         }
@@ -297,6 +299,7 @@ impl Balancer {
             threads: None,
             admission: handle.admission.subscribe(),
             sockets: SocketStore::default(),
+            holders: PortHolders::default(),
             served: BTreeMap::new(),
             datagrams: BTreeMap::new(),
             shared_ports: SharedPortTable::new(CertificateCache::new(None)),
@@ -530,6 +533,8 @@ impl Balancer {
             }
             self.shared.insert(port, listened);
         }
+        // Routes come last in a pass.
+        self.holders.end_pass();
         let served = self
             .shared_ports
             .served(services, |port| self.shared.get(&port)?.as_ref().err().map(ToString::to_string));
@@ -583,6 +588,7 @@ impl Balancer {
     }
 
     async fn listen(&mut self, address: SocketAddr, owner: &PortOwner) -> io::Result<OpenPort> {
+        self.holders.check(Protocol::Tcp, address).await?;
         self.threads()?.listen(address, owner).await
     }
 
@@ -631,6 +637,15 @@ impl Balancer {
                 !place.zone.is_empty() && self.told.table.label(label) == Some(place.zone.as_str())
             }
         }
+    }
+}
+
+/// A service cannot open a port at an address that the agent's `ingress` address excludes, except on loopback.
+fn listen_address(ingress: IpAddr, limited: Option<IpAddr>) -> IpAddr {
+    match limited {
+        Some(address) if ingress.is_unspecified() && (ingress.is_ipv6() || address.is_ipv4()) => address,
+        Some(address) if address != ingress && !ingress.is_loopback() => Ipv4Addr::LOCALHOST.into(),
+        _ => ingress,
     }
 }
 

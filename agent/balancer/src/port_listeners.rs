@@ -43,6 +43,7 @@ use super::{
 use crate::{
     host::{
         file_descriptors::{DescriptorPermit, FileDescriptors, OF_A_CLIENT},
+        port_holders,
         socket_store::{ListeningPart, SocketKey, SocketStore},
     },
     transport::{
@@ -187,7 +188,7 @@ impl ListenerThreads {
         address: SocketAddr,
         service_port: &Arc<ServicePort>,
     ) -> io::Result<OpenPort> {
-        let bind = |address| udp_socket::bind(address).map(Socket::from);
+        let bind = |address| udp_socket::bind(address).map(Socket::from).inspect(port_holders::record_own);
         let (sockets, port, stop) = self.open(PortProtocol::Udp, address, bind)?;
         for (thread, socket) in self.orders.iter().cycle().zip(sockets) {
             let (port, stop) = (Arc::clone(service_port), stop.clone());
@@ -238,7 +239,7 @@ fn ended() -> io::Error {
 }
 
 /// Binds a port that other threads also listen on. This fails if another process uses the port without `SO_REUSEPORT`.
-/// It succeeds if another agent of the same user has the port, so agents on one machine need different addresses.
+/// See `port_holders` for one that has the option.
 fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.ip() == Ipv6Addr::UNSPECIFIED {
@@ -248,6 +249,7 @@ fn bind(address: SocketAddr) -> io::Result<Socket> {
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
+    port_holders::record_own(&socket);
     socket.listen(BACKLOG)?;
     Ok(socket)
 }

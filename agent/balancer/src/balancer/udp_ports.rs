@@ -44,7 +44,7 @@ impl Balancer {
         let Some(served) = self.datagrams.get_mut(&key) else { return };
         let Some(address) = served.address_to_open(self.config.ingress, service, port) else { return };
         let service_port = Arc::clone(&served.service_port);
-        let opened = match self.threads() {
+        let opened = match self.holders.check(Protocol::Udp, address).await.and_then(|()| self.threads()) {
             Ok(threads) => threads.receive(address, &service_port).await,
             Err(error) => Err(error),
         };

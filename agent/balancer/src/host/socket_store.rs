@@ -25,6 +25,8 @@ use skein_common::service::Protocol;
 use skein_os::systemd::ServiceManager;
 use socket2::{Socket, Type};
 
+use super::port_holders;
+
 /// Which part of the agent listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ListeningPart {
@@ -84,6 +86,7 @@ impl SocketStore {
     pub fn new(manager: ServiceManager, passed: Vec<(String, Socket)>) -> Self {
         let mut sockets = BTreeMap::<SocketKey, StoredSockets>::new();
         for (name, socket) in passed {
+            port_holders::record_own(&socket);
             match key(&name, &socket) {
                 Some(key) => sockets.entry(key).or_default().sockets.push(socket),
                 None => tracing::warn!(name, "ignored a socket from systemd that the agent had not stored"),

@@ -67,9 +67,10 @@ async fn requests_are_routed_by_host_and_path() {
 }
 
 #[tokio::test]
-async fn a_port_of_another_process_is_reported() {
+async fn a_port_of_another_process_is_reported_and_not_shared() {
     let (one, port) = (TestEndpoint::start(1).await, free_port().await);
     let other = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    other.set_reuse_port(true).unwrap();
     other.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()).unwrap();
     other.listen(1).unwrap();
     let (warn, warnings) = watch::channel(crate::PortWarnings::new());

@@ -25,8 +25,8 @@ use crate::{
 
 /// On how many nodes a path or an image must be missing before a deployment fails.
 const MOST_NODES_TRIED: usize = 3;
-/// An agent retries a port every 5 seconds, and withdraws its warning only then.
-const PORT_FREED_WITHIN: Duration = Duration::from_secs(12);
+/// An agent takes a port up to 15 seconds after it was freed, and withdraws its warning only then.
+const PORT_FREED_WITHIN: Duration = Duration::from_secs(22);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgressState {
