@@ -88,13 +88,9 @@ pub fn read(
         None => report.error(field.at, &field.path, "image is required"),
     }
     let is_project = around.files.variables.is_project;
-    let ports::ServicePorts { ports, loopback: loopback_ports, private: private_ports } = ports::read(
-        section.get("ports").as_ref(),
-        section.get("expose").as_ref(),
-        is_project,
-        &mut origins,
-        report,
-    );
+    let (published, exposed) = (section.get("ports"), section.get("expose"));
+    let ports::ServicePorts { ports, loopback: loopback_ports, private: private_ports } =
+        ports::read(published.as_ref(), exposed.as_ref(), is_project, &mut origins, report);
     let mut spec = ServiceSpec {
         labels: std::iter::once((STACK_LABEL.to_owned(), around.stack.to_owned())).collect(),
         ports,
