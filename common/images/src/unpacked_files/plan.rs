@@ -22,6 +22,8 @@ use crate::{
 const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", ".DS_Store"];
 /// A database applies the files with these suffixes to itself, whichever copy they come from.
 const JOURNALS: [&str; 4] = ["-wal", "-shm", "-journal", ".wal"];
+/// The extensions of databases that applications keep next to their source files.
+const DATABASES: [&str; 5] = ["db", "sqlite", "sqlite3", "duckdb", "rdb"];
 /// Reports are replicated, so they name only a few paths.
 const MAX_CONFLICTS: usize = 5;
 
@@ -98,6 +100,10 @@ fn is_content((path, entry): &(&OsString, &Entry)) -> bool {
     !entry.is_directory() && !PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name))
 }
 
+fn without_journal_suffix(path: &str) -> &str {
+    JOURNALS.iter().find_map(|suffix| path.strip_suffix(suffix)).unwrap_or(path)
+}
+
 impl<'a> Planner<'a> {
     fn state(&self, path: &OsStr) -> PathState {
         self.found.get(path).copied().filter(|_| !self.removed.contains(path)).unwrap_or(PathState::Missing)
@@ -165,9 +171,18 @@ impl<'a> Planner<'a> {
     /// Whether this is a database or its journal, and a container has written another one of these files.
     fn has_written_companion(&self, path: &OsStr) -> bool {
         let Some(path) = path.to_str() else { return false };
-        let database = JOURNALS.iter().find_map(|suffix| path.strip_suffix(suffix)).unwrap_or(path);
+        let database = without_journal_suffix(path);
         let mut files = JOURNALS.iter().chain([&""]).map(|suffix| format!("{database}{suffix}"));
         files.any(|file| file != path && matches!(self.state(file.as_ref()), PathState::Written { .. }))
+    }
+
+    /// Whether this is an ignored database of a server or its journal, and the checkout is on another computer.
+    fn is_database_of_origin(&self, path: &OsStr) -> bool {
+        let Some(database) = path.to_str().map(without_journal_suffix).map(OsStr::new) else { return false };
+        self.before.is_foreign(self.checkout)
+            && Path::new(database).extension().is_some_and(|own| DATABASES.iter().any(|one| own == *one))
+            && self.old(database).is_some_and(|old| !old.is_directory())
+            && self.group(database, false).is_some()
     }
 
     /// An ignored mount that was taken over from a node is data for every other computer, even before a write.
@@ -182,7 +197,9 @@ impl<'a> Planner<'a> {
         let conflict = match self.group(path, entry.is_directory()).filter(|one| self.is_data(one)) {
             Some(IgnoredGroup::Directory(data) | IgnoredGroup::Content(data)) => Some((true, data)),
             Some(IgnoredGroup::Files(_)) => Some((true, path.to_owned())),
-            None if self.has_written_companion(path) => Some((true, path.to_owned())),
+            None if self.has_written_companion(path) || self.is_database_of_origin(path) => {
+                Some((true, path.to_owned()))
+            }
             None => (parents(path).filter(|one| self.has_diverged && self.written.contains(one)).last())
                 .map(|directory| (false, directory.to_owned())),
         };
@@ -252,6 +269,12 @@ impl<'a> Planner<'a> {
                 .next()
                 .is_some_and(|(next, _)| Path::new(next).starts_with(path))
         };
+        // The first checkout on another computer cannot tell a deleted file from one that the server did not track.
+        let may_be_untracked = !old.is_directory()
+            && !self.wanted.contains_key(path)
+            && self.before.is_foreign(self.checkout)
+            && self.before.is_handover(self.checkout);
+        let directory = directory.or_else(|| may_be_untracked.then_some(path));
         let retains = is_expected || is_prepared || directory.is_some() || path == ROOT;
         if retains && !old.is_directory() {
             self.after.retained.insert(path.to_owned());

@@ -19,10 +19,9 @@ use crate::{packed_files::ROOT, store::if_exists};
 /// In each directory. More of a container's own files are no further evidence, and there can be millions.
 const MAX_OTHER_FILES: usize = 10_000;
 
-/// Whether any file at or below `root` passes the test. Empty files do not count, because the engine creates them as
-/// mount points.
-pub(super) fn has_file(root: &Path, mut test: impl FnMut(&Metadata) -> bool) -> io::Result<bool> {
-    has_entry(root, |_, found| found.len() > 0 && test(found))
+/// Whether any file at or below `root` has content. The engine creates empty ones as mount points.
+fn has_file(root: &Path) -> io::Result<bool> {
+    has_entry(root, |_, found| found.len() > 0)
 }
 
 /// Whether anything at or below `root` that is not a directory passes the test.
@@ -72,7 +71,7 @@ pub(super) fn survey(
                 }
             }
             PathState::Directory
-        } else if has_file(&real, |_| true)? {
+        } else if has_file(&real)? {
             PathState::WrittenDirectory
         } else {
             PathState::Directory

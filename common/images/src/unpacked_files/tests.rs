@@ -12,10 +12,7 @@ use std::{
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use super::{
-    removed_files::{KEPT_FOR, MAX_REMOVED_BYTES, expire},
-    *,
-};
+use super::{removed_files::KEPT_FOR, *};
 use crate::{MAX_PROJECT_BYTES, PackCache, WritableMount, pack_files};
 
 /// The checkout's directory `project` is mounted, and `node` is the content of its volume.
@@ -284,22 +281,17 @@ fn the_first_checkout_decides_owners_modes_and_times() {
 }
 
 #[test]
-fn removed_files_are_kept_for_a_week_unless_they_fill_the_disk() {
+fn removed_files_are_kept_for_a_week() {
     let mut test = Test::new();
     for files in ["a=1 b=2 c=3", "a=1 c=3", "a=1"] {
         test.deploy_only(files);
     }
-    let kept = |after, is_full| {
-        expire(&test.path("node"), now() + after, || is_full).unwrap();
+    let kept = |after| {
+        expire_removed_files(&test.path("node"), now() + after).unwrap();
         test.files("removed-files").into_values().collect::<String>()
     };
-    assert_eq!(kept(KEPT_FOR - Duration::from_hours(1), true), "23");
-    let oldest = test.path("removed-files").join(test.files("removed-files").keys().next().unwrap());
-    File::create(&oldest).unwrap().set_len(MAX_REMOVED_BYTES).unwrap();
-    expire(&test.path("node"), now(), || false).unwrap();
-    assert!(oldest.exists());
-    assert_eq!(kept(Duration::ZERO, true), "3");
-    assert_eq!(kept(KEPT_FOR + Duration::from_hours(1), false), "");
+    assert_eq!(kept(KEPT_FOR - Duration::from_hours(1)), "23");
+    assert_eq!(kept(KEPT_FOR + Duration::from_hours(1)), "");
 }
 
 #[test]

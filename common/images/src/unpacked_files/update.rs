@@ -16,6 +16,7 @@ use super::{
     place::{MARK_NANOS, Place, changed_concurrently, mark},
     plan::{Plan, plan},
     record::Record,
+    removed_files::{TAKEOVER, permanent_place},
     survey::survey,
     version::{Entry, EntryKind, Version, parents},
 };
@@ -108,7 +109,8 @@ impl Update<'_> {
                 // The history may no longer have a version with this content.
                 let is_unique = record.retained.contains(path) || record.is_handover(&self.version.checkout);
                 if place.found.is_some() && !new.is_directory() && is_unique {
-                    place.link_to(&self.removed.join(path))?;
+                    let permanent = record.origin.as_ref().and_then(|_| permanent_place(&self.removed, path));
+                    place.link_to(&permanent.unwrap_or_else(|| self.removed.join(path)))?;
                 }
                 let content = &self.version.contents[path];
                 place.write(&self.adapt(path, &place, old, new)?, self.store.open(content.layer)?, content)
@@ -183,8 +185,8 @@ impl Update<'_> {
             {
                 return Ok(false);
             }
-            let kept = self.removed.join(path);
-            if kept.symlink_metadata().is_ok() {
+            let places = [self.removed.join(path), all_removed.join(TAKEOVER).join(path)];
+            for kept in places.iter().filter(|kept| kept.symlink_metadata().is_ok()) {
                 let around = kept.ancestors().skip(1).take_while(|one| one.starts_with(all_removed));
                 directories.extend(around.map(Path::to_owned));
             }

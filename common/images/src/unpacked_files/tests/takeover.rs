@@ -51,3 +51,21 @@ fn files_that_only_the_servers_repository_excludes_stay() {
     test.remove(".git/info");
     assert_eq!((test.deploy_only("a=2").len(), test.on_node().as_str()), (0, "a=2 b.jpg=1"));
 }
+
+#[test]
+fn another_computer_keeps_the_servers_database_and_untracked_files() {
+    let mut test = taken_over(".gitignore", "app.db*", "a=1 app.db=production img/logo=1 img/upload=1");
+    assert_eq!(test.deploy_only("a=2 img/logo=1"), ["img/upload"]);
+    assert_eq!(test.deploy_only("a=3 app.db=developer app.db-wal=1 img/logo=1"), ["app.db", "app.db-wal"]);
+    assert_eq!(test.on_node(), "a=3 app.db=production img/logo=1 img/upload=1");
+}
+
+#[test]
+fn a_replaced_file_of_the_server_does_not_expire() {
+    let mut test = taken_over(".gitignore", "key", "a=1 key=production");
+    for files in ["a=1", "a=1 key=developer", "a=1 key=other"] {
+        test.deploy_only(files);
+    }
+    expire_removed_files(&test.path("node"), now() + KEPT_FOR * 2).unwrap();
+    assert_eq!(test.files("removed-files").into_values().collect::<String>(), "production");
+}
