@@ -1,6 +1,6 @@
 //! Decides whether a container outside the cluster can write to the storage of a service.
 
-use skein_common::service::{is_system_path, sources_overlap};
+use skein_common::service::{Mount, is_system_path, sources_overlap};
 
 /// A container outside the cluster that is running, or that the engine starts at its next boot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,10 +38,23 @@ impl ForeignContainer {
             |mount: &ForeignMount| mount.volume.is_empty() && mount.target == target.trim_end_matches('/');
         !project.is_empty() && self.project == project && self.writable.iter().any(is_original)
     }
+
+    /// Whether Docker Compose runs the same service here, on one of its `exclusive` sources or on the local path that
+    /// one was copied from.
+    #[must_use]
+    pub fn is_twin(&self, service_name: &str, exclusive: &[String], mounts: &[Mount]) -> bool {
+        let mut copies =
+            mounts.iter().filter(|mount| mount.options.files.is_some() && exclusive.contains(&mount.source));
+        service_name == format!("{}_{}", self.project, self.service)
+            && (exclusive.iter().any(|source| self.writes_to(source))
+                || copies.any(|mount| self.writes_to_project_path(&self.project, &mount.target)))
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use skein_common::service::{MountKind, MountOptions};
+
     use super::*;
 
     fn writer(volume: &str, path: &str) -> ForeignContainer {
@@ -71,5 +84,21 @@ mod tests {
         let found = [("shop", "/db/"), ("blog", "/db"), ("shop", "/files")]
             .map(|(project, target)| writer("", "/srv/shop/data").writes_to_project_path(project, target));
         assert_eq!(found, [true, false, false]);
+    }
+
+    #[test]
+    fn the_original_of_a_project_directory_is_a_twin() {
+        let original = ForeignContainer { service: "db".to_owned(), ..writer("", "/srv/shop/data") };
+        let exclusive = ["shop_project.data".to_owned()];
+        let mounts = [Mount {
+            kind: MountKind::Volume,
+            source: exclusive[0].clone(),
+            target: "/db".to_owned(),
+            read_only: false,
+            options: MountOptions { files: Some(String::new()), ..MountOptions::default() },
+        }];
+        assert!(original.is_twin("shop_db", &exclusive, &mounts));
+        assert!(!original.is_twin("shop_web", &exclusive, &mounts));
+        assert!(!original.is_twin("shop_db", &[], &mounts));
     }
 }

@@ -171,8 +171,11 @@ impl Executor {
             .await?
             .into_iter()
             .find(|one| {
-                assignment.service_name == format!("{}_{}", one.project, one.service)
-                    && assignment.exclusive_sources.iter().any(|source| one.writes_to(source))
+                one.is_twin(
+                    &assignment.service_name,
+                    &assignment.exclusive_sources,
+                    &assignment.container.mounts,
+                )
             });
         let Some(twin) = twin else { return Ok(()) };
         Err(RuntimeError::MissingFile(format!(
