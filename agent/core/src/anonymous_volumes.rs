@@ -39,15 +39,51 @@ pub struct InitialCopy {
     pub ended: Option<Timestamp>,
 }
 
+/// The times of a file or a directory in a volume.
+#[derive(Debug, Clone, Copy)]
+pub struct FileTimes {
+    /// `None` = the file system does not record it.
+    pub created: Option<Timestamp>,
+    pub modified: Timestamp,
+    pub inode_changed: Timestamp,
+}
+
 impl InitialCopy {
-    /// Whether a container wrote a file. The image's files keep their older modification time when the engine copies
-    /// them. So do files that a container unpacks, but their inodes change later.
-    #[must_use]
-    pub fn precedes(self, modified: Timestamp, inode_changed: Timestamp) -> bool {
+    fn end(self) -> Timestamp {
         let assumed = self.began + FILLED_WITHIN;
         // An earlier end belongs to a deleted volume of the same name.
-        let ended =
-            self.ended.filter(|ended| *ended >= self.began).map_or(assumed, |ended| ended.min(assumed));
-        modified >= self.began || inode_changed > ended
+        self.ended.filter(|ended| *ended >= self.began).map_or(assumed, |ended| ended.min(assumed))
+    }
+
+    /// Whether a container created the file or directory.
+    #[must_use]
+    pub fn precedes_creation(self, entry: FileTimes) -> bool {
+        entry.created.unwrap_or(entry.inode_changed) > self.end()
+    }
+
+    /// Whether a container created, wrote or moved a file in this directory. The image's files keep their older
+    /// modification time when the engine copies them. A new owner or mode changes only the file's inode.
+    #[must_use]
+    pub fn precedes_write(self, file: FileTimes, directory: FileTimes) -> bool {
+        let was_moved = file.inode_changed.min(directory.modified) > self.end();
+        self.precedes_creation(file) || file.modified >= self.began || was_moved
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_owner_is_no_write() {
+        let at = Timestamp::from_unix_ms;
+        let copy = InitialCopy { began: at(10), ended: Some(at(20)) };
+        let owned = FileTimes { created: Some(at(15)), modified: at(1), inode_changed: at(30) };
+        let changed = FileTimes { modified: at(30), ..owned };
+        assert!(!copy.precedes_write(owned, owned) && !copy.precedes_creation(changed));
+        assert!(copy.precedes_write(changed, owned), "written");
+        assert!(copy.precedes_write(owned, changed), "moved");
+        assert!(copy.precedes_write(FileTimes { created: Some(at(30)), ..owned }, owned), "unpacked");
+        assert!(copy.precedes_write(FileTimes { created: None, ..owned }, owned), "unknown");
     }
 }

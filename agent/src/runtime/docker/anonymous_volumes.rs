@@ -10,14 +10,14 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use bollard::{
     models::{ContainerCreateBody, Mount, MountType},
     query_parameters::ListContainersOptions,
 };
-use skein_agent_core::anonymous_volumes::{InitialCopy, VolumeScope};
+use skein_agent_core::anonymous_volumes::{FileTimes, InitialCopy, VolumeScope};
 use skein_common::Timestamp;
 
 use super::{
@@ -123,7 +123,7 @@ impl VolumeLedger {
         }
     }
 
-    /// Whether a container has written a file or a symbolic link to the volume with this content directory.
+    /// Whether a container has written a file, a directory or a symbolic link to the volume with this content directory.
     pub fn has_data(&self, name: &str, content: &Path) -> io::Result<bool> {
         let time = |seconds: i64, nanos: i64| {
             Timestamp::default()
@@ -135,16 +135,27 @@ impl VolumeLedger {
             began: modified(&content.parent().unwrap_or(content).metadata()?),
             ended: self.0.join(name).metadata().ok().as_ref().map(modified),
         };
-        let mut open = vec![content.to_owned()];
-        while let Some(directory) = open.pop() {
+        let times = |file: &fs::Metadata| {
+            let created = file.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+            FileTimes {
+                // Some file systems report 0 for an unknown time.
+                created: created.filter(|age| !age.is_zero()).map(|age| Timestamp::default() + age),
+                modified: modified(file),
+                inode_changed: time(file.ctime(), file.ctime_nsec()),
+            }
+        };
+        let mut open = vec![(content.to_owned(), times(&content.metadata()?))];
+        while let Some((directory, around)) = open.pop() {
             for entry in fs::read_dir(directory)? {
                 let entry = entry?;
                 let file = entry.metadata()?;
-                if file.is_dir() {
-                    open.push(entry.path());
-                } else if (file.is_file() || file.is_symlink())
-                    && copy.precedes(modified(&file), time(file.ctime(), file.ctime_nsec()))
-                {
+                let is_written = if file.is_dir() {
+                    open.push((entry.path(), times(&file)));
+                    copy.precedes_creation(times(&file))
+                } else {
+                    (file.is_file() || file.is_symlink()) && copy.precedes_write(times(&file), around)
+                };
+                if is_written {
                     return Ok(true);
                 }
             }
@@ -181,13 +192,21 @@ mod tests {
     /// Returns whether the volume is deleted when its container is gone.
     fn is_deleted(modified: SystemTime, uses: &[bool]) -> bool {
         let root = tempfile::tempdir().unwrap();
-        let (ledger, folder) = (VolumeLedger(root.path().join("ledger")), root.path().join("volume/_data"));
-        fs::create_dir_all(folder.join("base")).unwrap();
-        fs::File::create(folder.join("base/rows")).unwrap().set_modified(modified).unwrap();
+        let (ledger, directory) =
+            (VolumeLedger(root.path().join("ledger")), root.path().join("volume/_data"));
+        fs::create_dir_all(directory.join("base")).unwrap();
+        fs::File::create(directory.join("base/rows")).unwrap().set_modified(modified).unwrap();
         uses.iter().for_each(|is_anonymous| ledger.record_use("v", *is_anonymous).unwrap());
         let (name, users) = ("v".to_owned(), Vec::new());
-        let volume =
-            VolumeView { name, folder, created_at: None, mounts: None, owner: None, moved_from: None, users };
+        let volume = VolumeView {
+            name,
+            folder: directory,
+            created_at: None,
+            mounts: None,
+            owner: None,
+            moved_from: None,
+            users,
+        };
         ledger.is_garbage("v", Some(&volume)).unwrap()
     }
 
@@ -198,28 +217,30 @@ mod tests {
     }
 
     #[test]
-    fn what_a_container_unpacks_or_links_immediately_is_data() {
+    fn what_a_container_creates_immediately_is_data() {
         let unpack = |path| fs::File::create(path)?.set_modified(SystemTime::UNIX_EPOCH);
         let link = |path| std::os::unix::fs::symlink("/releases/7", path);
-        let writers: [fn(PathBuf) -> io::Result<()>; 2] = [unpack, link];
+        let writers: [fn(PathBuf) -> io::Result<()>; 3] = [unpack, link, fs::create_dir];
         for write in writers {
             let root = tempfile::tempdir().unwrap();
-            let (ledger, folder) = (VolumeLedger(root.path().join("ledger")), root.path().join("v/_data"));
-            fs::create_dir_all(&folder).unwrap();
-            unpack(folder.join("from-image")).unwrap();
+            let (ledger, directory) = (VolumeLedger(root.path().join("ledger")), root.path().join("v/_data"));
+            fs::create_dir_all(&directory).unwrap();
+            unpack(directory.join("from-image")).unwrap();
             ledger.record_use("v", true).unwrap();
-            assert!(!ledger.has_data("v", &folder).unwrap());
+            assert!(!ledger.has_data("v", &directory).unwrap());
             // The kernel's file times advance in ticks.
-            while write(folder.join("new")).and_then(|()| folder.join("new").symlink_metadata()).is_ok_and(
-                |new| {
-                    let entry = ledger.0.join("v").metadata().unwrap();
-                    (new.ctime(), new.ctime_nsec()) <= (entry.mtime(), entry.mtime_nsec())
-                },
-            ) {
-                fs::remove_file(folder.join("new")).unwrap();
+            let recorded = ledger.0.join("v").metadata().unwrap().modified().unwrap();
+            let probe = root.path().join("probe");
+            let now = || {
+                fs::write(&probe, "1").unwrap();
+                probe.metadata().unwrap().modified().unwrap()
+            };
+            while now() <= recorded + Duration::from_millis(20) {
+                std::thread::yield_now();
             }
+            write(directory.join("new")).unwrap();
             ledger.record_use("v", true).unwrap();
-            assert!(ledger.has_data("v", &folder).unwrap());
+            assert!(ledger.has_data("v", &directory).unwrap());
         }
     }
 
