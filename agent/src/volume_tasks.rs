@@ -12,6 +12,7 @@ mod directories;
 mod journal;
 mod load;
 mod on_drop;
+mod open;
 mod pause;
 mod process;
 mod queue;
@@ -243,7 +244,10 @@ async fn perform(
     };
     let permit = node.queues.wait(&task).await;
     let work = match task {
-        Task::Open(v1::OpenVolumeRepository {}) => RepositoryOperation::Open,
+        Task::Open(v1::OpenVolumeRepository {}) => {
+            open::open(node, repository, progress).await?;
+            return Ok(v1::VolumeTaskResult::default());
+        }
         Task::Verify(v1::VerifyVolumeBackups { scope, sample_bytes }) => {
             RepositoryOperation::Verify { scope: node.scope(scope)?, sample_bytes }
         }

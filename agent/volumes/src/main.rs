@@ -72,6 +72,7 @@ fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Ba
     let agent = if is_stream { AgentSignals::InStream } else { AgentSignals::watch() };
     match work {
         RepositoryOperation::Open => access.writable().map(|_| Vec::new()),
+        RepositoryOperation::Reopen => access.writable_if_present().map(|_| Vec::new()),
         RepositoryOperation::BackUp { replica, volumes, options } => {
             let backup = NewBackup { access, agent, tags: snapshots::tags(&replica), replica, options };
             if is_stream { backup.save_content() } else { backup.save_volumes(volumes) }.map(only)

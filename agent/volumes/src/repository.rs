@@ -109,13 +109,29 @@ impl RepositoryOpener {
         self.closed()?.open(&Credentials::Masterkey(repository.key()))
     }
 
-    /// Tests for write access and returns the repository, which is created if necessary.
-    pub(crate) fn writable(&self) -> Result<Repository, String> {
+    fn test_write_access(&self) -> Result<(), String> {
         let written = match &self.place {
-            RepositoryStorage::Folder(folder) => folder.touch(WRITE_TEST),
+            RepositoryStorage::Folder(directory) => directory.touch(WRITE_TEST),
             RepositoryStorage::Bucket(bucket) => bucket.touch(WRITE_TEST),
         };
-        written.map_err(|error| self.explain(&error))?;
+        written.map_err(|error| self.explain(&error))
+    }
+
+    /// Like [`Self::writable`], but a new repository must not hide that the earlier backups are gone.
+    pub(crate) fn writable_if_present(&self) -> Result<Repository, String> {
+        let found = self.existing()?.ok_or_else(|| {
+            format!(
+                "the backup repository that this node has used in {} is missing: mount or restore it, or set \
+                 volume_backups.location to another directory or prefix to start a new one",
+                self.location
+            )
+        })?;
+        self.test_write_access().map(|()| found)
+    }
+
+    /// Tests for write access and returns the repository, which is created if necessary.
+    pub(crate) fn writable(&self) -> Result<Repository, String> {
+        self.test_write_access()?;
         if let Some(found) = self.existing()? {
             return Ok(found);
         }

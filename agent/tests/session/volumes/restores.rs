@@ -100,3 +100,16 @@ async fn restore_of_a_path_changes_only_that_path() {
     assert_eq!([read(&nested), read(&site.data), read(&aside.join("b"))], ["first", "second", "second"]);
     site.agent.stop().await;
 }
+
+#[tokio::test]
+async fn a_missing_repository_is_not_created_again() {
+    let mut site = VolumeTaskFixture::start(None).await;
+    for _ in 0..2 {
+        site.run(Task::Open(v1::OpenVolumeRepository {})).await.unwrap();
+    }
+    let repository = site.folder.path().join("repository");
+    fs::remove_dir_all(&repository).unwrap();
+    fs::create_dir(&repository).unwrap();
+    assert!(site.run(Task::Open(v1::OpenVolumeRepository {})).await.is_err());
+    assert!(!repository.join("config").exists());
+}

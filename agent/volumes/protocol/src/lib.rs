@@ -61,6 +61,8 @@ pub struct S3Access {
 pub enum RepositoryOperation {
     /// Creates the repository if necessary, and checks that the password is correct and that it is writable.
     Open,
+    /// Like `Open`, for a location that has had a repository. Fails if that is missing.
+    Reopen,
     /// Saves these directories as one backup. If there are none, the content is received as `Data`.
     BackUp {
         replica: Replica,
