@@ -46,6 +46,50 @@ pub(super) fn check_move(
     })
 }
 
+/// Rejects an automatic failover that would start the replica without data that its lost node still has.
+pub(super) fn check_failover(
+    state: &ClusterState,
+    restore: &RestoreWork,
+    node: NodeId,
+) -> Result<(), String> {
+    let Some(service) = state.service(restore.service) else { return Ok(()) };
+    let (records, present) = (state.data_records(service, restore.slot), state.volume_users(node));
+    let mut volumes = state.volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
+    let missing = volumes.find(|(volume, mount)| {
+        // Project files that no container has written to are unpacked again.
+        let has_data = mount.options.files.is_none() || records.iter().any(|one| one.source == *volume);
+        has_data && !restore.volumes.contains(volume) && !present.contains_key(volume)
+    });
+    missing.map_or(Ok(()), |(volume, mount)| {
+        Err(format!(
+            "its latest backup lacks the volume {volume}: to start without that data, run skein volume restore {} \
+             --to NODE, or list {} in x-skein.data.disposable",
+            state.slot_name(service, restore.slot),
+            mount.target
+        ))
+    })
+}
+
+/// Rejects a restore in place that the agent would reject only after the replica has stopped.
+pub(super) fn check_replaceable(state: &ClusterState, restore: &RestoreWork) -> Result<(), String> {
+    let has_volumes = restore.backup.as_ref().is_some_and(|backup| !backup.volumes.is_empty());
+    // A restore on another node has created a plain volume.
+    let is_original = state.former_copies(restore.service, restore.slot).is_empty();
+    let Some(service) = state.service(restore.service).filter(|_| has_volumes && is_original) else {
+        return Ok(());
+    };
+    let volumes = state.volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
+    let bound = volumes
+        .filter(|(volume, _)| restore.volumes.contains(volume))
+        .find_map(|(volume, mount)| Some((volume, mount.options.driver_options.get("device")?)));
+    bound.map_or(Ok(()), |(volume, device)| {
+        Err(format!(
+            "volume {volume} is a mount of {device}, so it cannot be replaced: restore it with --into VOLUME, then \
+             copy the files there"
+        ))
+    })
+}
+
 /// What the replica will lack after a restore of its volumes on this node.
 #[must_use]
 pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> Vec<String> {

@@ -15,7 +15,7 @@ use super::{
     ReplicaKey, Transition, VolumePlanner,
     catalog::{Snapshot, choose},
     change,
-    coverage::{check_move, needs_own_restore},
+    coverage::{check_failover, check_move, check_replaceable, needs_own_restore},
 };
 use crate::data_placement::keeps_replicas_together;
 
@@ -176,6 +176,8 @@ impl VolumePlanner {
         }
         if moves {
             check_move(&self.state, task, restore)?;
+        } else {
+            check_replaceable(&self.state, restore)?;
         }
         let has_own_data = |(service, slot): &ReplicaKey| {
             let is_other_volume =
@@ -243,8 +245,9 @@ impl VolumePlanner {
             return Err("its latest backup is older than x-skein.backup.on_node_loss allows".to_owned());
         }
         let volumes = target_volumes(state, service, restore.slot, latest)?;
-        let work =
-            VolumeWork::Restore(RestoreWork { backup: Some(latest.source()), volumes, ..restore.clone() });
+        let work = RestoreWork { backup: Some(latest.source()), volumes, ..restore.clone() };
+        check_failover(state, &work, task.node)?;
+        let work = VolumeWork::Restore(work);
         Ok(self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Queued, Vec::new()))
     }
 

@@ -1,6 +1,9 @@
 //! Data that a backup does not cover, or that only a dump covers.
 
-use skein_common::{instance::ObservedVolume, service::NodeLossRestore};
+use skein_common::{
+    instance::ObservedVolume,
+    service::{DataPolicy, NodeLossRestore},
+};
 
 use super::*;
 use crate::{
@@ -176,4 +179,43 @@ fn a_new_anonymous_volume_suspends_dumps_unless_a_host_path_remains() {
         assert!(leader.has_event("starts without its data in /image"));
         assert_eq!(leader.0.state.backups_of(db, SLOT).last.is_some(), has_host_path);
     }
+}
+
+#[test]
+fn a_failover_does_not_leave_a_volume_behind_unless_it_is_disposable() {
+    for is_disposable in [false, true] {
+        let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data", "keys"]));
+        spec.backup = Some(Box::new(BackupPolicy {
+            cron: "@daily".to_owned(),
+            volumes: vec!["data".to_owned()],
+            on_node_loss: Some(NodeLossRestore::default()),
+            ..BackupPolicy::default()
+        }));
+        let marks = DataPolicy { disposable: ["/keys".to_owned()].into(), ..DataPolicy::default() };
+        spec.data = is_disposable.then(|| Box::new(marks));
+        let db = leader.deploy(spec);
+        leader.complete(TaskStep::Opening);
+        leader.complete(TaskStep::Saving);
+        let home = leader.runs_on(db).unwrap();
+        leader.0.judge(home, Liveness::Down);
+        leader.0.pass(Duration::from_mins(10));
+        leader.settle();
+        let planner = leader.planner();
+        let task = planner.tasks.active().find(|task| task.step == TaskStep::Opening).unwrap();
+        let done = StepResult::Done { snapshots: vec![snapshot()], warnings: Vec::new() };
+        leader.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
+        assert_eq!(leader.settle().contains(&"restore writing".to_owned()), is_disposable);
+        assert_eq!(leader.has_event("its latest backup lacks the volume keys"), !is_disposable);
+    }
+}
+
+#[test]
+fn a_bound_volume_is_rejected_before_its_replica_stops() {
+    let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data"]));
+    let options = [("type", "none"), ("o", "bind"), ("device", "/srv/db")];
+    spec.container.mounts[0].options.driver_options =
+        options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let db = leader.deploy(spec);
+    let home = leader.runs_on(db).unwrap();
+    assert!(leader.restore(db, home).unwrap_err().contains("is a mount of /srv/db"));
 }
