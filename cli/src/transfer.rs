@@ -2,6 +2,7 @@
 
 mod local_node;
 mod path_checks;
+mod renamed_directory;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

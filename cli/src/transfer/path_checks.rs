@@ -12,7 +12,7 @@ use skein_output::{service::is_run, text::printable};
 use skein_proto::v1::{FoundStorage, Service};
 use tonic::Code;
 
-use super::{local_node, writer};
+use super::{local_node, renamed_directory, writer};
 use crate::{app::App, failure::Failure, images::spec_of};
 
 /// The extensions of SQLite files.
@@ -49,6 +49,7 @@ pub async fn check_paths(
             new_volumes.push(path);
         }
     }
+    problems.extend(Box::pin(renamed_directory::find(app, stack, &new_volumes)).await?);
     Box::pin(check_no_local_writer(app, stack, new_volumes)).await?;
     if !(problems.is_empty() || accepts_change) {
         let lines: Vec<_> = problems.iter().map(|problem| printable(problem)).collect();

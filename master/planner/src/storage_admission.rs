@@ -147,7 +147,7 @@ impl<'a> StorageAdmission<'a> {
         [self.required(), self.open_uses()].concat()
     }
 
-    /// The storage whose reports can lead to a rejection.
+    /// The storage without whose reports the command is not accepted.
     #[must_use]
     pub fn required(self) -> Vec<StorageUse<'a>> {
         let uses = self.uses();
@@ -215,7 +215,7 @@ impl<'a> StorageAdmission<'a> {
     pub fn nodes(self) -> BTreeSet<NodeId> {
         let required = self.required();
         if required.is_empty() {
-            // A warning is not worth the wait for a node that is unresponsive.
+            // A running service does not wait for a node that is unresponsive.
             let open = self.open_uses();
             let ready = self.after.nodes().filter(|node| node.liveness == Liveness::Ready);
             let suiting = ready.filter(|node| open.iter().any(|one| node.suits(&one.service.spec)));
@@ -268,6 +268,9 @@ impl<'a> StorageAdmission<'a> {
         admitted.warnings.extend(findings(&empty_paths::added_readers(self), |one| {
             empty_paths::empty_elsewhere(self.after, one, survey, &admitted.adopted)
         }));
+        let (taken_over, others): (Vec<_>, Vec<_>) =
+            self.open_uses().into_iter().partition(|one| first_use::may_be_taken_over(one, survey));
+        admitted.warnings.extend(findings(&taken_over, |one| first_use::unused_copy(self, one, survey)));
         // Other stacks follow Swarm, where each node has its own volume of a name, so a warning must do.
         let (changes, doubts) = admitted.warnings.split_at(changed);
         let is_in_project =
@@ -278,10 +281,8 @@ impl<'a> StorageAdmission<'a> {
         if !(problems.is_empty() || self.intent.accepts_change) {
             return Err(unconfirmed(&problems.join(";\n")));
         }
-        // A rejection would block the redeployment of a running service, or an unrelated project.
-        admitted
-            .warnings
-            .extend(findings(&self.open_uses(), |one| first_use::unused_copy(self, one, survey)));
+        // A rejection would block a host path that all nodes have, or an unrelated project.
+        admitted.warnings.extend(findings(&others, |one| first_use::unused_copy(self, one, survey)));
         admitted.warnings.extend(findings(&all, |one| other_names::renamed_project(self, one, survey)));
         if let Some(((node, _), one)) = survey.iter().find(|(_, reports)| reports.is_empty()).zip(all.first())
         {

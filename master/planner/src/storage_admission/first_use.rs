@@ -137,6 +137,13 @@ fn other_holder<'a>(
     })
 }
 
+/// Whether another copy of open storage suggests a takeover. Many host paths have files on every node.
+pub(super) fn may_be_taken_over(one: &StorageUse<'_>, survey: &StorageSurvey) -> bool {
+    let mut reports = survey.values().filter_map(|all| all.get(&one.source));
+    one.service.spec.exclusive_mounts().any(|mount| mount == one.mount)
+        && (one.mount.kind == MountKind::Volume || reports.any(|report| !report.foreign_writers.is_empty()))
+}
+
 /// Like [`unknown_copy`], for a replica that is running.
 pub(super) fn unused_copy(
     admission: StorageAdmission<'_>,
@@ -147,7 +154,8 @@ pub(super) fn unused_copy(
     let other = &other_holder(state, one, node, survey)?.description.name;
     Some(format!(
         "{} continues with {} on {}, but {other} has other data under that name: to use that instead, remove the \
-         service, and deploy it with the constraint node.hostname == {other}",
+         service, and deploy it with the constraint node.hostname == {other}; otherwise, delete that copy or \
+         exclude {other} with a constraint",
         one.service.spec.name,
         describe(&one.source),
         state.node_name(node)

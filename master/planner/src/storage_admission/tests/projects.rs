@@ -66,13 +66,23 @@ fn a_shortened_name_does_not_hide_the_volumes_of_docker_compose() {
 }
 
 #[test]
-fn a_running_service_is_redeployed_with_a_warning_about_an_unknown_copy() {
+fn a_running_service_is_not_redeployed_next_to_an_unknown_volume() {
     let mut site = SurveyedCluster::with_data(&[("n2", "rows")]);
-    for is_known in [true, false] {
-        site.runs_on(project("db", &["rows"]), "n2");
-        assert_eq!(site.warnings.contains("n1 has other data under that name"), !is_known);
-        site.put("n1", "rows", true);
-    }
+    site.runs_on(project("db", &["rows"]), "n2");
+    site.put("n1", "rows", true);
+    site.rejects(project("db", &["rows"]), "n1 has other data under that name");
+    site.runs_on(on("n2", project("db", &["rows"])), "n2");
+}
+
+#[test]
+fn an_unknown_host_path_blocks_a_running_service_only_if_it_has_a_writer() {
+    let mut site = SurveyedCluster::with_data(&[("n2", "/srv")]);
+    site.runs_on(project("db", &["/srv"]), "n2");
+    site.put("n1", "/srv", true);
+    site.runs_on(project("db", &["/srv"]), "n2");
+    assert!(site.warnings.contains("n1 has other data under that name"));
+    site.disks.entry(("n1", "/srv".to_owned())).or_default().foreign_writers.push("shop-db-1".to_owned());
+    site.rejects(project("db", &["/srv"]), "n1 has other data under that name");
 }
 
 #[test]
