@@ -1,7 +1,8 @@
 //! Decides on which node a replica must run to be with its data.
 //!
 //! Invariant: a local volume binds a replica until the user releases it. A bind mount or an anonymous volume binds it
-//! only while the node is available. Replicas with the same number share the volumes that their services have in common.
+//! only while the node is available, except that a project's only replica waits for its anonymous volume on a node that
+//! is down. Replicas with the same number share the volumes that their services have in common.
 //! In a Compose project, all replicas share them, as they do on one machine.
 //!
 //! See `node_data` in `master/state` for where data is.
@@ -17,7 +18,7 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    state::{DataRecord, Service},
+    state::{DataKind, DataRecord, Service},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -88,7 +89,8 @@ impl<'a> Replica<'a> {
     fn pin_to_latest_data(self, generation: Generation, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation)?;
-        let node = state.node(state.latest_data(service, generation, slot)?.node)?;
+        let latest = state.latest_data(service, generation, slot)?;
+        let node = state.node(latest.node)?;
         let is_stale = state.stale_copies(service, slot).contains(&node.id);
         let policy = service.spec.backup.as_ref();
         let is_abandoned = || {
@@ -100,8 +102,26 @@ impl<'a> Replica<'a> {
         let awaits_restore = node.liveness == Liveness::Down
             && policy.is_some_and(|policy| policy.on_node_loss.is_some())
             && !is_abandoned();
-        let pin = awaits_restore.then_some(DataPin { node: node.id, until: None });
+        let waits = awaits_restore || self.awaits_anonymous_volume(latest, node);
+        let pin = waits.then_some(DataPin { node: node.id, until: None });
         pin.or_else(|| self.pin_while_available(node, now)).filter(|_| node.suits(spec) && !is_stale)
+    }
+
+    /// With Docker Compose, a database can keep its only copy in the image's volume. An empty one would look like success.
+    fn awaits_anonymous_volume(self, latest: &DataRecord, node: &Node) -> bool {
+        let Self { state, service, slot } = self;
+        let spec = &service.spec;
+        let is_current = |one: &DataRecord| {
+            one.kind == DataKind::AnonymousVolume && (one.node, one.instance) == (node.id, latest.instance)
+        };
+        node.liveness == Liveness::Down
+            && (node.availability != Availability::Drained || node.is_drained_for_reboot())
+            && state.guards_data()
+            && spec.is_in_project()
+            && spec.replicas() == Some(1)
+            && spec.autoscale.is_none()
+            && spec.data.as_ref().is_none_or(|policy| policy.failover_after.is_none())
+            && state.data_records(service, slot).iter().any(is_current)
     }
 
     fn pin_while_available(self, node: &Node, now: Timestamp) -> Option<DataPin> {
@@ -302,7 +322,7 @@ pub fn keeps_replicas_together(spec: &ServiceSpec) -> bool {
     let placement = &spec.placement;
     let is_spread = || {
         placement.max_replicas_per_node.is_some()
-            || !(placement.spread.is_empty() && placement.preferences.is_empty())
+            || !placement.spread.is_empty()
             || spec.networking.host
             || conflict(spec, spec)
             || spec.data_mounts().any(|mount| mount.source.contains("{{"))

@@ -13,7 +13,7 @@ use skein_common::{
 use skein_master_state::{ClusterState, command::Plan};
 
 use super::{SimCluster, engine::storage_of, rules, sizing::memory_of};
-use crate::coverage::Excuse;
+use crate::{coverage::Excuse, story::VOLUME_IMAGE};
 
 /// A victim's priority is lower by at least this.
 const PREEMPTION_GAP: u8 = 10;
@@ -127,7 +127,9 @@ impl SimCluster {
         let has_rebooted = machine.system.rebooted_at.is_some_and(|at| self.is_within(at, REBOOT_WAIT));
         let limit = if machine.system.is_in_maintenance() || has_rebooted { REBOOT_WAIT } else { DATA_WAIT };
         let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
-        !is_named && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
+        let is_only_copy =
+            spec.is_in_project() && spec.container.image == VOLUME_IMAGE && spec.replicas() == Some(1);
+        !is_named && !is_only_copy && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
     }
 
     fn takes(&self, index: usize, instance: &Instance, spec: &ServiceSpec, count: usize) -> bool {

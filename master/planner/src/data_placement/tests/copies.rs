@@ -1,5 +1,6 @@
 //! Replicas do not continue with an outdated copy of their data, or without it, unnoticed.
 
+use skein_common::placement::TopologySpread;
 use skein_master_state::{
     command::RecoveryCommand,
     lifecycle::{StackAction, StackCommand, StartOptions},
@@ -196,14 +197,67 @@ fn the_replica_that_survived_a_scale_down_is_not_replaced_by_one_with_older_data
 }
 
 #[test]
-fn a_preference_that_gives_replicas_separate_copies_is_reported() {
-    let mut spec = ServiceSpec { mode: replicated("", 2).mode, ..project("web", &["uploads"]) };
+fn a_removed_service_returns_to_the_replica_that_ran_last() {
+    for (is_scaled_down, slot) in [(true, 2), (false, 1)] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        let mut spec = project("db", &["data"]);
+        spec.placement.max_replicas_per_node = Some(1);
+        let db = cluster.create(ServiceSpec { mode: replicated("", 2).mode, ..spec.clone() });
+        cluster.settle();
+        let first = cluster.state.home(db, FIRST).unwrap();
+        if is_scaled_down {
+            cluster.set_availability(first, Availability::Drained);
+            cluster.settle();
+            cluster.scale(db, 1);
+            cluster.settle();
+            cluster.set_availability(first, Availability::Active);
+        }
+        cluster.pass(Duration::from_mins(5));
+        remove(&mut cluster, db);
+        let db = cluster.create(spec);
+        cluster.settle();
+        assert_eq!(Vec::from_iter(cluster.live(db).iter().map(|one| one.slot)), [Slot::Number(slot)]);
+    }
+}
+
+#[test]
+fn a_preference_does_not_give_replicas_separate_copies() {
+    let mut spec = ServiceSpec { mode: replicated("", 3).mode, ..project("web", &["uploads"]) };
     spec.placement.preferences.push("node.labels.zone".parse().unwrap());
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let web = cluster.create(spec);
+    cluster.settle();
+    let nodes: BTreeSet<_> = cluster.live(web).iter().map(|one| one.node.unwrap()).collect();
+    assert_eq!(nodes.len(), 1);
+}
+
+#[test]
+fn a_rule_that_gives_replicas_separate_copies_is_reported() {
+    let mut spec = ServiceSpec { mode: replicated("", 2).mode, ..project("web", &["uploads"]) };
+    let key = "node.labels.zone".parse().unwrap();
+    spec.placement.spread.push(TopologySpread { key, max_skew: 1, min_domains: 0 });
     let mut confirmed = spec.clone();
     confirmed.placement.max_replicas_per_node = Some(1);
     for (spec, warns) in [(spec.clone(), true), (on("n1", spec), false), (confirmed, false)] {
         let mut cluster = cluster_at(FeatureLevel::NEWEST);
         cluster.create(spec.clone());
         assert_eq!(data_warnings(&cluster.state, &spec).concat().contains("own copy of /mnt/uploads"), warns);
+    }
+}
+
+#[test]
+fn a_project_waits_for_its_anonymous_volume_until_the_node_is_drained() {
+    for failover_after in [None, Some(Duration::from_mins(1))] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        let data = failover_after.map(|_| Box::new(DataPolicy { failover_after, ..DataPolicy::default() }));
+        let db = cluster.create(ServiceSpec { data, ..project("db", &[]) });
+        let node = node_of(&mut cluster, db).unwrap();
+        report_volume(&mut cluster, db, true, "");
+        cluster.judge(node, Liveness::Down);
+        cluster.settle();
+        cluster.pass(Duration::from_hours(1));
+        assert_eq!(node_of(&mut cluster, db).is_some(), failover_after.is_some());
+        cluster.set_availability(node, Availability::Drained);
+        assert!(node_of(&mut cluster, db).is_some_and(|other| other != node));
     }
 }
