@@ -151,25 +151,25 @@ pub(super) async fn folders(
 
 /// Rejects a volume whose content is unavailable, because an empty directory must not replace the last good backup.
 fn content(volume: &VolumeView) -> Result<PathBuf, String> {
-    let VolumeView { name, folder, mounts, .. } = volume;
-    if !folder.is_dir() {
-        return Err(format!("volume {name}: {} is not on the agent's machine", folder.display()));
+    let VolumeView { name, folder: directory, mounts, .. } = volume;
+    if !directory.is_dir() {
+        return Err(format!("volume {name}: {} is not on the agent's machine", directory.display()));
     }
     match mounts {
-        Some(device) if !is_mounted(folder) => {
+        Some(device) if !is_mounted(directory) => {
             let bound = survey::directory(volume).and_then(|path| path.canonicalize().ok());
             let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut all| all.next().is_some());
             bound.filter(has_files).ok_or_else(|| {
                 format!("volume {name}: {device} is mounted only while a container is running: start the service first")
             })
         }
-        _ => Ok(folder.clone()),
+        _ => Ok(directory.clone()),
     }
 }
 
-fn is_mounted(folder: &Path) -> bool {
+fn is_mounted(directory: &Path) -> bool {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    mounts.lines().any(|line| line.split(' ').nth(4) == folder.to_str())
+    mounts.lines().any(|line| line.split(' ').nth(4) == directory.to_str())
 }
 
 #[cfg(test)]
@@ -178,10 +178,10 @@ mod tests {
 
     #[test]
     fn a_bound_directory_is_read_while_no_container_mounts_it() {
-        let (folder, bound) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (directory, bound) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let volume = VolumeView {
             name: "data".to_owned(),
-            folder: folder.path().to_owned(),
+            folder: directory.path().to_owned(),
             created_at: None,
             mounts: Some(bound.path().display().to_string()),
             owner: None,

@@ -343,8 +343,8 @@ async fn backup_write_failure_is_reported() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_an_actual_removal_of_a_node_completes_the_upgrade_during_a_recovery() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = restartable("m1", &folder.path().join("data"));
+    let directory = tempfile::tempdir().unwrap();
+    let config = restartable("m1", &directory.path().join("data"));
     let mut earlier = config.clone();
     earlier.version.level = FeatureLevel::FOURTH;
     let bound = Master::bind(earlier).await.unwrap();
@@ -357,7 +357,7 @@ async fn only_an_actual_removal_of_a_node_completes_the_upgrade_during_a_recover
     let command = skein_master_state::Command::by(Actor::Agent(id), register);
     master.store().propose(command).await.unwrap().outcome.unwrap();
     master.halt().await;
-    recover(&folder.path().join("data"), RecoverCause::OutdatedState).await.unwrap();
+    recover(&directory.path().join("data"), RecoverCause::OutdatedState).await.unwrap();
     let master = Master::start(config).await.unwrap();
     until("a leader", async || master.store().linearize().await.ok()).await;
     let channel = Endpoint::from_shared(format!("http://{}", master.api_address())).unwrap().connect_lazy();

@@ -143,12 +143,12 @@ pub fn settle(
     found.into_values().filter(|path| mounts().any(|mount| mount.source == path.name)).collect()
 }
 
-fn has_absolute_source(root: &YamlNode, service: &str, key: &str, folder: &Path) -> bool {
+fn has_absolute_source(root: &YamlNode, service: &str, key: &str, directory: &Path) -> bool {
     let written = root.get("services").and_then(|all| all.get(service)?.get("volumes"));
     let Some(YamlValue::List(items)) = written.map(|node| &node.value) else { return false };
     let mut sources =
         items.iter().filter_map(|item| item.get("source").unwrap_or(item).as_str()?.split(':').next());
-    sources.any(|source| source.starts_with('/') && path_key(source, folder).is_some_and(|own| own == key))
+    sources.any(|source| source.starts_with('/') && path_key(source, directory).is_some_and(|own| own == key))
 }
 
 /// The key of the directory through which a container with these mounts can write to `path`.
