@@ -7,7 +7,10 @@
 //!
 //! See `node_data` in `master/state` for where data is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use skein_common::{
     NodeId, Resources, ServiceId, Timestamp,
@@ -22,6 +25,8 @@ use skein_master_state::{
 };
 
 const FIRST: Slot = Slot::Number(1);
+/// Replicas that are stopped together report it within their grace period and this time.
+const STOP_REPORTED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The nodes that a plan has chosen so far for replicas with data.
 pub type PlannedNodes = BTreeMap<(ServiceId, Slot), NodeId>;
@@ -107,7 +112,7 @@ impl<'a> Replica<'a> {
         pin.or_else(|| self.pin_while_available(node, now)).filter(|_| node.suits(spec) && !is_stale)
     }
 
-    /// With Docker Compose, a database can keep its only copy in the image's volume. An empty one would look like success.
+    /// A project's database can have its only copy in the image's volume. An empty one would look like success.
     fn awaits_anonymous_volume(self, latest: &DataRecord, node: &Node) -> bool {
         let Self { state, service, slot } = self;
         let spec = &service.spec;
@@ -308,6 +313,28 @@ impl<'a> Replica<'a> {
         }
         group.split_off(1)
     }
+}
+
+/// For a project's service that returns after a removal, the slots with data of their own that may have run last.
+pub(crate) fn slots_before_removal(state: &ClusterState, service: &Service) -> Vec<Slot> {
+    // Version 0.4 recorded neither a removal nor when each replica stopped.
+    if state.removed_mounts(&service.spec.name).is_none() || keeps_replicas_together(&service.spec) {
+        return Vec::new();
+    }
+    let numbers = state.data_by_name(&service.spec.name).map(|(number, _)| number);
+    let slots = numbers.filter(|number| *number > 0).map(Slot::Number);
+    let used: Vec<_> = slots
+        .filter_map(|slot| Some((slot, state.latest_data(service, service.generation, slot)?)))
+        .collect();
+    let Some(last) = used.iter().map(|(_, record)| record.used_at).max() else { return Vec::new() };
+    let current = used.into_iter().filter(|(_, record)| {
+        // Only a node that was reachable has reported when its replica stopped.
+        let has_reported = state
+            .node(record.node)
+            .is_none_or(|node| node.liveness == Liveness::Ready && node.liveness_at <= last);
+        !has_reported || last <= record.used_at + service.spec.container.stop_grace + STOP_REPORTED_WITHIN
+    });
+    current.map(|(slot, _)| slot).collect()
 }
 
 /// Whether the service is placed with the data of its project.

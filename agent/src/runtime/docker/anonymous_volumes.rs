@@ -123,7 +123,7 @@ impl VolumeLedger {
         }
     }
 
-    /// Whether a container has written a file, a directory or a symbolic link to the volume with this content directory.
+    /// Whether a container has written a file, a directory or a symbolic link to the volume with this content.
     pub fn has_data(&self, name: &str, content: &Path) -> io::Result<bool> {
         let time = |seconds: i64, nanos: i64| {
             Timestamp::default()

@@ -10,7 +10,6 @@
 use std::{
     collections::BTreeSet,
     ops::{Deref, Range},
-    time::Duration,
 };
 
 use skein_common::{
@@ -24,10 +23,7 @@ use super::{
     draft::PlanDraft,
     retries::{self, SlotRetry},
 };
-use crate::data_placement::keeps_replicas_together;
-
-/// Replicas that are stopped together report it within their grace period and this time.
-const STOP_REPORTED_WITHIN: Duration = Duration::from_secs(30);
+use crate::data_placement::{keeps_replicas_together, slots_before_removal};
 
 pub(super) struct ServiceSlots<'a> {
     pub(super) service: &'a Service,
@@ -178,7 +174,9 @@ impl<'a> ServiceSlots<'a> {
         let held: Vec<_> = self.held().collect();
         if let Some(missing) = wanted.checked_sub(held.len()) {
             let mut resumed = self.interrupted_with_data(draft);
-            resumed.extend(self.last_with_data(draft));
+            if self.slots.is_empty() {
+                resumed.extend(slots_before_removal(draft.state, self.service));
+            }
             // In a slot with a lower number, the replacement would not wait for the lost instance.
             let awaited = self.records.iter().filter(|one| draft.is_awaited(one)).map(|one| one.slot);
             resumed.extend(awaited.filter(|slot| !self.is_held(*slot)));
@@ -212,30 +210,6 @@ impl<'a> ServiceSlots<'a> {
                 && !keeps_replicas_together(&self.service.spec)
         })
         .collect()
-    }
-
-    /// For a project's service that returns after a removal, the slots with data of their own that may have run last.
-    fn last_with_data(&self, draft: &PlanDraft<'_>) -> Vec<Slot> {
-        let (state, service) = (draft.state, self.service);
-        // Version 0.4 recorded neither a removal nor when each replica stopped.
-        let was_removed = self.slots.is_empty() && state.removed_mounts(&service.spec.name).is_some();
-        if !was_removed || keeps_replicas_together(&service.spec) {
-            return Vec::new();
-        }
-        let numbers = state.data_by_name(&service.spec.name).map(|(number, _)| number);
-        let slots = numbers.filter(|number| *number > 0).map(Slot::Number);
-        let used: Vec<_> = slots
-            .filter_map(|slot| Some((slot, state.latest_data(service, service.generation, slot)?)))
-            .collect();
-        let Some(last) = used.iter().map(|(_, record)| record.used_at).max() else { return Vec::new() };
-        let current = used.into_iter().filter(|(_, record)| {
-            // Only a node that was reachable has reported when its replica stopped.
-            let has_reported = state
-                .node(record.node)
-                .is_none_or(|node| node.liveness == Liveness::Ready && node.liveness_at <= last);
-            !has_reported || last <= record.used_at + service.spec.container.stop_grace + STOP_REPORTED_WITHIN
-        });
-        current.map(|(slot, _)| slot).collect()
     }
 
     fn fit_nodes(&mut self, draft: &mut PlanDraft<'a>) {
