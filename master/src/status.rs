@@ -331,7 +331,7 @@ impl From<CallError> for Status {
                 ErrorParts::new(Code::Aborted, "SLOW_CONSUMER").with("resume_revision", resume)
             }
             CallError::NotYetVisible { revision } => outcome_unknown().with("revision", revision),
-            CallError::NoLeader => no_leader(),
+            CallError::NoLeader | CallError::Access(AccessError::Unconfirmed) => no_leader(),
             CallError::TooMany { limit, .. } => ErrorParts::new(Code::ResourceExhausted, "LIMIT_REACHED")
                 .with("limit", limit)
                 .retry_after(CONGESTION_WAIT),

@@ -24,6 +24,7 @@ mod networks;
 mod owners;
 mod pages;
 mod restricted;
+mod revocation;
 mod routing;
 mod security;
 mod sessions;

@@ -3,7 +3,8 @@
 //! Invariant: every API call passes through here. The identity comes from the connection (a node key, another master,
 //! or this master's local socket) or from a token. An identity that a client merely claims is ignored; only other
 //! masters may forward a call on behalf of someone else. When a token is revoked or a node is removed, its open streams
-//! are closed.
+//! are closed. This master's state may lag, so the leader confirms a token before it can change anything, and a read
+//! is checked again once it has its result.
 //!
 //! See `skein_master_state::authorization` for which objects a command may change.
 
@@ -11,7 +12,7 @@ mod restricted_calls;
 
 use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
 
-use skein_common::access::{Caller, Digest, Role};
+use skein_common::access::{Caller, Digest, Role, User};
 use skein_master_consensus::store::Store;
 use skein_master_state::access::AccessState;
 use skein_proto::{Method, v1::Access};
@@ -50,6 +51,15 @@ const AUTHORIZATION: &str = "authorization";
 const RENEW_NODE_KEY: &str = "/skein.v1.JoinService/RenewNodeKey";
 /// The only anonymous call whose response has no deadline, because load balancers keep it open.
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
+/// Revokes the token that calls it.
+const END_SESSION: &str = "/skein.v1.ConsoleService/EndSession";
+/// The calls above the viewer role that must work without a leader. They change nothing.
+const LEADERLESS: [&str; 4] = [
+    "/skein.v1.AccessService/GetSecurity",
+    "/skein.v1.BackupService/GetBackupKey",
+    "/skein.v1.BackupService/ListBackups",
+    "/skein.v1.BackupService/SaveBackup",
+];
 /// A reflection stream buffers several file descriptors, so it counts as this many anonymous calls.
 const REFLECTION_WEIGHT: usize = 16;
 /// Maximum concurrent linearizable lookups of unknown tokens and keys. Further ones are rejected immediately.
@@ -59,7 +69,7 @@ const LOOKUPS: usize = 32;
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// Pause after a change of the access state. Otherwise each node that joins would wake the streams of all others.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(200);
-/// Timeout for the linearizable read that finds a token that was just created on another master.
+/// Timeout for the linearizable read that finds a node key that was just registered on another master.
 const NEWS_WITHIN: Duration = Duration::from_millis(500);
 
 /// Middleware that lets only authorized calls through.
@@ -211,9 +221,14 @@ impl AccessCheck {
         if let Some(entry) = entry {
             entry.finish(response.headers());
         }
-        match credentials {
-            Some(credentials) if method.is_some_and(|method| method.is_stream) => {
+        match credentials.zip(method) {
+            Some((credentials, method)) if method.is_stream => {
                 self.until_revoked(credentials, call.caller.clone(), response)
+            }
+            // The handler may have caught up with the leader, or waited for a long time.
+            Some((credentials, method)) if method.access == Access::Viewer && method.path != END_SESSION => {
+                lost_access(&self.store, credentials, &call.caller)
+                    .map_or(response, |error| Status::from(CallError::from(error)).into_http())
             }
             _ => response,
         }
@@ -282,15 +297,7 @@ impl AccessCheck {
         }
         let Some(text) = token(headers)? else { return Ok((Caller::Unknown, None)) };
         let token = TokenText::digest_of(text);
-        let look = |access: &AccessState| access.user_of(token, self.store.now()).cloned();
-        let user = match look(self.store.snapshot().access()) {
-            // Query the leader only for a well-formed API token.
-            None if text.parse::<TokenText>().is_ok_and(|text| text.purpose == TokenPurpose::Api) => {
-                self.find_in_newest(look).await
-            }
-            known => known,
-        };
-        let user = user.ok_or(AccessError::InvalidToken)?;
+        let user = self.user_of(text, Method::at(path)).await?;
         if Method::at(path).is_some_and(|method| method.requires_tls() && method.access != Access::Public) {
             let state = self.store.snapshot();
             if !state
@@ -303,6 +310,29 @@ impl AccessCheck {
             }
         }
         Ok((Caller::User(user), Some(Credentials::Token(token))))
+    }
+
+    /// The user of a token. A local state that lags may lack a new token, or still have a revoked one.
+    async fn user_of(&self, text: &str, method: Option<Method>) -> Result<Arc<User>, AccessError> {
+        let token = TokenText::digest_of(text);
+        let look = || self.store.snapshot().access().user_of(token, self.store.now()).cloned();
+        let is_privileged =
+            |method: &Method| matches!(method.access, Access::Deployer | Access::Operator | Access::Admin);
+        match (look(), method.filter(is_privileged)) {
+            (Some(user), None) => return Ok(user),
+            (Some(_), Some(method)) => {
+                if self.store.linearize().await.is_err() && !LEADERLESS.contains(&method.path) {
+                    return Err(AccessError::Unconfirmed);
+                }
+            }
+            // Query the leader only for a well-formed API token.
+            (None, _) if text.parse::<TokenText>().is_ok_and(|text| text.purpose == TokenPurpose::Api) => {
+                let _turn = self.lookups.try_acquire().map_err(|_| AccessError::Unconfirmed)?;
+                self.store.linearize().await.map_err(|_| AccessError::Unconfirmed)?;
+            }
+            (None, _) => {}
+        }
+        look().ok_or(AccessError::InvalidToken)
     }
 
     /// Looks something up after a linearizable read, because this master's state may be lagging.
@@ -321,18 +351,9 @@ impl AccessCheck {
     ) -> Response<Body> {
         let (mut access, store) = (self.access.clone(), self.store.clone());
         let revoked = async move {
-            let loss = |access: &AccessState| match (credentials, &caller) {
-                (Credentials::Token(token), Caller::User(user)) => match access.user_of(token, store.now()) {
-                    Some(now) => (now != user).then_some(AccessError::PermissionsChanged),
-                    None => Some(AccessError::Revoked),
-                },
-                // The node may have renewed its key in the meantime.
-                (Credentials::Key(_), Caller::Node(node)) if access.node_keys.contains_key(node) => None,
-                _ => Some(AccessError::Revoked),
-            };
             loop {
                 // The watch may lag behind the state that admitted the caller, so it serves only as a signal.
-                if let Some(error) = loss(store.snapshot().access()) {
+                if let Some(error) = lost_access(&store, credentials, &caller) {
                     return CallError::from(error).into();
                 }
                 if let Ok(Err(_)) = timeout(LOOK_EVERY, access.changed()).await {
@@ -342,6 +363,20 @@ impl AccessCheck {
             }
         };
         close_when(response, revoked)
+    }
+}
+
+/// Why the credentials no longer identify the caller that they admitted, if so.
+fn lost_access(store: &Store, credentials: Credentials, caller: &Caller) -> Option<AccessError> {
+    let state = store.snapshot();
+    match (credentials, caller) {
+        (Credentials::Token(token), Caller::User(user)) => match state.access().user_of(token, store.now()) {
+            Some(now) => (now != user).then_some(AccessError::PermissionsChanged),
+            None => Some(AccessError::Revoked),
+        },
+        // The node may have renewed its key in the meantime.
+        (Credentials::Key(_), Caller::Node(node)) if state.access().node_keys.contains_key(node) => None,
+        _ => Some(AccessError::Revoked),
     }
 }
 

@@ -12,6 +12,8 @@ pub enum AccessError {
     NoToken,
     #[error("the token is unknown, expired or revoked: log in again, or ask an admin for a new one")]
     InvalidToken,
+    #[error("no leader has confirmed the token: retry, or see skein cluster status")]
+    Unconfirmed,
     #[error("the token was revoked, or its user was deleted")]
     Revoked,
     #[error("an admin changed this user's permissions during the call: retry it, or see skein whoami")]
@@ -73,6 +75,7 @@ impl AccessError {
         match self {
             Self::NoToken => "NO_TOKEN",
             Self::InvalidToken => "INVALID_TOKEN",
+            Self::Unconfirmed => "NO_LEADER",
             Self::Revoked | Self::PermissionsChanged => "REVOKED",
             Self::UnknownNode | Self::OtherName { .. } => "UNKNOWN_NODE",
             Self::SessionTooOld | Self::CodeNeedsLogin => "LOGIN_REQUIRED",

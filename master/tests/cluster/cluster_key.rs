@@ -100,7 +100,7 @@ async fn node(cluster: &SecuredCluster) -> (NodeTestClient, tonic::Streaming<v1:
 }
 
 /// Restarts the last master on the same ports.
-async fn restart_last(cluster: &mut SecuredCluster, change: impl AsyncFnOnce(&SecuredCluster)) {
+pub async fn restart_last(cluster: &mut SecuredCluster, change: impl AsyncFnOnce(&SecuredCluster)) {
     let master = cluster.masters.pop().unwrap();
     let (api_address, cluster_address) = (master.api_address(), master.cluster_address());
     master.halt().await;

@@ -300,6 +300,8 @@ async fn unauthenticated_clients_get_specific_errors() {
         Code::Unavailable,
         "the client does not trust a master of another cluster: {refused}"
     );
+    // Only a leader can tell that a token is unknown.
+    cluster.user("anna", v1::Role::Viewer, &[]).await;
     let invented = TokenText::generate(skein_security::TokenPurpose::Api, cluster.key().pin()).to_string();
     let caller = cluster.channel(0, &invented);
     let refused = ClusterServiceClient::new(caller).get_status(v1::GetStatusRequest {}).await.unwrap_err();

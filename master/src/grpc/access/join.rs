@@ -144,12 +144,10 @@ impl JoinService for Api {
         let key = self.cluster_key()?;
         let v1::JoinMasterRequest { token: text, name } = request.into_inner();
         let digest = token(&text, TokenPurpose::Join).map_err(CallError::from)?.digest();
-        let now = self.store.now();
-        let is_valid = |state: &ClusterState| {
-            let known = state.access().tokens.get(&digest).filter(|token| !token.has_expired(now));
-            known.is_some_and(|token| token.kind == TokenKind::Master)
-        };
-        if name.len() > MAX_NODE_NAME || !self.holds_in_latest_state(is_valid).await {
+        // No command follows that would reject a token whose revocation this master has missed.
+        let (state, now) = (self.linearizable_state().await?, self.store.now());
+        let known = state.access().tokens.get(&digest).filter(|token| !token.has_expired(now));
+        if name.len() > MAX_NODE_NAME || known.is_none_or(|token| token.kind != TokenKind::Master) {
             return Err(CallError::from(AccessError::InvalidToken).into());
         }
         current_call::record(|details| details.token = Some(digest));
