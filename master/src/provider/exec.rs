@@ -136,6 +136,7 @@ impl ExecutableProvider {
     ) -> Result<String, ProviderError> {
         let folder = self.context.folder.as_ref().ok_or(ProviderError::NoFolder)?;
         let (resolved, mut secrets) = self.context.credentials.resolve(&self.commands)?;
+        secrets.add_inline(&self.commands);
         let command = select(&resolved);
         let program = command.first().map(String::as_str).unwrap_or_default();
         let input = serde_json::to_vec(request).unwrap_or_default();

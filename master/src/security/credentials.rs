@@ -5,6 +5,7 @@
 //! The one exception is a password file that was configured under version 0.2, which allowed any path.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     io,
     path::{Component, Path, PathBuf},
@@ -47,6 +48,9 @@ pub struct CredentialReader {
     directory: PathBuf,
 }
 
+/// Shorter inline values, such as `1` or `list`, also occur in ordinary messages.
+const MIN_INLINE_BYTES: usize = 8;
+
 /// The values of secrets by name. Not `Debug`, so that they cannot be logged.
 pub struct SecretValues(pub(crate) BTreeMap<String, String>);
 
@@ -55,7 +59,23 @@ impl SecretValues {
     #[must_use]
     pub fn scrub(&self, text: &str) -> String {
         let lines = self.0.values().flat_map(|value| value.lines()).map(str::trim);
-        lines.filter(|line| !line.is_empty()).fold(text.to_owned(), |text, line| text.replace(line, REDACTED))
+        let mut lines: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
+        // One value may contain another.
+        lines.sort_by_key(|line| Reverse(line.len()));
+        lines.into_iter().fold(text.to_owned(), |text, line| text.replace(line, REDACTED))
+    }
+
+    /// Adds the inline values of the settings, for errors that viewers can read. Of `--key=value`, an executable may
+    /// echo only the value.
+    pub fn add_inline(&mut self, settings: &impl HasCredentials) {
+        let mut settings = settings.clone();
+        for (position, field) in settings.credential_fields().into_iter().enumerate() {
+            let text = field.text().as_str();
+            let value = text.split_once('=').map_or("", |(_, value)| value);
+            let parts = text.lines().chain(value.lines());
+            let parts: Vec<_> = parts.filter(|part| part.trim().len() >= MIN_INLINE_BYTES).collect();
+            self.0.insert(format!("inline value {position}"), parts.join("\n"));
+        }
     }
 }
 

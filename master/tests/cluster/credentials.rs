@@ -109,7 +109,7 @@ async fn receivers_use_secrets_and_viewers_see_no_credentials() {
 async fn providers_use_secrets_and_viewers_see_no_credentials() {
     let (cluster, viewer) = start().await;
     symlink("/bin/sh", cluster.folder.path().join("sh")).unwrap();
-    let script = r#"echo "$0 $1 $SKEIN_VAR_KEY" >received; echo "bad $1" >&2; exit 1"#;
+    let script = r#"echo "$0 $1 $SKEIN_VAR_KEY" >received; echo "bad $1 for $0" >&2; exit 1"#;
     let list = ["sh", "-c", script, "inline-marker", "{{secret:key}}"].map(str::to_owned).to_vec();
     let environment = [("SKEIN_VAR_KEY".to_owned(), "{{secret:key}}".to_owned())].into();
     let exec = v1::ExecProvider { create: list.clone(), delete: list.clone(), list, environment };
