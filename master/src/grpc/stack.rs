@@ -6,7 +6,10 @@ mod view;
 
 use std::sync::Arc;
 
-use skein_common::service::{Route, RouteKey, ServiceSpec};
+use skein_common::{
+    access::Digest,
+    service::{Route, RouteKey, ServiceSpec},
+};
 use skein_master_planner::{
     deployments::rollback, orchestrator::dry_run::changes::predict_deployment,
     storage_admission::StorageIntent,
@@ -38,10 +41,12 @@ impl StackService for Api {
     ) -> RpcResult<v1::DeployStackResponse> {
         let mut request = request.into_inner();
         let Some(upload) = request.compose.take() else {
-            return Ok(Response::new(self.deploy(request).await?));
+            return Ok(Response::new(self.deploy(request, None).await?));
         };
+        let digest = Some(request::upload_digest(&upload));
         let stack = Box::pin(self.read_upload(&mut request, upload)).await?;
-        let response = self.deploy(request).await.map_err(|error| request::locate_error(&stack, error))?;
+        let response =
+            self.deploy(request, digest).await.map_err(|error| request::locate_error(&stack, error))?;
         let warnings = request::locate_warnings(&stack, &response.warnings);
         Ok(Response::new(v1::DeployStackResponse { warnings, ..response }))
     }
@@ -167,6 +172,7 @@ impl Api {
     async fn deploy(
         &self,
         mut request: v1::DeployStackRequest,
+        upload: Option<Digest>,
     ) -> Result<v1::DeployStackResponse, CallError> {
         let (include_services, predicts) = (request.include_services, request.predict_instances);
         let expected_etag = std::mem::take(&mut request.plan_etag);
@@ -176,7 +182,7 @@ impl Api {
         };
         let before = self.state_for_deployment(&request.stack).await?;
         let request::DecodedDeployment { mut deploy, write, requested, warnings: notes } =
-            self.decode_deployment(&before, request)?;
+            self.decode_deployment(&before, request, upload)?;
         plan::authorize_specs(&before, &deploy.services)?;
         let original = write.original_result(before.clone());
         let mut plan_etag = String::new();

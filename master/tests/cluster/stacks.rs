@@ -53,6 +53,19 @@ async fn get(channel: &AuthenticatedChannel, number: u64) -> v1::Deployment {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_an_upload_is_recognized_after_the_stack_has_changed() {
+    let cluster = SecuredCluster::start().await;
+    let mut client = StackServiceClient::new(log_in(&cluster, v1::Role::Deployer).await);
+    let file = upload("services: { web: { image: nginx } }");
+    let request = v1::DeployStackRequest { request_id: "once".to_owned(), ..file };
+    client.deploy_stack(request.clone()).await.unwrap();
+    let restart = v1::RestartStackRequest { stack: "shop".to_owned(), ..Default::default() };
+    client.restart_stack(restart).await.unwrap();
+    assert_eq!(client.deploy_stack(request).await.unwrap().into_inner().deployment.unwrap().number, 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_uploaded_file_is_deployed_once_and_can_be_read_back() {
     let cluster = SecuredCluster::start().await;
     let deployer = log_in(&cluster, v1::Role::Deployer).await;

@@ -2,11 +2,12 @@
 //!
 //! Invariant: secrets are encrypted here. The log and the request's fingerprint get only a keyed hash of their content.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use prost::Message as _;
 use skein_common::{
     ConfigId, FieldViolation, Violations,
+    access::Digest,
     config::ConfigSpec,
     service::{STACK_LABEL, ServiceSpec},
 };
@@ -18,7 +19,7 @@ use skein_master_state::{
     deployments::{DeployStack, DeploymentInfo, add_under},
 };
 use skein_proto::{MAX_DEPLOYMENT_BYTES, v1};
-use skein_security::sealing;
+use skein_security::{crypto::digest, sealing};
 use tonic::Status;
 
 use super::lifecycle::optional_duration;
@@ -45,6 +46,7 @@ impl Api {
         &self,
         state: &ClusterState,
         request: v1::DeployStackRequest,
+        upload: Option<Digest>,
     ) -> Result<DecodedDeployment, CallError> {
         let bytes = request.encoded_len();
         if bytes > MAX_DEPLOYMENT_BYTES {
@@ -104,8 +106,19 @@ impl Api {
         };
         let hashed: Vec<_> =
             secrets.iter().map(|secret| (&secret.name, &secret.labels, hash(secret))).collect();
-        let write =
-            checks.write(request.request_id, request.validate_only, &("deploy_stack", &deploy, hashed))?;
+        let (request_id, validate_only) = (request.request_id, request.validate_only);
+        // The specs of an upload depend on the state and on registries, so they can differ in a retry. During an
+        // upgrade, the fingerprint must be the one that earlier versions compute.
+        let write = if let Some(upload) = upload.filter(|_| state.guards_data()) {
+            let files =
+                key.as_ref().map_or(upload, |key| sealing::fingerprint(key, &deploy.stack, &upload.0));
+            let DeployStack { stack, prune, stopped, stop_timeout, info, .. } = &deploy;
+            let options =
+                (prune, stopped, stop_timeout, &info.message, info.rollback_on_failure, info.monitor);
+            checks.write(request_id, validate_only, &("deploy_upload", stack, files, options))?
+        } else {
+            checks.write(request_id, validate_only, &("deploy_stack", &deploy, hashed))?
+        };
         deploy.id_seed = rand::random();
         let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
         let requested = deploy.services.clone();
@@ -170,6 +183,14 @@ impl Api {
         (request.keep, request.compose_file) = (stack.kept_names(), stack.export());
         Ok(stack)
     }
+}
+
+/// Identifies uploaded files and how they are read. They may contain secrets, so the result must not be stored.
+pub(super) fn upload_digest(upload: &v1::ReadComposeRequest) -> Digest {
+    let v1::ReadComposeRequest { files, compose_files, stack, variables, dialect } = upload;
+    let files: BTreeMap<_, _> = files.iter().map(|(name, content)| (name, digest(content))).collect();
+    let variables: BTreeMap<_, _> = variables.iter().collect();
+    digest(&rmp_serde::to_vec(&(files, compose_files, stack, variables, dialect)).unwrap_or_default())
 }
 
 /// Whether a client, such as `skein apply` of 0.4, has read the files of a project as Swarm does.
