@@ -5,7 +5,7 @@
 // MASTERS are the API addresses of all masters: 10.0.0.1:7070,10.0.0.2:7070,10.0.0.3:7070.
 // A secured cluster requires two variables: SKEIN_CA is a file that contains the output of `skein cluster ca`, and
 // SKEIN_TOKEN comes from `skein token create`. Without SKEIN_CA, the client connects in plain text.
-// Exit codes: 0 if the image is running; 1 if it is not, and the service is as before; 2 if the change was rejected.
+// Exit codes: 0 if the image is deployed; 1 if it is not, and the service is as before; 2 if the change was rejected.
 package main
 
 import (
@@ -87,20 +87,22 @@ func once(write func(ctx context.Context, requestID string) (*api.Service, error
 	}
 }
 
-func changeImage(services api.ServiceServiceClient, name, image string) (*api.Service, error) {
+// changeImage returns the changed service, and whether it had another image before.
+func changeImage(services api.ServiceServiceClient, name, image string) (*api.Service, bool, error) {
 	container := &api.ContainerSpec{Image: image}
 	known, err := services.GetService(context.Background(), &api.GetServiceRequest{Service: name})
 	if status.Code(err) == codes.NotFound {
-		return once(func(ctx context.Context, requestID string) (*api.Service, error) {
+		created, err := once(func(ctx context.Context, requestID string) (*api.Service, error) {
 			spec := &api.ServiceSpec{Name: name, Container: container}
 			made, err := services.CreateService(ctx, &api.CreateServiceRequest{Spec: spec, RequestId: requestID})
 			return made.GetService(), err
 		})
+		return created, false, err
 	}
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
-	return once(func(ctx context.Context, requestID string) (*api.Service, error) {
+	updated, err := once(func(ctx context.Context, requestID string) (*api.Service, error) {
 		changed, err := services.UpdateService(ctx, &api.UpdateServiceRequest{
 			Service: known.Service.Id,
 			Spec:    &api.ServiceSpec{Container: container},
@@ -112,6 +114,7 @@ func changeImage(services api.ServiceServiceClient, name, image string) (*api.Se
 		})
 		return changed.GetService(), err
 	})
+	return updated, known.Service.Spec.Container.Image != image, err
 }
 
 // wait returns the service as soon as the outcome of the change is known, or its latest state on timeout.
@@ -168,7 +171,7 @@ func deploy(masters, name, image string) (int, error) {
 	}
 	defer channel.Close()
 	services := api.NewServiceServiceClient(channel)
-	changed, err := changeImage(services, name, image)
+	changed, replaced, err := changeImage(services, name, image)
 	if err != nil {
 		return 2, fmt.Errorf("%s was not changed: %s: %s", name, status.Code(err), explain(err))
 	}
@@ -178,13 +181,17 @@ func deploy(masters, name, image string) (int, error) {
 	}
 	readiness := now.Status.Readiness
 	if now.Generation == changed.Generation && readiness.GetState() == api.ReadinessState_READINESS_STATE_HEALTHY {
-		fmt.Printf("%s runs %s\n", name, image)
+		if now.Stopped {
+			fmt.Printf("%s is stopped, and will start with %s\n", name, image)
+		} else {
+			fmt.Printf("%s runs %s\n", name, image)
+		}
 		return 0, nil
 	}
 	failure := fmt.Errorf("%s does not run %s: %s", name, image, readiness.GetMessage())
 	// There is nothing to undo if the masters already rolled back, if someone else has changed the service since, or if
-	// the service is new.
-	if now.Generation != changed.Generation || now.Rollout == nil {
+	// the service is new or already had this image.
+	if !replaced || now.Generation != changed.Generation {
 		return 1, failure
 	}
 	back, err := once(func(ctx context.Context, requestID string) (*api.Service, error) {

@@ -5,7 +5,7 @@
 MASTERS are the API addresses of all masters: 10.0.0.1:7070,10.0.0.2:7070,10.0.0.3:7070.
 A secured cluster requires two variables: SKEIN_CA is a file that contains the output of `skein cluster ca`, and
 SKEIN_TOKEN comes from `skein token create`. Without SKEIN_CA, the client connects in plain text.
-Exit codes: 0 if the image is running; 1 if it is not, and the service is as before; 2 if the change was rejected.
+Exit codes: 0 if the image is deployed; 1 if it is not, and the service is as before; 2 if the change was rejected.
 """
 
 import os
@@ -61,14 +61,16 @@ def once(write, request):
 
 
 def change_image(services, name, image):
+    """Return the changed service, and whether it had another image before."""
     container = api.ContainerSpec(image=image)
     try:
         known = services.GetService(api.GetServiceRequest(service=name), timeout=10).service
     except grpc.RpcError as error:
         if error.code() is not grpc.StatusCode.NOT_FOUND:
             raise
-        return once(services.CreateService, api.CreateServiceRequest(spec=api.ServiceSpec(name=name, container=container)))
-    return once(
+        spec = api.ServiceSpec(name=name, container=container)
+        return once(services.CreateService, api.CreateServiceRequest(spec=spec)), False
+    changed = once(
         services.UpdateService,
         api.UpdateServiceRequest(
             service=known.id,
@@ -79,6 +81,7 @@ def change_image(services, name, image):
             etag=known.etag,
         ),
     )
+    return changed, known.spec.container.image != image
 
 
 def wait(services, changed, seconds):
@@ -123,19 +126,19 @@ def explain(error):
 def main(masters, name, image, seconds="300"):
     services = connect(masters)
     try:
-        changed = change_image(services, name, image)
+        changed, replaced = change_image(services, name, image)
     except grpc.RpcError as error:
         print(f"{name} was not changed: {error.code().name}: {explain(error)}", file=sys.stderr)
         return 2
     now = wait(services, changed, float(seconds))
     readiness = now.status.readiness
     if now.generation == changed.generation and readiness.state == api.READINESS_STATE_HEALTHY:
-        print(f"{name} runs {image}")
+        print(f"{name} is stopped, and will start with {image}" if now.stopped else f"{name} runs {image}")
         return 0
     print(f"{name} does not run {image}: {readiness.message}", file=sys.stderr)
     # There is nothing to undo if the masters already rolled back, if someone else has changed the service since, or if
-    # the service is new.
-    if now.generation == changed.generation and now.HasField("rollout"):
+    # the service is new or already had this image.
+    if replaced and now.generation == changed.generation:
         undo = api.ControlRolloutRequest(service=now.id, control=api.ROLLOUT_CONTROL_UNDO)
         back = once(services.ControlRollout, undo)
         print(f"{name} goes back to {back.spec.container.image}", file=sys.stderr)

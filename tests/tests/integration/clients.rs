@@ -142,6 +142,17 @@ async fn deploys(program: &ExampleClient) -> Result<()> {
         ensure!(failed.2.contains(text), "{text}: {failed:?}");
     }
     ensure!(spec(&cluster).await?.container.is_some_and(|one| one.image == "sample:2"));
+
+    // A run that changes nothing must not undo someone else's change.
+    cluster.engine("n1")?.set_faults(|faults| faults.reject_create = Some("no such device".to_owned()));
+    let api = ReflectionClient::connect(&cluster.api_address((leader + 1) % 3)).await?;
+    let other = json!({
+        "name": "web", "replicated": { "replicas": 2 }, "container": { "image": "sample:4" },
+        "update": { "parallelism": 0, "monitor": "0.1s" },
+    });
+    api.call("ServiceService/ApplyService", json!({ "spec": other })).await?;
+    let repeated = deploy("web", "sample:4").await?;
+    ensure!(repeated.0 == Some(1) && !repeated.2.contains("goes back"), "{repeated:?}");
     cluster.stop().await
 }
 
