@@ -12,7 +12,7 @@ use crate::{
     input::variable_values::VariableResolver,
     names,
     stack::{self, stack_name},
-    yaml::YamlValue,
+    yaml::{YamlNode, YamlValue},
 };
 
 const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
@@ -32,15 +32,28 @@ pub fn profiles(
     input: &ComposeInput<'_>,
     options: &ProjectOptions,
 ) -> Result<BTreeSet<String>, Vec<Diagnostic>> {
-    let mut report = DiagnosticReport::new(input.files.iter().map(|file| file.name.clone()).collect());
-    let variables = VariableResolver::of_project(input, &options.env_files, &mut report);
-    let Some(root) = document::load(input, &variables, &mut report) else {
-        return Err(report.into_diagnostics());
-    };
-    let services = root.get("services").into_iter().flat_map(crate::yaml::YamlNode::entries);
+    let (root, mut report) = (load(input, options)?, DiagnosticReport::default());
+    let services = root.get("services").into_iter().flat_map(YamlNode::entries);
     let lists =
         services.filter_map(|service| service.value.get("profiles")?.field("profiles").texts(&mut report));
     Ok(lists.flatten().collect())
+}
+
+/// The names of all services, even if their settings are invalid.
+///
+/// # Errors
+/// When the files cannot be loaded.
+pub fn service_keys(
+    input: &ComposeInput<'_>,
+    options: &ProjectOptions,
+) -> Result<Vec<String>, Vec<Diagnostic>> {
+    Ok(load(input, options)?.objects_mut("services").map(|service| service.key.clone()).collect())
+}
+
+fn load(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<YamlNode, Vec<Diagnostic>> {
+    let mut report = DiagnosticReport::new(input.files.iter().map(|file| file.name.clone()).collect());
+    let variables = VariableResolver::of_project(input, &options.env_files, &mut report);
+    document::load(input, &variables, &mut report).ok_or_else(|| report.into_diagnostics())
 }
 
 /// Returns the project's name, and the name of its stack. Errors elsewhere in the files are ignored, so that a project

@@ -4,6 +4,7 @@
 
 mod args;
 mod older_masters;
+mod selection;
 
 use std::time::Duration;
 
@@ -15,7 +16,10 @@ use skein_proto::{
     v1::{self, Service},
 };
 
-use self::args::RemovedImages;
+use self::{
+    args::RemovedImages,
+    selection::{SelectedServices, is_disposable, select},
+};
 pub use self::{
     args::{DownArgs, KillArgs, RestartArgs, RmArgs, StartArgs, StopArgs},
     older_masters::{has_exited, now},
@@ -37,13 +41,23 @@ pub async fn stop(
     keys: &[String],
     timeout: StopTimeout,
 ) -> Result<(), Failure> {
-    let services = existing(app, project, keys).await?;
+    stop_selected(app, project, keys, timeout, false).await
+}
+
+async fn stop_selected(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    timeout: StopTimeout,
+    with_orphans: bool,
+) -> Result<(), Failure> {
+    let SelectedServices { deployed: services, orphans } = select(app, project, keys, with_orphans).await?;
     if services.is_empty() {
         return Ok(());
     }
     let request = v1::StopStackRequest {
         stack: project.stack.clone(),
-        services: if keys.is_empty() { Vec::new() } else { names(&services) },
+        services: if keys.is_empty() && orphans.is_empty() { Vec::new() } else { names(&services) },
         timeout: timeout.duration().map(duration_to_wire),
         ..Default::default()
     };
@@ -57,7 +71,7 @@ pub async fn stop(
 }
 
 pub async fn kill(app: &App, project: &Project, args: &KillArgs) -> Result<(), Failure> {
-    stop(app, project, &args.names, StopTimeout::KILL).await
+    stop_selected(app, project, &args.names, StopTimeout::KILL, args.remove_orphans).await
 }
 
 pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(), Failure> {
@@ -146,9 +160,16 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
 }
 
 pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), Failure> {
+    let SelectedServices { deployed: services, orphans } =
+        select(app, project, &args.names, args.remove_orphans).await?;
+    // A request without services removes the whole stack.
+    let keys = if orphans.is_empty() { args.names.clone() } else { project.own_keys()?.unwrap_or_default() };
+    if keys.is_empty() && !orphans.is_empty() {
+        return Ok(());
+    }
     let mut request = v1::RemoveStackRequest {
         stack: project.stack.clone(),
-        services: args.names.iter().map(|key| project.service_name(key)).collect(),
+        services: keys.iter().map(|key| project.service_name(key)).collect(),
         timeout: args.timeout.duration().map(duration_to_wire),
         ..Default::default()
     };
@@ -160,9 +181,19 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         };
         request.images =
             stack.services.iter().filter(loses_image).map(|one| one.spec.container.image.clone()).collect();
-        request.volumes = if args.volumes { stack.volumes } else { Vec::new() };
+        let active: Vec<_> = stack.services.iter().map(|one| &one.spec).collect();
+        let inactive = services
+            .iter()
+            .filter(|one| stack.inactive.iter().any(|key| project.service_name(key) == name(one)));
+        let others: Vec<_> = inactive.chain(&orphans).filter_map(spec_of).collect();
+        for volume in stack.volumes.iter().filter(|_| args.volumes) {
+            if is_disposable(volume, &active, &others) {
+                request.volumes.push(volume.clone());
+            } else {
+                app.terminal.note(&format!("keeping {volume}, which may belong to another profile or file"));
+            }
+        }
     }
-    let services = existing(app, project, &args.names).await?;
     stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await
 }
 
@@ -173,7 +204,7 @@ pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failu
         only_stopped: !args.stop,
         ..Default::default()
     };
-    let existing = existing(app, project, &args.names).await?;
+    let existing = select(app, project, &args.names, false).await?.deployed;
     if existing.is_empty() {
         return Ok(());
     }
@@ -190,15 +221,6 @@ pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failu
         return Err(Failure::Failed(format!("the removal of {listed} was not confirmed\nnext: add --force")));
     }
     stack::remove_stack(app, request(names(&services)), &services, &WaitArgs::default()).await
-}
-
-/// Absent services are no error, so that a command can be repeated.
-async fn existing(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Service>, Failure> {
-    let services = project.existing(app, keys).await?;
-    if services.is_empty() && keys.is_empty() {
-        app.terminal.note(&format!("project {} has no services in the cluster", project.stack));
-    }
-    Ok(services)
 }
 
 /// Returns the selected part of the project, and its deployed services.

@@ -58,6 +58,8 @@ pub struct Project {
     pub(super) earlier: Option<(String, String)>,
     /// Empty if only the name is known.
     sources: Vec<ComposeSource>,
+    /// The user has given a name and no file, so the files that were found may belong to another project.
+    is_selected_by_name: bool,
     /// Without symbolic links.
     pub(super) folder: PathBuf,
     environment: BTreeMap<String, String>,
@@ -117,10 +119,20 @@ impl Project {
         }
         let folder = app.folder.join(args.project_directory.as_deref().unwrap_or("".as_ref()));
         let (stack, name, sources) = (String::new(), String::new(), Vec::new());
-        let mut project = Self { stack, name, earlier: None, sources, folder, environment, env_files };
+        let mut project = Self {
+            stack,
+            name,
+            earlier: None,
+            sources,
+            is_selected_by_name: false,
+            folder,
+            environment,
+            env_files,
+        };
         let variables = project::variables(&project.input(None), &project.options(&[]));
         let mut files = or_listed(&args.file, variables.get("COMPOSE_FILE"), ':');
         if files.is_empty() {
+            project.is_selected_by_name = args.project_name.is_some();
             files = discover(&project.folder);
         }
         for file in &files {
@@ -201,6 +213,16 @@ impl Project {
     pub(super) fn all_keys(&self) -> Option<Vec<String>> {
         let stack = project::read(&self.input(Some(&self.name)), &self.options(&[])).ok()?;
         Some(stack.services.into_iter().map(|service| service.key).chain(stack.inactive).collect())
+    }
+
+    /// The names of the services that a command without arguments stops or removes; `None` = all that are deployed.
+    pub(super) fn own_keys(&self) -> Result<Option<Vec<String>>, Failure> {
+        if self.is_selected_by_name || self.sources.is_empty() {
+            return Ok(None);
+        }
+        project::service_keys(&self.input(Some(&self.name)), &self.options(&[]))
+            .map(Some)
+            .map_err(Failure::File)
     }
 
     pub(super) fn has_name_variable(&self) -> bool {

@@ -16,8 +16,6 @@ use skein_tests::tools;
 const COSMETIC: &[(&str, &str)] = &[
     ("", "--all-resources --ansi --compatibility --progress"),
     ("create", "--quiet-pull -y --yes"),
-    ("down", "--remove-orphans"),
-    ("kill", "--remove-orphans"),
     ("ls", "-a --all"),
     ("ps", "--no-trunc --orphans"),
     ("restart", "--no-deps"),

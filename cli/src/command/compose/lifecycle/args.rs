@@ -25,9 +25,9 @@ pub struct KillArgs {
     /// Only SIGKILL is supported
     #[arg(long, short, default_value = "SIGKILL", value_parser = only_sigkill)]
     signal: String,
-    /// Orphans are always included
-    #[arg(long, hide = true)]
-    remove_orphans: bool,
+    /// Include the services that are not in the files
+    #[arg(long)]
+    pub remove_orphans: bool,
 }
 
 fn only_sigkill(text: &str) -> Result<String, String> {
@@ -82,15 +82,15 @@ pub struct DownArgs {
     pub names: Vec<String>,
     #[command(flatten)]
     pub timeout: StopTimeout,
-    /// Also delete the named volumes that the files declare
+    /// Also delete the named volumes that only the active services use
     #[arg(long, short, conflicts_with = "names")]
     pub volumes: bool,
     /// Also remove images from the cluster, so that the next up builds or resolves them again
     #[arg(long, value_name = "WHICH")]
     pub rmi: Option<RemovedImages>,
-    /// Orphans are always included
-    #[arg(long, hide = true)]
-    remove_orphans: bool,
+    /// Include the services that are not in the files
+    #[arg(long)]
+    pub remove_orphans: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
