@@ -3,6 +3,7 @@
 //! Invariant: if no error was reported, the returned spec passes [`ServiceSpec::violations`].
 
 pub(crate) mod build;
+mod command_line;
 pub(crate) mod configs_and_secrets;
 mod container_options;
 pub(crate) mod depends_on;
@@ -196,7 +197,7 @@ fn container(
         stop_grace: duration(section, "stop_grace_period", report).unwrap_or(DEFAULT_STOP_GRACE),
         ..ContainerSpec::new("")
     };
-    process::read(section, &mut container, origins, report);
+    process::read(section, around.files.variables.is_project, &mut container, origins, report);
     for (key, texts) in [
         ("environment", container.environment.values().collect::<Vec<_>>()),
         ("hostname", vec![&container.hostname]),

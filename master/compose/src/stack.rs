@@ -196,6 +196,9 @@ fn read_into(
         return None;
     };
     let services = services.free_section(report)?;
+    for (_, field) in services.all().filter(|(key, _)| variables.is_project && key.starts_with("x-")) {
+        field.warn(report, "ignored, because x- marks an extension: rename it if it is a service");
+    }
     let sections = services.all().filter(|(key, _)| !key.starts_with("x-"));
     let sections = sections.filter_map(|(key, field)| Some((key, field.map()?))).collect();
     let relations = Relations { stack: &name, sections, is_project: variables.is_project };

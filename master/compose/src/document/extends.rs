@@ -63,7 +63,7 @@ impl Loader<'_> {
             self.charge(&field, base)?;
             layers.push(base.clone());
         }
-        layers.into_iter().rev().reduce(merge::services)
+        layers.into_iter().rev().reduce(|base, over| merge::services(base, over, scope.variables.is_project))
     }
 
     /// Returns the service and the file of `NAME` or `{ service, file }`.

@@ -7,7 +7,12 @@
 //!
 //! Values are not validated here. Invalid ones are reported when they are read.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    path::Path,
+};
+
+use skein_common::config::SECRETS;
 
 use crate::{
     service::ports,
@@ -23,6 +28,8 @@ enum MergeRule {
     Replace,
     /// Merges `KEY=value` lists and maps by key. A key without a value changes nothing.
     Pairs(char),
+    /// Like `Pairs`, but a key without a value takes the value of the user's variable instead of the earlier one.
+    Variables,
     /// Like `Pairs`, but a key without a value sets an empty one.
     Labels,
     /// Concatenates names or lists of names.
@@ -39,6 +46,8 @@ enum MergeRule {
     Ports,
     /// Merges configs and secrets by the object that they refer to.
     Sources,
+    /// Merges configs and secrets by their path in the container, which is relative to this directory.
+    Targets(&'static str),
     /// Merges options only if the driver is the same, because options are driver-specific.
     Logging,
     /// Merges a health check. A test and `disable: true` are mutually exclusive.
@@ -53,6 +62,9 @@ enum MergeScope {
     File,
     /// The root of a project's file, whose definitions are merged by key.
     ProjectFile,
+    ProjectServices,
+    ProjectService,
+    ProjectBuild,
     Definitions,
     Definition,
     Services,
@@ -72,7 +84,17 @@ impl MergeScope {
     /// Returns the merge rule of a key, and the part that its value belongs to.
     fn key(self, key: &str) -> (MergeRule, Self) {
         match (self, key) {
-            (Self::File | Self::ProjectFile, "services") => (MergeRule::Deep, Self::Services),
+            (Self::File, "services") => (MergeRule::Deep, Self::Services),
+            (Self::ProjectFile, "services") => (MergeRule::Deep, Self::ProjectServices),
+            (Self::ProjectServices, _) => (MergeRule::Deep, Self::ProjectService),
+            (Self::ProjectService, "environment") | (Self::ProjectBuild, "args") => {
+                (MergeRule::Variables, Self::Other)
+            }
+            (Self::ProjectService, "configs") => (MergeRule::Targets("/"), Self::Other),
+            (Self::ProjectService, "secrets") => (MergeRule::Targets(SECRETS), Self::Other),
+            (Self::ProjectService, "build") => (MergeRule::Build, Self::ProjectBuild),
+            (Self::ProjectService, _) => Self::Service.key(key),
+            (Self::ProjectBuild, _) => Self::Build.key(key),
             (Self::ProjectFile, "volumes" | "networks") => (MergeRule::Deep, Self::Definitions),
             (Self::Definitions, _) => (MergeRule::Definition, Self::Definition),
             // As in Swarm, a volume that becomes external loses its driver.
@@ -122,8 +144,8 @@ pub fn project_roots(base: YamlNode, over: YamlNode) -> YamlNode {
 }
 
 /// Merges a service into the one that it extends.
-pub fn services(base: YamlNode, over: YamlNode) -> YamlNode {
-    deep(base, over, MergeScope::Service)
+pub fn services(base: YamlNode, over: YamlNode, is_project: bool) -> YamlNode {
+    deep(base, over, if is_project { MergeScope::ProjectService } else { MergeScope::Service })
 }
 
 /// Converts `build: DIRECTORY` into its long form.
@@ -162,6 +184,7 @@ fn merge(base: YamlNode, over: YamlNode, (rule, part): (MergeRule, MergeScope)) 
         MergeRule::Deep => deep(base, over, part),
         MergeRule::Replace => over,
         MergeRule::Pairs(separator) => pairs(base, over, separator),
+        MergeRule::Variables => pairs(base, overriding(as_map(over, '=')), '='),
         MergeRule::Labels => pairs(base, with_values(as_map(over, '=')), '='),
         MergeRule::Names => append(as_list(base), as_list(over)),
         MergeRule::Attachments => attachments(base, over, part),
@@ -173,6 +196,10 @@ fn merge(base: YamlNode, over: YamlNode, (rule, part): (MergeRule, MergeScope)) 
         MergeRule::Tmpfs => by_identity(as_list(base), as_list(over), &tmpfs_target),
         MergeRule::Ports => published(base, over),
         MergeRule::Sources => by_identity(base, over, &|item| text_of(item, "source")),
+        MergeRule::Targets(directory) => by_identity(base, over, &|item| {
+            let target = text_of(item, "target").or_else(|| text_of(item, "source"))?;
+            Some(Path::new(directory).join(target).display().to_string())
+        }),
         MergeRule::Logging if driver(&base) != driver(&over) && driver(&over).is_some() => over,
         MergeRule::Logging => deep(base, over, part),
         MergeRule::Definition if over.flag("external") == Some(true) => match base.get("name") {
@@ -367,6 +394,14 @@ fn as_map(node: YamlNode, separator: char) -> YamlNode {
     YamlNode { at, value: YamlValue::Map(entries), tag }
 }
 
+/// Lets keys without a value replace earlier ones.
+fn overriding(mut node: YamlNode) -> YamlNode {
+    for entry in node.entries_mut().iter_mut().filter(|entry| is_empty(&entry.value)) {
+        entry.value.tag.get_or_insert(MergeTag::Override);
+    }
+    node
+}
+
 /// Gives keys without a value an empty one.
 fn with_values(mut node: YamlNode) -> YamlNode {
     if let YamlValue::Map(entries) = &mut node.value {
@@ -524,6 +559,23 @@ mod tests {
             print::document(&project_roots(tree(base), tree(over)), &[]),
             print::document(&tree(both), &[])
         );
+    }
+
+    #[test]
+    fn a_project_merges_variables_and_secrets_as_docker_compose_does() {
+        for (base, over, merged) in [
+            ("environment: { A: dev, B: x }", "environment: [A]", "environment: { A: , B: x }"),
+            ("build: { args: [A=dev] }", "build: { args: { A: } }", "build: { args: { A: } }"),
+            (
+                "secrets: [dev]",
+                "secrets: [{ source: b, target: /run/secrets/dev }]",
+                "secrets: [{ source: b, target: /run/secrets/dev }]",
+            ),
+            ("configs: [a]", "configs: [{ source: a, target: b }]", "configs: [a, { source: a, target: b }]"),
+        ] {
+            let found = project_roots(service(base), service(over));
+            assert_eq!(print::document(&found, &[]), print::document(&service(merged), &[]), "{over}");
+        }
     }
 
     #[test]

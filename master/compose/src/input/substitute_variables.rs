@@ -76,18 +76,24 @@ impl SubstitutionParser<'_> {
         if depth > MAX_NESTING {
             return Err(SubstituteError::Nesting);
         }
-        let mut text = String::new();
+        // In a project, a default may contain pairs of braces, as in JSON.
+        let (mut text, mut open) = (String::new(), 0_usize);
         loop {
             match self.rest.peek().copied() {
                 None if depth > 0 => return Err(SubstituteError::Unclosed),
                 None => return Ok(text),
-                Some('}') if depth > 0 => return Ok(text),
+                Some('}') if depth > 0 && open == 0 => return Ok(text),
                 Some('$') => {
                     self.rest.next();
                     self.dollar(&mut text, depth, live)?;
                 }
                 Some(other) => {
                     self.rest.next();
+                    open = match other {
+                        '{' if self.is_project => open + 1,
+                        '}' => open.saturating_sub(1),
+                        _ => open,
+                    };
                     text.push(other);
                 }
             }

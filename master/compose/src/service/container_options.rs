@@ -5,7 +5,10 @@ use skein_common::{
     service::{ContainerOptions, ProcessOverrides, ServiceSpec},
 };
 
-use super::environment::{self, FileContext};
+use super::{
+    command_line,
+    environment::{self, FileContext},
+};
 use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::{Field, Section},
@@ -138,7 +141,10 @@ pub fn process(
 ) -> ProcessOverrides {
     let [user, working_dir] = ["user", "working_dir"]
         .map(|key| section.get(key).and_then(|field| field.text(report)).unwrap_or_default());
-    let command = section.get("command").and_then(|field| field.words(report)).unwrap_or_default();
+    let command = section
+        .get("command")
+        .map(|field| command_line::read(&field, files.variables.is_project, report))
+        .unwrap_or_default();
     ProcessOverrides {
         command,
         user,

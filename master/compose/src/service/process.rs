@@ -3,7 +3,7 @@
 
 use skein_common::service::{ContainerSpec, LoggingConfig, PullPolicy, Ulimit};
 
-use super::isolation;
+use super::{command_line, isolation};
 use crate::{
     diagnostic::{DiagnosticReport, origin::FieldOrigins},
     field::{Field, Section},
@@ -22,6 +22,7 @@ const PULL: &[(&str, PullPolicy)] = &[
 /// Reads all of these settings into the container spec.
 pub fn read(
     section: &Section<'_>,
+    is_project: bool,
     container: &mut ContainerSpec,
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
@@ -31,7 +32,15 @@ pub fn read(
             && let Some(field) = section.get(key)
         {
             origins.add(format!("spec.container.{name}"), &field.path, field.node.at);
-            set(*target, &field, container, report);
+            set(*target, &field, is_project, container, report);
+        }
+    }
+    if let Some(field) = section.get("entrypoint").filter(|_| is_project && container.entrypoint.is_empty()) {
+        // One empty word removes the image's entrypoint, but also its command.
+        if container.command.is_empty() {
+            field.warn(report, "ignored: to remove the image's entrypoint, also set command");
+        } else {
+            container.entrypoint.push(String::new());
         }
     }
     container.logging = section.get("logging").and_then(|field| logging(&field, origins, report));
@@ -46,13 +55,14 @@ pub fn read(
 fn set(
     target: ContainerField,
     field: &Field<'_>,
+    is_project: bool,
     container: &mut ContainerSpec,
     report: &mut DiagnosticReport,
 ) {
     match target {
         ContainerField::Text(of) => *of(container) = field.text(report).unwrap_or_default(),
         ContainerField::Flag(of) => *of(container) = field.boolean(report).unwrap_or_default(),
-        ContainerField::Words(of) => *of(container) = field.words(report).unwrap_or_default(),
+        ContainerField::Words(of) => *of(container) = command_line::read(field, is_project, report),
         ContainerField::Pairs(of) => *of(container) = field.labels(report),
         ContainerField::Integer(of) => {
             *of(container) =
