@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use skein_common::{
     image::name_component,
     placement::{Affinity, AffinityKind, TopologyKey},
-    service::{MountKind, RestartCondition, ServiceMode, ServiceSpec},
+    service::{DependencyCondition, MountKind, RestartCondition, ServiceMode, ServiceSpec},
 };
 
 use crate::{
@@ -61,11 +61,15 @@ impl<'a> Relations<'a> {
     pub fn connect(&self, services: &mut [StackService], report: &mut DiagnosticReport) {
         let mut aliases: BTreeMap<String, &str> =
             self.sections.keys().map(|key| ((*key).to_owned(), *key)).collect();
+        let per_node: Vec<_> =
+            services.iter().filter(|one| one.spec.mode.is_per_node()).map(|one| one.key.clone()).collect();
         for service in services.iter_mut() {
             let Some((&key, _)) = self.sections.get_key_value(service.key.as_str()) else { continue };
             for item in self.items(key, "volumes_from") {
                 if let Some((other, _)) = self.target(&item, report) {
-                    self.follow(service, other, true);
+                    // A project's data already binds its users to one node. An affinity would need a running container.
+                    let is_bound = self.is_project && per_node.iter().all(|one| one != key && one != other);
+                    self.follow(service, other, !is_bound);
                 }
             }
             if !self.is_project {
@@ -177,14 +181,27 @@ impl<'a> Relations<'a> {
         }
     }
 
-    /// Makes a job of each service whose completion another one waits for.
+    /// Makes a job of each service whose completion another one waits for. One without replicas is switched off, so
+    /// nothing waits for it.
     pub fn make_jobs(&self, services: &mut [StackService]) {
+        let off = services
+            .iter()
+            .filter(|one| self.is_project && one.spec.mode == ServiceMode::Replicated { replicas: 0 });
+        let off: Vec<_> = off.map(|one| one.key.clone()).collect();
+        for service in services.iter_mut() {
+            for (written, deployed) in service.depends_on.iter_mut().zip(&mut service.spec.depends_on) {
+                if written.condition == StartCondition::Completed && off.contains(&written.service) {
+                    (written.condition, deployed.condition) =
+                        (StartCondition::Started, DependencyCondition::Started);
+                }
+            }
+        }
         let awaited = services.iter().flat_map(|service| service.depends_on.clone());
         let awaited: Vec<_> = awaited.filter(|one| one.condition == StartCondition::Completed).collect();
         for StackService { key, spec, .. } in services.iter_mut().filter(|_| self.is_project) {
             let ServiceMode::Replicated { replicas } = spec.mode else { continue };
             if awaited.iter().any(|one| one.service == *key) {
-                spec.mode = ServiceMode::Job { completions: replicas.max(1), parallelism: 0 };
+                spec.mode = ServiceMode::Job { completions: replicas, parallelism: 0 };
                 if self.text(key, "restart").is_none_or(|_| spec.restart.condition == RestartCondition::None)
                 {
                     (spec.restart.condition, spec.job.backoff_limit) = (RestartCondition::None, 0);

@@ -136,6 +136,48 @@ fn related_services_start_in_order_on_one_node() {
 }
 
 #[test]
+fn a_migration_without_replicas_does_not_run() {
+    let stack = project(
+        "services:
+  web: { <<: *a, depends_on: { migrate: { condition: service_completed_successfully } } }
+  migrate: { <<: *a, scale: 0 }",
+    );
+    assert_eq!(spec(&stack, "migrate").mode, ServiceMode::Replicated { replicas: 0 });
+    assert_eq!(spec(&stack, "web").depends_on[0].condition, DependencyCondition::Started);
+}
+
+#[test]
+fn volumes_from_does_not_need_a_running_container() {
+    let stack =
+        project("services: { data: { <<: *a, volumes: [/v] }, app: { <<: *a, volumes_from: [data] } }");
+    let (data, app) = (spec(&stack, "data"), spec(&stack, "app"));
+    assert!(app.placement.affinities.is_empty() && app.shares_project_data_with(data));
+}
+
+#[test]
+fn an_empty_entrypoint_removes_that_of_the_image() {
+    for empty in ["[]", "''"] {
+        let stack =
+            project(&format!("services: {{ a: {{ <<: *a, entrypoint: {empty}, command: 'b #c' }} }}"));
+        assert_eq!(spec(&stack, "a").container.entrypoint, [""]);
+        assert_eq!(spec(&stack, "a").container.command, ["b", "#c"]);
+    }
+}
+
+#[test]
+fn a_name_without_a_value_overrides_an_extended_service() {
+    let stack = project(
+        "services: { a: { <<: *a, environment: [TAG=dev, 'B=${TAG:-{}}'] }, b: { extends: a, environment: [TAG] } }",
+    );
+    assert_eq!(Vec::from_iter(spec(&stack, "b").container.environment.values()), ["1.27", "1.27"]);
+}
+
+#[test]
+fn a_service_that_is_named_like_an_extension_is_reported() {
+    assert!(lines(&project("services: { a: *a, x-ui: *a }").warnings).contains("x- marks an extension"));
+}
+
+#[test]
 fn known_failures_are_found_before_anything_is_deployed() {
     for (services, error) in [
         (
