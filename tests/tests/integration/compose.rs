@@ -198,6 +198,42 @@ async fn no_recreate_scales_a_stopped_service_first_and_lets_it_exit() -> Result
     shop.cluster.stop().await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn services_of_another_file_are_neither_stopped_nor_removed() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }, tests: { image: 'a:1' }").await?;
+    shop.write("tests: { image: 'a:1' }")?;
+    for command in ["stop", "kill", "rm -fs", "down", "down"] {
+        shop.succeeds(&format!("compose {command}")).await?;
+        assert_eq!(shop.succeeds("compose ps --services --status running").await?, "db\n", "{command}");
+    }
+    shop.succeeds("compose down --remove-orphans").await?;
+    assert_eq!(shop.succeeds("compose ps -a --services").await?, "");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_exit_aborts_even_if_the_container_would_restart() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.write("db: { image: 'a:1' }, tests: { image: 'a:1', restart: always }")?;
+    shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_secs(1), 7)));
+    shop.fails("compose up --exit-code-from tests tests", "exited with code 7").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_can_wait_for_a_service_that_was_not_deployed_as_a_job() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.write(
+        "migrate: { image: 'a:1' }, tests: { image: 'a:1', profiles: [ci], \
+         depends_on: { migrate: { condition: service_completed_successfully } } }",
+    )?;
+    shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_secs(1), 0)));
+    shop.succeeds("compose up migrate").await?;
+    let errors = String::from_utf8(shop.output("compose run -d tests").await?.stderr)?;
+    ensure!(errors.contains("shop_migrate created"), "{errors}");
+    shop.cluster.stop().await
+}
+
 async fn wait_for_health(shop: &Shop, health: &str) -> Result<()> {
     wait::until("ps shows the health", Duration::from_secs(30), async || {
         let shown =

@@ -8,13 +8,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use skein_common::service::{AutoscaleMode, ServiceMode, ServiceSpec};
+use skein_common::service::{AutoscaleMode, DependencyCondition, ServiceMode, ServiceSpec};
 use skein_compose::{
     RESTARTED, Stack, StackService,
     stack::image_pins::{ResolveWhen, pinned_name},
 };
 use skein_output::service::{is_run, name, state};
-use skein_proto::v1::{DeployStackRequest, Deployment, JobPhase, RunState, Service};
+use skein_proto::v1::{DeployStackRequest, Deployment, JobPhase, JobRun, RunState, Service};
 
 use super::{
     lifecycle::{has_exited, now},
@@ -310,6 +310,19 @@ fn check_no_command(obsolete: &[Service], known: &[Service]) -> Result<(), Failu
     )))
 }
 
+/// Whether a dependency may never meet its condition. The others are kept, because they also order stops and starts.
+fn blocks(dependency: &Service, condition: DependencyCondition) -> bool {
+    match dependency.job.as_ref().map(JobRun::phase) {
+        Some(JobPhase::Completed) => false,
+        Some(phase) => phase == JobPhase::Failed || dependency.stopped,
+        None if condition == DependencyCondition::CompletedSuccessfully => dependency.schedule.is_none(),
+        None => matches!(
+            state(dependency),
+            RunState::Pending | RunState::Starting | RunState::Failing | RunState::Exited | RunState::Unknown
+        ),
+    }
+}
+
 /// Marks the services whose containers are replaced; with `reruns`, also those that have exited. Returns the idle ones
 /// that must be removed to change their mode.
 fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) -> Vec<Service> {
@@ -319,7 +332,9 @@ fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) 
     for service in &mut stack.services {
         let (is_named, spec) = (args.is_named(&service.key), &mut service.spec);
         spec.depends_on.retain(|one| {
-            started.contains(&one.service) || known.iter().any(|known| name(known) == one.service)
+            started.contains(&one.service)
+                || find(known, &one.service)
+                    .is_some_and(|other| !(args.no_deps && blocks(other, one.condition)))
         });
         let Some(deployed) = find(known, &spec.name) else { continue };
         let is_forced = if is_named { args.force_recreate } else { args.always_recreate_deps };
@@ -340,9 +355,20 @@ fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) 
 
 #[cfg(test)]
 mod tests {
-    use skein_proto::v1::JobRun;
-
     use super::*;
+
+    #[test]
+    fn no_deps_does_not_wait_for_a_failed_job() {
+        for (phase, is_skipped) in
+            [(JobPhase::Failed, true), (JobPhase::Running, false), (JobPhase::Completed, false)]
+        {
+            let job = Service {
+                job: Some(JobRun { phase: phase.into(), ..Default::default() }),
+                ..Default::default()
+            };
+            assert_eq!(blocks(&job, DependencyCondition::CompletedSuccessfully), is_skipped);
+        }
+    }
 
     #[test]
     fn a_change_of_mode_does_not_end_a_command() {

@@ -105,6 +105,10 @@ impl OneOffArgs {
                 self.overrides.publishes()
                     && spec_of(known).is_some_and(|spec| deploy::is_scaled_to_zero(&spec))
             }
+            // Only a job can satisfy a wait for its completion, and a service is none while its dependents are inactive.
+            Some(known) if one.spec.mode.is_job() && known.job.is_none() && known.schedule.is_none() => {
+                !is_active(known)
+            }
             known => must_start(known),
         };
         stack.services.iter().filter(is_needed).map(|one| one.key.clone()).collect()
@@ -126,6 +130,11 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
     if !args.options.detach {
         args.terminal.connect(&mut args.options.process);
     }
+    let variables = project.variables();
+    args.options.process.env.retain_mut(|text| {
+        text.contains('=')
+            || variables.get(text.as_str()).map(|value| *text = format!("{text}={value}")).is_some()
+    });
     let request = RunOneOffRequest {
         entrypoint: args.options.entrypoint.as_deref().map(split).transpose()?.unwrap_or_default(),
         name: args.name.clone().unwrap_or_default(),

@@ -24,6 +24,7 @@ use super::{
     lifecycle::{self, has_exited},
     logs,
     project::Project,
+    ps,
 };
 use crate::{
     app::App,
@@ -189,7 +190,8 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     }
     args.deploy.check_scale(&stack, &deployed)?;
     let is_attached = !(args.detach || args.wait || args.no_start);
-    let earlier = if is_attached { exited(app, &deployed).await? } else { Vec::new() };
+    let earlier =
+        if is_attached { exited(app, &deployed, args.attached.aborts()).await? } else { Vec::new() };
     let started = Box::pin(start(app, &mut stack, &mut kept, args, dry_run)).await?;
     let changed = Box::pin(kept.apply(app, project, args.attached.aborts(), dry_run)).await?;
     if dry_run {
@@ -268,13 +270,15 @@ fn disable_restarts(stack: &mut Stack, known: &[Service]) {
     }
 }
 
-/// The containers that have exited without being stopped, and are not restarted.
-async fn exited(app: &App, services: &[Service]) -> Result<Vec<Instance>, Failure> {
+/// The containers that have exited without being stopped, and are not restarted unless `with_restarting`.
+async fn exited(app: &App, services: &[Service], with_restarting: bool) -> Result<Vec<Instance>, Failure> {
     let mut found = Vec::new();
     for service in services {
         found.extend(app.api.instances(&service.id, "").await?);
     }
-    found.retain(|instance| has_terminated(instance) && is_wanted(instance) && !instance.lost);
+    let has_ended =
+        |one: &Instance| has_terminated(one) || (with_restarting && ps::state(one) == "restarting");
+    found.retain(|instance| has_ended(instance) && is_wanted(instance) && !instance.lost);
     Ok(found)
 }
 
@@ -295,7 +299,7 @@ async fn attend(
         })
     };
     let new_exits = async |services: &[Service]| {
-        let mut found = exited(app, services).await?;
+        let mut found = exited(app, services, args.attached.aborts()).await?;
         let is_job = |instance: &Instance| {
             services.iter().any(|one| name(one) == instance.service_name && one.job.is_some())
         };

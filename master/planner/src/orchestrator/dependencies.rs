@@ -86,7 +86,13 @@ fn is_started(state: &ClusterState, service: &Service) -> bool {
     let is_over = service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Completed);
     let begun = |instance: &Instance| {
         let phase = instance.observed.progress.phase;
-        phase.is_running() || (phase == InstancePhase::Stopped && instance.observed.exit_code == Some(0))
+        let code = instance.observed.exit_code;
+        // As with Docker Compose, a project's setup step may fail, such as when its work is already done.
+        let has_failed = phase == InstancePhase::Failed
+            && code.is_some()
+            && service.job.is_none()
+            && service.spec.is_in_project();
+        phase.is_running() || has_failed || (phase == InstancePhase::Stopped && code == Some(0))
     };
     nothing_to_run || is_over || !service.lifecycle.completed.is_empty() || current(state, service).any(begun)
 }

@@ -246,7 +246,13 @@ fn is_met(state: &ClusterState, dependency: &Dependency) -> bool {
             }
         }
         (DependencyCondition::Started, complete) => {
-            let begun = |i: &Instance| i.observed.progress.phase.is_running() || ended_well(i);
+            let has_failed = |i: &Instance| {
+                i.observed.progress.phase == InstancePhase::Failed && i.observed.exit_code.is_some()
+            };
+            let may_fail = complete.is_none() && service.spec.is_in_project();
+            let begun = |i: &Instance| {
+                i.observed.progress.phase.is_running() || ended_well(i) || (may_fail && has_failed(i))
+            };
             complete == Some(true)
                 || service.spec.mode == (ServiceMode::Replicated { replicas: 0 })
                 || !service.lifecycle.completed.is_empty()

@@ -72,6 +72,20 @@ fn first_instances_wait_for_dependencies() {
 }
 
 #[test]
+fn in_a_project_a_dependency_that_has_failed_has_started() {
+    let mut cluster = Cluster::new(1);
+    let mut init = replicated("init", 1);
+    init.restart.condition = RestartCondition::None;
+    init.container.change_options(|options| options.volume_epoch = Some(0));
+    let init = cluster.create(init);
+    let web = cluster.create(after(replicated("web", 1), &[("init", Started)]));
+    cluster.plan_out();
+    assert!(!is_placed(&cluster, web));
+    report(&mut cluster, init, InstancePhase::Failed, Some(1));
+    assert!(is_placed(&cluster, web), "{:?}", reasons(&cluster, web));
+}
+
+#[test]
 fn dependencies_block_only_the_initial_start() {
     let mut cluster = Cluster::new(2);
     let db = cluster.create(replicated("db", 1));
