@@ -116,7 +116,7 @@ pub(crate) fn observe(record: &mut InstanceRecord, situation: &LifecycleInput<'_
         }
         let has_started = record.has_started();
         record.probing.watch(&container.id, *started_at, has_started, now);
-        let complaint = apply_health(record, situation.probes, health, now);
+        let complaint = apply_health(record, situation, health);
         if !record.phase().is_terminal() && record.ending.is_none() {
             record.set_obstacle(&complaint, now);
         }
@@ -135,6 +135,12 @@ fn may_finish_starting(record: &InstanceRecord, situation: &LifecycleInput<'_>) 
     matches!(situation.goal, InstanceGoal::Run(assignment) if assignment.container.is_in_project())
         && record.phase() < InstancePhase::Ready
         && !record.was_ready()
+}
+
+/// Stopping a project's container that is never restarted would turn a busy moment into a permanent outage.
+fn is_irreplaceable(situation: &LifecycleInput<'_>) -> bool {
+    matches!(situation.goal, InstanceGoal::Run(assignment)
+        if assignment.container.is_in_project() && assignment.restart.condition == RestartCondition::None)
 }
 
 fn with_output(what: &str, output: &str) -> String {
@@ -156,10 +162,10 @@ fn exposed(container: &SeenContainer, assignment: &Assignment) -> Vec<PortBindin
 /// Records the progress of a running container. Returns the problem that its probes report, if any.
 fn apply_health(
     record: &mut InstanceRecord,
-    probes: Option<&Probes>,
+    situation: &LifecycleInput<'_>,
     health: &ContainerHealth,
-    now: Timestamp,
 ) -> String {
+    let LifecycleInput { probes, now, .. } = *situation;
     if *health == ContainerHealth::Healthy {
         record.probing.early.finish();
     }
@@ -176,8 +182,13 @@ fn apply_health(
         Some(probes) => (None, record.probing.not_ready_reason(probes)),
         None => (None, String::new()),
     };
-    let (serves, complaint) = match early {
-        Some(false) => (Some(false), "the health check has passed, but fails now".to_owned()),
+    let (serves, complaint) = match (health, early) {
+        (ContainerHealth::Unhealthy { output }, _)
+            if is_irreplaceable(situation) && !may_finish_starting(record, situation) =>
+        {
+            (Some(false), with_output("unhealthy", output))
+        }
+        (_, Some(false)) => (Some(false), "the health check has passed, but fails now".to_owned()),
         _ => (serves, complaint),
     };
     if is_well && (serves == Some(true) || record.was_ready()) {
@@ -511,7 +522,9 @@ fn reason_to_stop(
     };
     match health {
         ContainerHealth::Detached => return interrupted(Interruption::Detached, String::new()),
-        ContainerHealth::Unhealthy { output } if !may_finish_starting(record, situation) => {
+        ContainerHealth::Unhealthy { output }
+            if !may_finish_starting(record, situation) && !is_irreplaceable(situation) =>
+        {
             return Some(AttemptTermination::failed(with_output("unhealthy", output)));
         }
         // An instance that may not run twice continues, although other nodes cannot reach it.
