@@ -43,11 +43,17 @@ impl TableRow for Pool {
             }
             _ => self.note.clone(),
         };
+        let kind = spec.provider.and_then(|provider| provider.provider);
         vec![
             spec.name.clone(),
             self.id.clone(),
-            provider(spec.provider.and_then(|provider| provider.provider).as_ref()).to_owned(),
-            count(&[PoolPhase::Joined]),
+            provider(kind.as_ref()).to_owned(),
+            // A static pool has no records of its nodes.
+            if matches!(kind, Some(Provider::Static(_))) {
+                "-".to_owned()
+            } else {
+                count(&[PoolPhase::Joined])
+            },
             spec.min.to_string(),
             spec.max.to_string(),
             count(&[PoolPhase::Asked, PoolPhase::Arriving]),

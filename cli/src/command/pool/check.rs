@@ -5,7 +5,10 @@
 use std::{process::Stdio, time::Duration};
 
 use clap_complete::ArgValueCompleter;
-use skein_common::{access::credential::REDACTED, cause::recorded::FailedCall};
+use skein_common::{
+    access::credential::REDACTED,
+    cause::recorded::{DRAIN_CANCELED, FailedCall},
+};
 use skein_output::text;
 use skein_proto::v1::{Pool, PoolPackage, PoolPhase, pool_provider::Provider};
 use tokio::{
@@ -90,8 +93,12 @@ impl PoolCheck<'_> {
             ));
         };
         self.passed("join", &took)?;
+        // A drain can start and be canceled between two polls.
+        let is_kept = |pool: &Pool| {
+            pool.nodes.iter().any(|node| node.name == name && node.reason.starts_with(DRAIN_CANCELED))
+        };
         let size = self
-            .wait("network", |pool| is_past(pool, PoolPhase::Joined))
+            .wait("network", |pool| is_past(pool, PoolPhase::Joined) || is_kept(pool))
             .await?
             .node_capacity
             .unwrap_or_default();
