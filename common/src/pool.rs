@@ -402,23 +402,24 @@ impl Pool {
         self.manual.filter(|manual| manual.until > now).map(|manual| manual.nodes)
     }
 
-    /// How many nodes can be added: maximum size, resource limits and hourly budget.
+    /// How many nodes the maximum size and the resource limits allow to add. `reported` is the provider's machine size,
+    /// which applies until the pool knows better.
     #[must_use]
-    pub fn room_to_grow(&self, now: Timestamp) -> u32 {
+    pub fn room_within_limits(&self, reported: Resources) -> u32 {
         let spec = &self.spec;
         let machines = self.machines();
         let mut room = spec.max.saturating_sub(machines);
-        let measured = self.measured.as_ref().filter(|_| spec.template.capacity == Resources::ZERO);
-        let capacity = measured.map_or(spec.template.capacity, |measured| measured.capacity);
+        let capacity = if spec.template.capacity == Resources::ZERO {
+            self.measured.as_ref().map_or(reported, |measured| measured.capacity)
+        } else {
+            spec.template.capacity
+        };
         for (limit, each) in
             [(spec.limits.cpu_millis, capacity.cpu_millis), (spec.limits.memory_bytes, capacity.memory_bytes)]
         {
             if let Some(most) = limit.and_then(|limit| limit.checked_div(each)) {
                 room = room.min(u32::try_from(most).unwrap_or(u32::MAX).saturating_sub(machines));
             }
-        }
-        if let Some(budget) = spec.limits.added_per_hour {
-            room = room.min(budget.saturating_sub(self.recent(PoolActionKind::Asked, now)));
         }
         room
     }

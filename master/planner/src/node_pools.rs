@@ -38,7 +38,7 @@ use skein_common::{
     },
 };
 use skein_master_state::{
-    command::{PoolChange, PoolStep},
+    command::{CommandKind, PoolChange, PoolStep},
     state::ClusterState,
 };
 
@@ -49,7 +49,10 @@ pub use self::{
     shrink::IdleNode,
     simulate::{PoolForecast, SimulatedPool, simulate},
 };
-use crate::disruption::{DeletionPermit, Obstacle, is_unverified};
+use crate::{
+    disruption::{DeletionPermit, Obstacle, is_unverified},
+    orchestrator::dry_run::DryRun,
+};
 
 /// Demand often arrives in bursts. Instances that arrive within this time are counted together.
 pub const BATCH: Duration = Duration::from_millis(1_500);
@@ -189,7 +192,7 @@ impl PoolController {
         self.forget(state);
         self.delistings.update(state, listings, now);
         let steps = follow::steps(state, listings, now, self);
-        if !steps.is_empty() {
+        if has_effect(state, &steps, now) {
             return steps;
         }
         let growth = GrowthPlan::plan(state, listings, now);
@@ -222,14 +225,21 @@ impl PoolController {
         for pool in state.pools().filter(|pool| fresh(listings, pool, now).is_some()) {
             let unavailable = listings.get(&pool.id).and_then(|listing| listing.unavailable.clone());
             let may_replace = unsure.is_none() && unavailable.is_none() && steps.is_empty();
+            let unlisted = |is_released| kept::unlisted(state, pool, &self.delistings, is_released, now);
             let outcomes = [
                 (PoolObstacle::Repair, repair::next(state, pool, unsure.as_deref(), &self.delistings, now)),
-                (PoolObstacle::Unverified, kept::unverified(pool).map_or(Ok(None), Err)),
+                (
+                    PoolObstacle::Unverified,
+                    kept::unverified(pool).or_else(|| unlisted(false)).map_or(Ok(None), Err),
+                ),
                 (
                     PoolObstacle::Replacement,
-                    replace::next(state, pool, now, bits).map(|next| next.filter(|_| may_replace)),
+                    replace::next(state, listings, pool, now, bits).map(|next| next.filter(|_| may_replace)),
                 ),
-                (PoolObstacle::Drain, drain::overdue(state, pool, now).map_or(Ok(None), Err)),
+                (
+                    PoolObstacle::Drain,
+                    unlisted(true).or_else(|| drain::overdue(state, pool, now)).map_or(Ok(None), Err),
+                ),
                 (
                     PoolObstacle::Machines,
                     unavailable.or_else(|| inspect::suspension(pool, now)).map_or(Ok(None), Err),
@@ -352,7 +362,7 @@ impl PoolController {
             for (verb, phase) in
                 [(NodeOperation::Create, PoolPhase::Asked), (NodeOperation::Delete, PoolPhase::Deleting)]
             {
-                if is_held(pool, verb, now) {
+                if is_held(state, pool, verb, now) {
                     continue;
                 }
                 let nodes = pool.nodes.values().filter(|node| node.phase == phase);
@@ -451,11 +461,25 @@ impl PoolController {
 }
 
 /// Whether the provider must not be called now, because it is static or has just failed. A provider that cannot create
-/// nodes may still be able to delete them.
-fn is_held(pool: &Pool, verb: NodeOperation, now: Timestamp) -> bool {
-    let concerns = verb == NodeOperation::Create
-        || matches!(pool.failed_call(), Some(FailedCall::List | FailedCall::Delete));
-    pool.spec.provider.is_static() || (concerns && pool.retry_at.is_some_and(|at| at > now))
+/// nodes may still be able to delete them, and vice versa.
+fn is_held(state: &ClusterState, pool: &Pool, verb: NodeOperation, now: Timestamp) -> bool {
+    pool.spec.provider.is_static()
+        || match verb {
+            NodeOperation::Create => state.is_growth_held(pool, now),
+            NodeOperation::Delete => {
+                matches!(pool.failed_call(), Some(FailedCall::List | FailedCall::Delete))
+                    && pool.retry_at.is_some_and(|at| at > now)
+            }
+        }
+}
+
+/// Steps that `apply` skips would be proposed forever, and keep all pools from growing and shrinking.
+fn has_effect(state: &ClusterState, steps: &[PoolStep], now: Timestamp) -> bool {
+    !steps.is_empty() && {
+        let mut dry_run = DryRun::new(state, now);
+        dry_run.command(CommandKind::PoolSteps { steps: steps.to_vec() }).is_err()
+            || dry_run.state.pools().ne(state.pools())
+    }
 }
 
 fn step(pool: &Pool, node: &str, change: PoolChange, reason: impl Into<String>) -> PoolStep {

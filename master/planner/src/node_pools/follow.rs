@@ -27,6 +27,7 @@ use super::{
 };
 use crate::disruption::{Purpose, is_unverified};
 
+const REMOVED: &str = "removed by a user";
 const UNLISTED: &str = "no longer listed by the provider";
 const UNLISTED_AND_SILENT: &str = "no longer listed by the provider, and its agent is not responding";
 /// Measured from the end of the backoff after a failure. If no node was requested in this time, none is needed.
@@ -64,6 +65,12 @@ impl Delistings {
 
     fn is_confirmed(&self, node: &Node, listing: &ProviderListing) -> bool {
         self.0.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + GONE_AFTER)
+    }
+
+    /// Whether the node has been responding for a while, although its provider reports it as gone.
+    pub(super) fn is_contradicted(&self, node: &Node, now: Timestamp) -> bool {
+        node.liveness == Liveness::Ready
+            && self.0.get(&node.id).is_some_and(|since| now.since(*since) >= DISPROVED_AFTER)
     }
 
     pub(super) fn is_disproved(&self, node: &Node) -> bool {
@@ -178,7 +185,9 @@ fn match_machines(
             met.insert(record.name.clone());
             add(&record.name, PoolChange::Seen { provider_id }, String::new());
         } else if machine.state != MachineState::Deleting {
-            let name = if machine.name.is_empty() { &machine.provider_id } else { &machine.name };
+            // A copy of a machine can have the name of its original.
+            let is_usable = !machine.name.is_empty() && !pool.nodes.contains_key(&machine.name);
+            let name = if is_usable { &machine.name } else { &machine.provider_id };
             add(name, PoolChange::Adopt { provider_id }, "listed by the provider".to_owned());
         }
     }
@@ -217,21 +226,20 @@ fn next(
             if unlisted {
                 return Some((PoolChange::Gone, UNLISTED.to_owned()));
             }
-            arrival(
-                state,
-                pool,
-                &PoolNode { asked_at: record.phase_at, ..record.clone() },
-                listing,
-                false,
-                now,
-            )
+            let returning = PoolNode { asked_at: record.phase_at, ..record.clone() };
+            let (change, reason) = arrival(state, pool, &returning, listing, false, now)?;
+            // The provider has not failed, so the replacement needs no backoff.
+            let is_over = change == PoolChange::GiveUp
+                && state.maintains_pools()
+                && is_permitted(state, pool, record, &change, now);
+            Some(if is_over { (PoolChange::Discard, REMOVED.to_owned()) } else { (change, reason) })
         }
         PoolPhase::Joined => None,
         PoolPhase::Cordoned | PoolPhase::Draining => match node {
             Some(node) => drain::next(state, record, node, now),
             None if unlisted => Some((PoolChange::Gone, UNLISTED.to_owned())),
             None if record.phase == PoolPhase::Draining => Some((PoolChange::Delete, String::new())),
-            None => Some((PoolChange::Discard, "removed by a user".to_owned())),
+            None => Some((PoolChange::Discard, REMOVED.to_owned())),
         },
         PoolPhase::Deleting => {
             if record.node.is_none()
@@ -268,6 +276,11 @@ fn reclamation(
         Some(MachineState::Deleting) if is_dead => (PoolChange::Discard, "the provider is deleting it"),
         Some(MachineState::Interrupted) if record.retirement != Some(Retirement::Interrupted) => {
             (PoolChange::Interrupt, "the provider is about to reclaim it")
+        }
+        Some(MachineState::Running)
+            if record.retirement == Some(Retirement::Interrupted) && node.liveness == Liveness::Ready =>
+        {
+            (PoolChange::Keep, "the provider no longer reclaims it")
         }
         _ => return None,
     };

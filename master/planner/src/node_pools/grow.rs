@@ -31,6 +31,7 @@ const LATE: Duration = Duration::from_secs(60);
 const NAMED: usize = 3;
 /// A trial adds at most about this many more nodes than instances. Spread rules can require empty ones.
 const SPARE_NODES: usize = 8;
+const LIMITED: &str = "cannot scale up: the pool's limits or hourly budget are exhausted";
 
 /// The nodes to request and to keep.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -95,7 +96,7 @@ impl GrowthPlan {
         trial.place();
         growth.unplaced = trial.unplaced().len();
         if growth.unplaced > 0 {
-            growth.cancel_removals(state, &mut trial);
+            growth.cancel_removals(state, &mut trial, now);
         }
         if growth.unplaced > 0 {
             growth.suspects = inspect::suspects(state, listings, &trial, now);
@@ -112,12 +113,15 @@ impl GrowthPlan {
         now: Timestamp,
         given: &mut BTreeMap<PoolId, u32>,
     ) {
-        for pool in state.pools().filter(|pool| !is_held(pool, NodeOperation::Create, now)) {
+        for pool in state.pools().filter(|pool| !is_held(state, pool, NodeOperation::Create, now)) {
             let least = pool.manual_size_at(now).unwrap_or(0).max(pool.spec.min);
             if least > pool.staying() {
                 self.obstacles.extend(budget_obstacle(state, pool, now));
+                if pool.machines() < pool.spec.max && room_within_limits(state, listings, pool, now) == 0 {
+                    self.notes.insert(pool.id, LIMITED.to_owned());
+                }
             }
-            let missing = least.saturating_sub(pool.staying()).min(room(state, pool, now, given));
+            let missing = least.saturating_sub(pool.staying()).min(room(state, listings, pool, now, given));
             if missing == 0 || fresh(listings, pool, now).is_none() {
                 continue;
             }
@@ -130,8 +134,8 @@ impl GrowthPlan {
     }
 
     /// Cancels pending node removals, which is preferable to requesting new nodes.
-    fn cancel_removals(&mut self, state: &ClusterState, trial: &mut PlacementTrial) {
-        for pool in state.pools().filter(|pool| pool.manual.is_none()) {
+    fn cancel_removals(&mut self, state: &ClusterState, trial: &mut PlacementTrial, now: Timestamp) {
+        for pool in state.pools().filter(|pool| pool.manual_size_at(now).is_none()) {
             let leaving = [PoolPhase::Cordoned, PoolPhase::Draining];
             for record in
                 pool.nodes.values().filter(|node| leaving.contains(&node.phase) && node.retirement.is_none())
@@ -166,7 +170,7 @@ impl GrowthPlan {
             // They matter only if no other pool helps.
             let mut obstacles = Obstacles::new();
             for pool in state.pools().filter(|pool| !pool.spec.provider.is_static()) {
-                let room = room(state, pool, now, given);
+                let room = room(state, listings, pool, now, given);
                 let Some(template) = trial::template(pool, listings, now) else {
                     let note = "cannot scale up: the size of a machine is unknown; set template, or run skein pool check";
                     self.notes.extend(fresh(listings, pool, now).map(|_| (pool.id, note.to_owned())));
@@ -205,12 +209,18 @@ impl GrowthPlan {
 }
 
 /// How many nodes the pool may request, in addition to those `given` to each pool.
-pub(super) fn room(state: &ClusterState, pool: &Pool, now: Timestamp, given: &BTreeMap<PoolId, u32>) -> u32 {
+pub(super) fn room(
+    state: &ClusterState,
+    listings: &ProviderListings,
+    pool: &Pool,
+    now: Timestamp,
+    given: &BTreeMap<PoolId, u32>,
+) -> u32 {
     if inspect::suspension(pool, now).is_some() {
         return 0;
     }
-    let mut room = pool.room_to_grow(now);
-    if is_on_probation(pool) {
+    let mut room = room_within_limits(state, listings, pool, now);
+    if is_on_probation(state, pool) {
         let is_trying = booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now);
         room = room.min((!is_trying).into());
     }
@@ -219,16 +229,22 @@ pub(super) fn room(state: &ClusterState, pool: &Pool, now: Timestamp, given: &BT
     room.saturating_sub(given.get(&pool.id).copied().unwrap_or(0)).min(affordable)
 }
 
+/// Unlike `apply`, the leader knows the machine size that the provider reports.
+fn room_within_limits(state: &ClusterState, listings: &ProviderListings, pool: &Pool, now: Timestamp) -> u32 {
+    let reported = trial::declared_template(pool, listings, now).unwrap_or_default().capacity;
+    state.room_to_grow(pool, now).min(pool.room_within_limits(reported))
+}
+
 /// Whether the pool risks the price of only one machine at a time, because the previous ones failed.
-const fn is_on_probation(pool: &Pool) -> bool {
-    pool.failures > 1 || pool.unusable.is_some()
+fn is_on_probation(state: &ClusterState, pool: &Pool) -> bool {
+    pool.failures > 1 && state.fails_to_grow(pool) || pool.unusable.is_some()
 }
 
 type FoundObstacle = Option<((PoolId, PoolObstacle), String)>;
 
 fn budget_obstacle(state: &ClusterState, pool: &Pool, now: Timestamp) -> FoundObstacle {
     let why = state.affordable_machines(pool, HourlyCost::default()).err()?;
-    (pool.room_to_grow(now) > 0).then_some(((pool.id, PoolObstacle::Budget), why))
+    (state.room_to_grow(pool, now) > 0).then_some(((pool.id, PoolObstacle::Budget), why))
 }
 
 /// Reports a pool that would help if its machines were as declared.
@@ -261,16 +277,16 @@ fn refusal(
             inspect::suspension(pool, now).or_else(|| Some(budget_obstacle(state, pool, now)?.1))
         {
             format!("cannot scale up: {why}")
-        } else if is_on_probation(pool) {
+        } else if is_on_probation(state, pool) {
             "after failures, the pool tries one machine at a time".to_owned()
         } else {
-            "cannot scale up: the pool's limits or hourly budget are exhausted".to_owned()
+            LIMITED.to_owned()
         });
     }
     if let Some(size) = pool.manual_size_at(now) {
         return Some(format!("cannot scale up: the pool is manually set to {size} nodes"));
     }
-    if is_held(pool, NodeOperation::Create, now) {
+    if is_held(state, pool, NodeOperation::Create, now) {
         return Some(format!("cannot scale up: the provider failed: {}", pool.trouble));
     }
     let cooled = pool.last_shrunk_at.is_none_or(|at| now.since(at) >= spec.pace.cooldown());

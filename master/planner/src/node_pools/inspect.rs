@@ -41,7 +41,7 @@ pub(super) fn steps(
     let latest = joined(state, pool).filter(|(record, _)| pool.is_representative(record));
     if let Some((record, node)) =
         latest.max_by_key(|(record, node)| (record.asked_at, node.allocatable().memory_bytes))
-        && pool.measured != Some(MeasuredMachine::of(node))
+        && !is_measured(pool, node)
     {
         steps.push(step(pool, &record.name, PoolChange::Measure, ""));
     }
@@ -58,6 +58,15 @@ pub(super) fn steps(
         }
     }
     steps
+}
+
+/// The labels that a user sets on one node say nothing about future machines.
+fn is_measured(pool: &Pool, node: &Node) -> bool {
+    let own = |mut machine: MeasuredMachine| {
+        machine.labels.retain(|name, _| !node.labels.contains_key(name));
+        machine
+    };
+    pool.measured.clone().map(own) == Some(own(MeasuredMachine::of(node)))
 }
 
 pub(super) fn joined<'a>(

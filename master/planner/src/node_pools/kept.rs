@@ -2,11 +2,12 @@
 
 use skein_common::{
     Timestamp,
-    pool::{Pool, VERIFIED_LABEL},
+    node::{Availability, Liveness},
+    pool::{Pool, PoolActionKind, PoolPhase, VERIFIED_LABEL},
 };
 use skein_master_state::state::{ClusterState, DataKind, DataNeed, NodeData};
 
-use super::{drain, inspect};
+use super::{drain, follow::Delistings, inspect, trial::SETTLE_TIME};
 use crate::disruption::{Purpose, is_unverified, relief_blockers};
 
 const MAX_LISTED: usize = 10;
@@ -28,6 +29,34 @@ pub(super) fn unverified(pool: &Pool) -> Option<String> {
     })
 }
 
+/// Names a running machine that the pool cannot delete, because its provider does not list it. `is_released` selects
+/// those that it has tried to delete.
+pub(super) fn unlisted(
+    state: &ClusterState,
+    pool: &Pool,
+    delistings: &Delistings,
+    is_released: bool,
+    now: Timestamp,
+) -> Option<String> {
+    let records = pool.nodes.values().filter(|record| (record.phase == PoolPhase::Deleting) == is_released);
+    let mut recorded = records.filter_map(|record| state.node(record.node?));
+    // A machine that was abandoned before it joined has lost its record.
+    let abandoned = || {
+        let past = pool.history.iter().filter(|past| !is_released && past.kind == PoolActionKind::GivenUp);
+        past.filter_map(|past| state.node_by_name(&past.node)).find(|node| {
+            node.liveness == Liveness::Ready
+                && now.since(node.created_at) >= SETTLE_TIME
+                && state.pool_record(node.id).is_none()
+        })
+    };
+    let name =
+        &recorded.find(|node| delistings.is_contradicted(node, now)).or_else(abandoned)?.description.name;
+    Some(format!(
+        "node {name} is running, but the pool cannot delete it, because the provider does not list it; if the pool's \
+         region or account has changed, drain the node and delete its machine at the provider"
+    ))
+}
+
 pub(super) fn relief_note(state: &ClusterState, now: Timestamp) -> Option<String> {
     let (node, instance) = relief_blockers(state, now).next()?;
     let reason = Purpose::Rebalance.assess(state, now).hindrance(instance)?.reason;
@@ -37,12 +66,22 @@ pub(super) fn relief_note(state: &ClusterState, now: Timestamp) -> Option<String
 
 /// Explains what keeps a pool above its minimum, other than demand.
 pub(super) fn note(state: &ClusterState, pool: &Pool, now: Timestamp) -> Option<String> {
-    data_note(state, pool, now).or_else(|| {
+    removal_note(state, pool).or_else(|| data_note(state, pool, now)).or_else(|| {
         inspect::joined(state, pool).filter(|_| pool.staying() > pool.spec.min).find_map(|(record, node)| {
-            let why = drain::obstacle(state, record, node, now)?;
+            let is_closed = node.availability != Availability::Active && !node.is_under_maintenance(now);
+            let closed =
+                || is_closed.then(|| "it is drained or paused; activate it to release it".to_owned());
+            let why = drain::obstacle(state, record, node, now).or_else(closed)?;
             Some(format!("node {} is kept: {why}", node.description.name))
         })
     })
+}
+
+fn removal_note(state: &ClusterState, pool: &Pool) -> Option<String> {
+    let mut joined =
+        pool.nodes.values().filter(|record| record.phase == PoolPhase::Joined && !record.unverified);
+    let name = &joined.find(|record| record.node.is_some_and(|node| state.node(node).is_none()))?.name;
+    Some(format!("node {name} was removed; its machine is deleted after provision_timeout"))
 }
 
 /// Explains which data keeps a pool above its minimum, and how to release the node that is needed least.

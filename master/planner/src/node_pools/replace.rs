@@ -15,12 +15,13 @@ use skein_master_state::{
     command::{PoolChange, PoolStep},
 };
 
-use super::{NodeOperation, booting, drain, grow, inspect, is_held, shrink, step};
+use super::{NodeOperation, ProviderListings, booting, drain, grow, inspect, is_held, shrink, step};
 use crate::disruption::overfilled_node;
 
 /// Returns the next step, or why none of the outdated machines can be replaced.
 pub(super) fn next(
     state: &ClusterState,
+    listings: &ProviderListings,
     pool: &Pool,
     now: Timestamp,
     bits: &mut dyn FnMut() -> u64,
@@ -32,15 +33,15 @@ pub(super) fn next(
         || inspect::is_settling(state, pool, now)
         || pool.staying() < pool.machines()
         || booting(pool, now).next().is_some()
-        || is_held(pool, NodeOperation::Create, now)
+        || is_held(state, pool, NodeOperation::Create, now)
     {
         return Ok(None);
     }
     if let Some(why) = inspect::suspension(pool, now) {
         return Err(why);
     }
+    let can_grow = grow::room(state, listings, pool, now, &BTreeMap::new()) > 0;
     if pool.staying() < pool.manual_size_at(now).unwrap_or(0).max(pool.spec.min) {
-        let can_grow = grow::room(state, pool, now, &BTreeMap::new()) > 0;
         return if can_grow {
             Ok(None)
         } else {
@@ -62,7 +63,7 @@ pub(super) fn next(
     outdated.sort_by_key(|(record, _)| (!has_successor(pool, record), record.asked_at));
     let mut outcome = Ok(None);
     for (record, node) in outdated {
-        match renew(state, pool, record, node, now, bits) {
+        match renew(state, pool, record, node, can_grow, now, bits) {
             Ok(step) => return Ok(Some(step)),
             Err(why) => outcome = Err(format!("node {} cannot be replaced: {why}", node.description.name)),
         }
@@ -78,6 +79,7 @@ fn renew(
     pool: &Pool,
     record: &PoolNode,
     node: &Node,
+    can_grow: bool,
     now: Timestamp,
     bits: &mut dyn FnMut() -> u64,
 ) -> Result<PoolStep, String> {
@@ -85,7 +87,7 @@ fn renew(
         return Err(why);
     }
     let has_successor = has_successor(pool, record);
-    if !has_successor && grow::room(state, pool, now, &BTreeMap::new()) > 0 {
+    if !has_successor && can_grow {
         let change = PoolChange::AskSuccessor { replaces: record.name.clone() };
         return Ok(step(
             pool,

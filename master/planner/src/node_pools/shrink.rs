@@ -83,7 +83,7 @@ pub(super) fn idle(
         .any(|pool| booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now));
     let mut candidates: Vec<RemovalCandidate<'_>> = Vec::new();
     if !arriving {
-        for pool in state.pools().filter(|pool| may_shrink(pool, listings, now)) {
+        for pool in state.pools().filter(|pool| may_shrink(state, pool, listings, now)) {
             candidates.extend(of_pool(state, pool, now));
         }
     }
@@ -153,11 +153,11 @@ pub(super) fn trial(state: &ClusterState, now: Timestamp) -> PlacementTrial {
     trial
 }
 
-fn may_shrink(pool: &Pool, listings: &ProviderListings, now: Timestamp) -> bool {
+fn may_shrink(state: &ClusterState, pool: &Pool, listings: &ProviderListings, now: Timestamp) -> bool {
     let cooled = pool.last_grown_at.is_none_or(|at| now.since(at) >= pool.spec.pace.cooldown());
     let by_hand = surplus(pool, now) > 0;
     let held = pool.manual_size_at(now).is_some();
-    !is_held(pool, NodeOperation::Delete, now)
+    !is_held(state, pool, NodeOperation::Delete, now)
         && fresh(listings, pool, now).is_some()
         && pool.room_to_shrink(now) > 0
         && (by_hand || (cooled && !held))

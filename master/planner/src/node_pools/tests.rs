@@ -2,6 +2,7 @@
 
 mod chaos;
 mod identity;
+mod interventions;
 mod kept;
 mod removals;
 mod routed;

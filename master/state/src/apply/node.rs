@@ -20,6 +20,7 @@ use super::{
     access::node_keys,
     check_etag, job, lost_data, maintenance, networks, node_available,
     observe::progress::{self, ProgressEvent, ProgressOutcome},
+    pool::node_changes,
     pool_verification, precondition,
 };
 use crate::{
@@ -82,7 +83,7 @@ fn join(step: &mut ApplyContext<'_>, id: NodeId, description: &NodeDescription, 
         id,
         description: description.clone(),
         labels: BTreeMap::new(),
-        availability: Availability::Active,
+        availability: node_changes::initial_availability(step.state, description),
         drain_by: None,
         network: NodeNetwork::default(),
         maintenance: Box::default(),
@@ -169,6 +170,9 @@ pub(super) fn update(
     check_etag(ObjectKind::Node, expected, before.modified_revision)?;
     let mut node = Node::clone(&before);
     if let Some(availability) = availability {
+        if availability == Availability::Active {
+            node_changes::check_activation(step.state, id)?;
+        }
         node.availability = availability;
         let within = drain_within.filter(|_| availability == Availability::Drained);
         node.drain_by = within.map(|within| step.state.time + within);
@@ -213,6 +217,7 @@ pub(super) fn delete(
         check_idle(step.state, &node)?;
     }
     pool_verification::on_node_removed(step, &node);
+    node_changes::on_node_removed(step, &node);
     lost_data::on_node_removed(step, &node);
     forget_instances(step, id);
     let volumes = step.state.volumes_on(id);

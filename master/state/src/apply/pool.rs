@@ -6,6 +6,7 @@
 //!
 //! See `master/planner` for when a pool scales up or down.
 
+pub(super) mod node_changes;
 pub(super) mod upkeep;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -202,7 +203,11 @@ fn new_record(step: &ApplyContext<'_>, pool: &Pool, one: &PoolStep) -> PoolNode 
 fn request_machine(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let now = step.state.time;
     let taken = pool.nodes.contains_key(&one.node) || step.state.node_by_name(&one.node).is_some();
-    if one.node.is_empty() || taken || pool.room_to_grow(now) == 0 || pool.spec.provider.is_static() {
+    if one.node.is_empty()
+        || taken
+        || step.state.room_to_grow(pool, now) == 0
+        || pool.spec.provider.is_static()
+    {
         return None;
     }
     step.state.affordable_machines(pool, HourlyCost::default()).ok()?;
@@ -294,8 +299,7 @@ fn give_up(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Opti
     note(step, pool, Kind::GivenUp, &one.node, &one.reason);
     // While the backoff lasts, no machines are requested. One that fails now was requested together with the failed
     // one, so both count as one failure.
-    let is_held = pool.retry_at.is_some_and(|at| at > now);
-    if is_held { Some(()) } else { fail(step, pool, &one.reason) }
+    if step.state.is_growth_held(pool, now) { Some(()) } else { fail(step, pool, &one.reason) }
 }
 
 fn cordon(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {

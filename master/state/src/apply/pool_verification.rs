@@ -4,7 +4,7 @@
 
 use skein_common::{
     NodeId,
-    node::Node,
+    node::{Liveness, Node},
     pool::{Pool, PoolAction, PoolActionKind, VERIFIED_LABEL},
 };
 
@@ -46,9 +46,12 @@ pub(super) fn on_node_updated(step: &mut ApplyContext<'_>, node: &Node) {
     }
 }
 
-/// Removing a node abandons its data, but not a master on its machine, which no agent reports afterward.
+/// Removing a node abandons its data, but not a master on its machine, which no agent reports afterward. An unverified
+/// machine that does not respond stays unverified: it may serve the cluster whose backup this one was restored from.
 pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) {
-    set_unverified(step, node.id, step.state.is_master_machine(node));
+    let is_unknown =
+        node.liveness != Liveness::Ready && step.state.pool_record(node.id).is_some_and(|one| one.unverified);
+    set_unverified(step, node.id, is_unknown || step.state.is_master_machine(node));
 }
 
 fn set_unverified(step: &mut ApplyContext<'_>, node: NodeId, unverified: bool) -> Option<()> {

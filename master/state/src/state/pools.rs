@@ -1,10 +1,11 @@
-//! Queries that span all pools: their common cost limit, and the nodes that they have released.
+//! Queries on pools that the planner and `apply` share: what limits their growth, and the nodes that they have released.
 
 use std::collections::BTreeSet;
 
 use skein_common::{
-    NodeId,
-    pool::{HourlyCost, Pool, PoolNode, PoolObstacle, PoolPhase},
+    NodeId, Resources, Timestamp,
+    cause::recorded::FailedCall,
+    pool::{BUDGET_PERIOD, HourlyCost, Pool, PoolActionKind, PoolNode, PoolObstacle, PoolPhase},
 };
 
 use super::ClusterState;
@@ -15,6 +16,37 @@ impl ClusterState {
     #[must_use]
     pub fn maintains_pools(&self) -> bool {
         self.level >= FeatureLevel::FOURTH
+    }
+
+    /// How many nodes the pool's maximum size, resource limits and hourly budget allow it to add.
+    #[must_use]
+    pub fn room_to_grow(&self, pool: &Pool, now: Timestamp) -> u32 {
+        let room = pool.room_within_limits(Resources::ZERO);
+        let Some(budget) = pool.spec.limits.added_per_hour else { return room };
+        let mut added = BTreeSet::new();
+        for past in pool.history.iter().filter(|past| now.since(past.at) < BUDGET_PERIOD) {
+            let is_refused = matches!(FailedCall::read(&past.reason), Some((FailedCall::Create, _)));
+            match past.kind {
+                PoolActionKind::Asked => _ = added.insert((&past.node, past.at)),
+                PoolActionKind::GivenUp if is_refused && self.guards_data() => {
+                    added.retain(|(node, _)| **node != past.node);
+                }
+                _ => {}
+            }
+        }
+        room.min(budget.saturating_sub(u32::try_from(added.len()).unwrap_or(u32::MAX)))
+    }
+
+    /// Whether the pool's recorded failure concerns new machines. One that cannot be deleted must not stop its growth.
+    #[must_use]
+    pub fn fails_to_grow(&self, pool: &Pool) -> bool {
+        pool.failed_call() != Some(FailedCall::Delete) || !self.guards_data()
+    }
+
+    /// Whether the pool requests no machines, because its provider has just failed.
+    #[must_use]
+    pub fn is_growth_held(&self, pool: &Pool, now: Timestamp) -> bool {
+        self.fails_to_grow(pool) && pool.retry_at.is_some_and(|at| at > now)
     }
 
     /// How many machines the cost limit allows this pool to add, on top of `planned` spending.

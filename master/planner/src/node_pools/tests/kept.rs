@@ -20,7 +20,7 @@ use super::{unattended::database, *};
 use crate::disruption::MOVABLE_LABEL;
 
 /// One permanent node, and one of a pool.
-fn started(max: u32) -> (PoolTestCluster, PoolId) {
+pub(super) fn started(max: u32) -> (PoolTestCluster, PoolId) {
     let mut test = PoolTestCluster::new(1);
     let (id, level) = (ClusterId::from_random(1), FeatureLevel::NEWEST);
     test.cluster.accept(CommandKind::FormCluster { id, level, routed: false });
@@ -30,12 +30,12 @@ fn started(max: u32) -> (PoolTestCluster, PoolId) {
 }
 
 impl PoolTestCluster {
-    fn drop_minimum(&mut self, id: PoolId) {
+    pub(super) fn drop_minimum(&mut self, id: PoolId) {
         self.cluster.accept(CommandKind::UpdatePool { id, expected: None, spec: pool("burst", 0, 3).into() });
     }
 
     /// No machine boots.
-    fn wait(&mut self, minutes: u64) {
+    pub(super) fn wait(&mut self, minutes: u64) {
         (0..minutes * 6).for_each(|_| self.pass(seconds(10)));
     }
 
