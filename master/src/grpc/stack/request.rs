@@ -69,13 +69,7 @@ impl Api {
         };
         let configs: Vec<_> = request.configs.into_iter().map(in_stack).map(Arc::new).collect();
         let secrets: Vec<_> = request.secrets.into_iter().map(in_stack).collect();
-        for (position, spec) in secrets.iter().enumerate() {
-            for wrong in
-                secret::check(&spec.name, spec.content.len()).err().into_iter().flat_map(|found| found.0)
-            {
-                found.add(format!("secrets[{position}].{}", wrong.field), wrong.description);
-            }
-        }
+        check_secrets(&secrets, &mut found);
         let info = DeploymentInfo {
             message: request.message,
             compose_file: request.compose_file.into(),
@@ -182,6 +176,15 @@ impl Api {
         request.external_volumes.extend_from_slice(&stack.external_volumes);
         (request.keep, request.compose_file) = (stack.kept_names(), stack.export());
         Ok(stack)
+    }
+}
+
+fn check_secrets(secrets: &[ConfigSpec], found: &mut Violations) {
+    for (position, spec) in secrets.iter().enumerate() {
+        for wrong in secret::check(&spec.name, spec.content.len()).err().into_iter().flat_map(|found| found.0)
+        {
+            found.add(format!("secrets[{position}].{}", wrong.field), wrong.description);
+        }
     }
 }
 
