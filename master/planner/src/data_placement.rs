@@ -1,7 +1,7 @@
 //! Decides on which node a replica must run to be with its data.
 //!
 //! Invariant: a local volume binds a replica until the user releases it. A bind mount or an anonymous volume binds it
-//! only while the node is available, except that a project's only replica waits for its anonymous volume on a node that
+//! only while the node is available, except that a project's only replica waits for a node that
 //! is down. Replicas with the same number share the volumes that their services have in common.
 //! In a Compose project, all replicas share them, as they do on one machine.
 //!
@@ -107,17 +107,19 @@ impl<'a> Replica<'a> {
         let awaits_restore = node.liveness == Liveness::Down
             && policy.is_some_and(|policy| policy.on_node_loss.is_some())
             && !is_abandoned();
-        let waits = awaits_restore || self.awaits_anonymous_volume(latest, node);
+        let waits = awaits_restore || self.awaits_only_copy(latest, node);
         let pin = waits.then_some(DataPin { node: node.id, until: None });
         pin.or_else(|| self.pin_while_available(node, now)).filter(|_| node.suits(spec) && !is_stale)
     }
 
-    /// A project's database can have its only copy in the image's volume. An empty one would look like success.
-    fn awaits_anonymous_volume(self, latest: &DataRecord, node: &Node) -> bool {
+    /// A project's database can have its only copy in a host path or the image's volume. An empty one would look like
+    /// success, and a reboot can take minutes.
+    fn awaits_only_copy(self, latest: &DataRecord, node: &Node) -> bool {
         let Self { state, service, slot } = self;
         let spec = &service.spec;
         let is_current = |one: &DataRecord| {
-            one.kind == DataKind::AnonymousVolume && (one.node, one.instance) == (node.id, latest.instance)
+            matches!(one.kind, DataKind::AnonymousVolume | DataKind::BindMount)
+                && (one.node, one.instance) == (node.id, latest.instance)
         };
         node.liveness == Liveness::Down
             && (node.availability != Availability::Drained || node.is_drained_for_reboot())

@@ -127,8 +127,9 @@ impl SimCluster {
         let has_rebooted = machine.system.rebooted_at.is_some_and(|at| self.is_within(at, REBOOT_WAIT));
         let limit = if machine.system.is_in_maintenance() || has_rebooted { REBOOT_WAIT } else { DATA_WAIT };
         let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
-        let is_only_copy =
-            spec.is_in_project() && spec.container.image == VOLUME_IMAGE && spec.replicas() == Some(1);
+        let has_data = spec.container.image == VOLUME_IMAGE
+            || spec.container.mounts.iter().any(|mount| mount.kind == MountKind::Bind);
+        let is_only_copy = spec.is_in_project() && has_data && spec.replicas() == Some(1);
         !is_named && !is_only_copy && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
     }
 

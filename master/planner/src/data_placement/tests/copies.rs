@@ -246,13 +246,16 @@ fn a_rule_that_gives_replicas_separate_copies_is_reported() {
 }
 
 #[test]
-fn a_project_waits_for_its_anonymous_volume_until_the_node_is_drained() {
-    for failover_after in [None, Some(Duration::from_mins(1))] {
+fn a_project_waits_for_its_only_copy_until_the_node_is_drained() {
+    let delay = Some(Duration::from_mins(1));
+    for (paths, failover_after) in [(&[][..], None), (&[], delay), (&["/srv"], None), (&["/srv"], delay)] {
         let mut cluster = cluster_at(FeatureLevel::NEWEST);
         let data = failover_after.map(|_| Box::new(DataPolicy { failover_after, ..DataPolicy::default() }));
-        let db = cluster.create(ServiceSpec { data, ..project("db", &[]) });
+        let db = cluster.create(ServiceSpec { data, ..project("db", paths) });
         let node = node_of(&mut cluster, db).unwrap();
-        report_volume(&mut cluster, db, true, "");
+        if paths.is_empty() {
+            report_volume(&mut cluster, db, true, "");
+        }
         cluster.judge(node, Liveness::Down);
         cluster.settle();
         cluster.pass(Duration::from_hours(1));
