@@ -19,6 +19,7 @@ pub mod foreign_writers;
 #[cfg(test)]
 mod fuzz;
 pub mod held_instances;
+pub mod host_paths;
 pub mod image;
 pub mod image_cleanup;
 pub mod interruption;

@@ -20,7 +20,7 @@ use std::{
 use parking_lot::Mutex;
 use skein_agent_core::{
     ActionOutput, Assignments, ContainerCheck, ContainerList, EngineAction, FinishedAction,
-    ObservationSequence, RuntimeError, SeenContainer, memory_shortage,
+    ObservationSequence, RuntimeError, SeenContainer, host_paths, memory_shortage,
 };
 use skein_common::{
     InstanceId,
@@ -255,11 +255,14 @@ impl Executor {
                 let exposed = assignment.is_named.then(|| exposed.clone());
                 let image = image.clone();
                 let mut config = ContainerConfig { files, exposed, image, ..config(assignment, *attempt) };
+                let (mounts, data) = (&mut config.container.mounts, &assignment.exclusive_sources);
+                let awaits_paths = host_paths::require_existing(mounts, data, *attempt);
                 Box::pin(self.localize(assignment, &mut config)).await?;
                 let _permit = heavy.acquire().await;
                 return with_timeout(STEP_LIMIT, self.runtime.create(self.owner, &config))
                     .await
-                    .map(ActionOutput::Created);
+                    .map(ActionOutput::Created)
+                    .map_err(|error| if awaits_paths { host_paths::wait_if_missing(error) } else { error });
             }
             EngineAction::Start { instance, container } => {
                 self.shared.gate.wait(*instance).await?;
