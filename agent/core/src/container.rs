@@ -45,7 +45,7 @@ pub enum ContainerHealth {
     Unreachable {
         address: IpAddr,
     },
-    /// The container whose network it shares has exited.
+    /// Its network interface is gone, or the container whose network it shares has exited.
     Detached,
 }
 

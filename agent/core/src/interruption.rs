@@ -24,7 +24,7 @@ pub enum Interruption {
     Stopped,
     /// The node's address is no longer the one to which the container's ports are bound.
     Moved,
-    /// The container whose network it shares has exited.
+    /// Its network interface is gone, or the container whose network it shares has exited.
     Detached,
 }
 
@@ -34,7 +34,7 @@ pub struct ExitEvidence {
     pub finished_at: Timestamp,
     /// `None` = not known.
     pub engine_started_at: Option<Timestamp>,
-    /// When the container was last sent a signal other than SIGKILL; `None` = not known.
+    /// When the container was last sent a signal that asks it to stop; `None` = not known.
     pub signalled_at: Option<Timestamp>,
     /// How long the container may take to exit after its stop signal.
     pub stop_grace: Duration,
@@ -57,7 +57,7 @@ impl fmt::Display for Interruption {
         f.write_str(match self {
             Self::Shutdown => "the machine or its container engine was restarted",
             Self::Stopped => "the container was stopped from outside Skein",
-            Self::Detached => "the container whose network it shares has exited",
+            Self::Detached => "the container has lost its network",
             Self::Moved => "the node's address changed",
         })
     }
@@ -80,7 +80,7 @@ mod tests {
             // The engine records the signal after it has sent it.
             (50_000, Some(40_000), Some(50_001), Some(Interruption::Stopped)),
             (50_000, Some(40_000), Some(37_000), Some(Interruption::Stopped)),
-            // It kept running after a signal, for example one that makes it reload its settings.
+            // It kept running after a signal, which it may have ignored.
             (50_000, Some(40_000), Some(36_999), None),
         ] {
             let end = ExitEvidence {

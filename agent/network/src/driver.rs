@@ -112,6 +112,14 @@ fn create_pair(inner: &str, options: &EndpointOptions) -> io::Result<()> {
     links::set_alias(inner, gateway.to_string())
 }
 
+/// Whether a container with this address is connected to the node. Blocks.
+///
+/// # Errors
+/// The netlink request fails.
+pub fn has_interface(address: Ipv4Addr) -> io::Result<bool> {
+    Ok(links::find(&instance_link(address))?.is_some())
+}
+
 /// Disconnects a container that still uses the address of `owner`, before it would gain the owner's networks.
 pub(crate) fn evict_other_owner(address: Ipv4Addr, owner: InstanceId) -> io::Result<()> {
     let name = instance_link(address);

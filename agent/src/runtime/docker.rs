@@ -388,12 +388,14 @@ impl ContainerRuntime for DockerRuntime {
             (volume_watch::mounted(&container), sidecars::network_owner(&container));
         let stop_grace = container.config.as_ref().and_then(|config| config.stop_timeout);
         let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
+        let stop_signal = container.config.as_ref().and_then(|config| config.stop_signal.clone());
+        let (stop_signal, routed_at) = (stop_signal.unwrap_or_default(), network::routed_address(&container));
         let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
         let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
         self.check_sidecar(&mut view, network_owner).await?;
-        self.ends
-            .fill_in_interruption(&self.connection, &mut view, stop_grace.unwrap_or(DEFAULT_STOP_GRACE))
-            .await?;
+        self.check_interface(&mut view, routed_at).await?;
+        let stop_grace = stop_grace.unwrap_or(DEFAULT_STOP_GRACE);
+        self.ends.fill_in_interruption(&self.connection, &mut view, stop_grace, &stop_signal).await?;
         if let Some(watch) = &self.volume_watch {
             view.volumes = watch.observe(&self.connection, &view, mounted).await?;
         }

@@ -9,13 +9,15 @@
 mod bridge;
 
 use std::{
+    fs,
     future::Future,
     io,
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker, errors::Error as BollardError};
@@ -202,6 +204,13 @@ impl EngineConnection {
         sysinfo::System::boot_time().ok().map(|seconds| Timestamp::default() + Duration::from_secs(seconds))
     }
 
+    /// Returns when a local engine wrote its PID file, which is next to its socket by default.
+    pub fn daemon_started_at(&self) -> Option<Timestamp> {
+        let DockerEndpoint::Unix(socket) = &self.host else { return None };
+        let written = fs::metadata(Path::new(socket).with_extension("pid")).ok()?.modified().ok()?;
+        Some(Timestamp::default() + written.duration_since(UNIX_EPOCH).ok()?)
+    }
+
     fn dial(&self) -> Result<Docker, CallError> {
         let docker = match &self.host {
             DockerEndpoint::Unix(path) => {
@@ -269,5 +278,16 @@ mod tests {
         ] {
             assert_eq!(EngineConnection::new(host, EngineTimeouts::default()).is_ok(), valid, "{host}");
         }
+    }
+
+    #[test]
+    fn the_pid_file_shows_when_the_daemon_started() {
+        let directory = tempfile::tempdir().unwrap();
+        let host = format!("unix://{}/docker.sock", directory.path().display());
+        let connection = EngineConnection::new(&host, EngineTimeouts::default()).unwrap();
+        assert_eq!(connection.daemon_started_at(), None);
+        let file = fs::File::create(directory.path().join("docker.pid")).unwrap();
+        file.set_modified(UNIX_EPOCH + Duration::from_secs(5)).unwrap();
+        assert_eq!(connection.daemon_started_at(), Some(Timestamp::from_unix_ms(5_000)));
     }
 }

@@ -30,6 +30,8 @@ use super::{
 const DEFAULT_NETWORK: &str = "bridge";
 /// SIGKILL, as it appears in the engine's events. A process cannot handle this signal.
 const KILL: &str = "9";
+/// The signals that make a process reload its settings or reopen its logs, by number and name.
+const RELOAD_SIGNALS: [(&str, &str); 4] = [("1", "HUP"), ("10", "USR1"), ("12", "USR2"), ("28", "WINCH")];
 /// Past events arrive immediately. Without this timeout, an engine whose clock is behind would continue with live
 /// events.
 const PAST_WITHIN: Duration = Duration::from_secs(1);
@@ -64,6 +66,7 @@ impl ExitCauseCache {
         connection: &EngineConnection,
         view: &mut ContainerView,
         stop_grace: Duration,
+        stop_signal: &str,
     ) -> Result<(), RuntimeError> {
         let ContainerStatus::Exited { finished_at, interruption, .. } = &mut view.status else {
             return Ok(());
@@ -76,7 +79,7 @@ impl ExitCauseCache {
                 let end = ExitEvidence {
                     finished_at: *finished_at,
                     engine_started_at: engine_started_at(connection).await?,
-                    signalled_at: signalled_at(connection, &view.id).await?,
+                    signalled_at: signalled_at(connection, &view.id, stop_signal).await?,
                     stop_grace,
                 };
                 let verdict = Interruption::of(end);
@@ -99,13 +102,24 @@ async fn engine_started_at(connection: &EngineConnection) -> Result<Option<Times
         .await;
     match answer {
         Ok(network) => Ok(network.created.as_deref().and_then(Timestamp::parse_rfc3339)),
-        Err(error) if error.is(404) => Ok(connection.machine_started_at()),
+        Err(error) if error.is(404) => started_without_bridge(connection).await,
         Err(error) => Err(error.on_read(DEFAULT_NETWORK)),
     }
 }
 
-/// When the engine last sent this container a signal other than SIGKILL.
-async fn signalled_at(connection: &EngineConnection, id: &str) -> Result<Option<Timestamp>, RuntimeError> {
+/// With live restore, only a boot stops containers.
+async fn started_without_bridge(connection: &EngineConnection) -> Result<Option<Timestamp>, RuntimeError> {
+    let info: serde_json::Value = connection.get("info").await.map_err(|error| error.on_read("info"))?;
+    let daemon = connection.daemon_started_at().filter(|_| info["LiveRestoreEnabled"] != true);
+    Ok(daemon.max(connection.machine_started_at()))
+}
+
+/// When the engine last asked this container to stop.
+async fn signalled_at(
+    connection: &EngineConnection,
+    id: &str,
+    stop_signal: &str,
+) -> Result<Option<Timestamp>, RuntimeError> {
     let filter = |name: &str, value: &str| (name.to_owned(), vec![value.to_owned()]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let options = EventsOptions {
@@ -129,11 +143,40 @@ async fn signalled_at(connection: &EngineConnection, id: &str) -> Result<Option<
         })
         .await;
     let signals = answer.map_err(|error| error.on_read(id))?;
-    Ok(signals.iter().filter_map(graceful_signal_time).max())
+    Ok(signals.iter().filter_map(|event| stop_request_time(event, stop_signal)).max())
 }
 
-fn graceful_signal_time(event: &EventMessage) -> Option<Timestamp> {
+fn stop_request_time(event: &EventMessage, stop_signal: &str) -> Option<Timestamp> {
     let signal = event.actor.as_ref()?.attributes.as_ref()?.get("signal")?;
     let millis = u64::try_from(event.time_nano? / 1_000_000).ok()?;
-    (signal != KILL).then(|| Timestamp::from_unix_ms(millis))
+    asks_to_stop(signal, stop_signal).then(|| Timestamp::from_unix_ms(millis))
+}
+
+/// `signal` is a number. The container's `stop_signal` is a number or a name.
+fn asks_to_stop(signal: &str, stop_signal: &str) -> bool {
+    let own = stop_signal.to_ascii_uppercase();
+    let is_reload = |&(number, name): &(&str, &str)| {
+        signal == number && ![number, name].contains(&own.trim_start_matches("SIG"))
+    };
+    signal != KILL && !RELOAD_SIGNALS.iter().any(is_reload)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reload_signal_is_a_request_to_stop_only_if_it_is_the_stop_signal() {
+        for (signal, stop_signal, expected) in [
+            ("15", "", true),
+            ("15", "SIGQUIT", true),
+            ("9", "", false),
+            ("1", "", false),
+            ("10", "SIGWINCH", false),
+            ("28", "SIGWINCH", true),
+            ("28", "28", true),
+        ] {
+            assert_eq!(asks_to_stop(signal, stop_signal), expected, "{signal} {stop_signal}");
+        }
+    }
 }

@@ -12,12 +12,18 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use bollard::models::{ContainerCreateBody, EndpointSettings, NetworkingConfig};
-use skein_agent_network::{NetworkHandle, driver::EndpointOptions, is_port_taken};
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse, EndpointSettings, NetworkingConfig};
+use skein_agent_network::{
+    NetworkHandle,
+    driver::{EndpointOptions, has_interface},
+    is_port_taken,
+};
+use tokio::task;
 
 use self::stack_networks::StackNetworks;
 use super::{
-    super::{ContainerConfig, RuntimeError},
+    super::{ContainerConfig, ContainerHealth, ContainerStatus, ContainerView, RuntimeError},
+    DockerRuntime,
     connection::EngineConnection,
 };
 
@@ -62,6 +68,35 @@ impl RoutedNetwork {
             has_host_ports,
         })
     }
+}
+
+impl DockerRuntime {
+    /// Marks a routed container whose interface is gone. `docker start` of an earlier container with the same address
+    /// takes the interface, and a health check on localhost does not notice.
+    pub(super) async fn check_interface(
+        &self,
+        view: &mut ContainerView,
+        address: Option<Ipv4Addr>,
+    ) -> Result<(), RuntimeError> {
+        let address = address.filter(|_| self.routed.data_path.get().is_some());
+        let (Some(address), ContainerStatus::Running { health, .. }) = (address, &mut view.status) else {
+            return Ok(());
+        };
+        // The second inspection rules out a container that has exited in the meantime.
+        if matches!(task::spawn_blocking(move || has_interface(address)).await, Ok(Ok(false)))
+            && self.inspect_raw(&view.id).await?.and_then(|found| found.state?.running) == Some(true)
+        {
+            *health = ContainerHealth::Detached;
+        }
+        Ok(())
+    }
+}
+
+/// The address that Skein's driver has given a running container.
+pub(super) fn routed_address(container: &ContainerInspectResponse) -> Option<Ipv4Addr> {
+    let name = container.host_config.as_ref()?.network_mode.as_ref();
+    let name = name.filter(|name| stack_networks::is_routed(name))?;
+    container.network_settings.as_ref()?.networks.as_ref()?.get(name)?.ip_address.as_ref()?.parse().ok()
 }
 
 pub(super) fn join_routed(body: &mut ContainerCreateBody, stack: &str, endpoint: &EndpointOptions) {

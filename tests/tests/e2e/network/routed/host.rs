@@ -49,6 +49,13 @@ pub async fn init_join_and_removal_leave_the_machine_working() -> Result<()> {
 
     let by_name = "skein exec app_web -- /skein-sample get http://web:8080/";
     succeeds(node, by_name).await?;
+    // The earlier container takes the interface of its successor.
+    let running = "docker ps -qf label=io.skein.node";
+    let earlier = node.run(&format!("docker stop $({running})")).await?;
+    succeeds(node, &format!("{running} | grep .")).await?;
+    node.run(&format!("docker start {}", earlier.trim())).await?;
+    succeeds(node, "skein service ps app_web | grep 'lost its network'").await?;
+    succeeds(node, by_name).await?;
     node.run("sysctl net.ipv4.ip_forward=0").await?;
     succeeds(node, by_name).await?;
     succeeds(node, "skein node ls | grep 'degraded .* IP forwarding is off'").await?;
