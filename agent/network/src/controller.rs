@@ -172,8 +172,11 @@ impl NetworkController {
     }
 
     fn set_facts(&mut self, mut facts: LocalFacts) {
-        facts.host_ports.retain(|key @ (protocol, port), _| {
-            self.facts.host_ports.contains_key(key) || !is_port_taken(&self.config.address, *protocol, *port)
+        facts.host_ports.retain(|key @ (protocol, port), to| {
+            // A container that has outlived the previous agent keeps its ports.
+            self.facts.host_ports.contains_key(key)
+                || (!self.is_running() && driver::has_interface(*to.ip()).unwrap_or_default())
+                || !is_port_taken(&self.config.address, *protocol, *port)
         });
         if facts.hosts != self.saved.hosts {
             self.saved.hosts.clone_from(&facts.hosts);
