@@ -59,8 +59,7 @@ impl DataPath {
         remove_previous_addresses(&plan).map_err(failed_to("remove the node's previous address"))?;
         add_rules_and_addresses(&plan)?;
         routes::remove_rules_around(&plan.settings.instance_addresses)?;
-        // `maintain` retries and reports a failure.
-        let bridges = docker_bridges().unwrap_or_default();
+        let bridges = docker_bridges(&BTreeSet::new());
         let table = Table::new(&plan, &bridges);
         let mut sweep = FlowSweep::default();
         sweep.is_due = true;
@@ -153,7 +152,7 @@ impl DataPath {
             self.handle = load(&self.table)?;
             self.sweep.is_due = true;
         }
-        let bridges = docker_bridges()?;
+        let bridges = docker_bridges(&self.bridges);
         if bridges != self.bridges {
             let table = Table::new(&self.plan, &bridges);
             run_nft(&table.changes_since(&self.table))?;

@@ -10,12 +10,10 @@ use skein_common::routed::TUNNEL_PORT;
 
 use crate::{
     command,
-    links::TUNNEL,
+    links::{self, TUNNEL},
     nft::{self, TableFingerprint},
     table::ALLOWED,
 };
-
-const CHAINS: [&str; 2] = ["INPUT", "FORWARD"];
 
 #[derive(Debug, Default)]
 pub(crate) struct OtherFirewalls {
@@ -25,10 +23,8 @@ pub(crate) struct OtherFirewalls {
 
 impl OtherFirewalls {
     pub(crate) fn open(&mut self) -> io::Result<()> {
-        for chain in chains() {
-            if let Some(position) = missing_position(&iptables(&format!("-S {chain}"))?) {
-                iptables(&format!("-I {chain} {position} {}", rule()))?;
-            }
+        for insertion in insertions(list) {
+            iptables(&insertion)?;
         }
         let firewalld = firewalld_table()?;
         if firewalld.is_some() && firewalld != self.firewalld {
@@ -39,9 +35,9 @@ impl OtherFirewalls {
     }
 
     pub(crate) fn close() -> io::Result<()> {
-        for chain in chains() {
-            if missing_position(&iptables(&format!("-S {chain}"))?).is_none() {
-                iptables(&format!("-D {chain} {}", rule()))?;
+        for (chain, rule) in rules() {
+            if list(chain).is_some_and(|listing| missing_position(&listing, &rule).is_none()) {
+                iptables(&format!("-D {chain} {rule}"))?;
             }
         }
         firewalld_table()?.map_or(Ok(()), |_| configure_firewalld("remove"))
@@ -50,9 +46,11 @@ impl OtherFirewalls {
 
 /// The bridges whose containers Docker protects with rules that Skein's accept rule would override. From version 28,
 /// Docker drops such packets before that rule.
-pub(crate) fn docker_bridges() -> io::Result<BTreeSet<String>> {
-    let listing = command::is_installed("iptables").then(|| iptables("-S FORWARD")).transpose()?;
-    Ok(bridges_in(&listing.unwrap_or_default()))
+///
+/// A `known` bridge stays while it exists, because a firewall's reload can remove Docker's rules.
+pub(crate) fn docker_bridges(known: &BTreeSet<String>) -> BTreeSet<String> {
+    let remaining = known.iter().filter(|name| !matches!(links::find(name), Ok(None)));
+    remaining.cloned().chain(bridges_in(&list("FORWARD").unwrap_or_default())).collect()
 }
 
 fn bridges_in(listing: &str) -> BTreeSet<String> {
@@ -62,20 +60,34 @@ fn bridges_in(listing: &str) -> BTreeSet<String> {
     names.filter(is_plain).map(str::to_owned).collect()
 }
 
-fn chains() -> impl Iterator<Item = &'static str> {
-    command::is_installed("iptables").then_some(CHAINS).into_iter().flatten()
+/// The rules and their chains. The balancer's connections to instances pass `OUTPUT`, and have no mark.
+fn rules() -> [(&'static str, String); 4] {
+    let marked = format!("-m mark --mark {ALLOWED:#x}/{ALLOWED:#x} -j ACCEPT");
+    let output = |interface| ("OUTPUT", format!("-o {interface} -j ACCEPT"));
+    [("INPUT", marked.clone()), ("FORWARD", marked), output("skv+"), output(TUNNEL)]
 }
 
-fn rule() -> String {
-    format!("-m mark --mark {ALLOWED:#x}/{ALLOWED:#x} -j ACCEPT")
+/// The arguments of the `iptables` commands that add the missing rules.
+fn insertions(list: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    let insertion = |(chain, rule): (&str, String)| {
+        Some(format!("-I {chain} {} {rule}", missing_position(&list(chain)?, &rule)?))
+    };
+    rules().into_iter().filter_map(insertion).collect()
+}
+
+/// `None` = iptables is missing, or cannot read the chain, as when it has a native nftables rule. The probe then shows
+/// whether the chain is a problem.
+fn list(chain: &str) -> Option<String> {
+    let listing = command::is_installed("iptables").then(|| iptables(&format!("-S {chain}")))?;
+    listing.inspect_err(|error| tracing::debug!(chain, %error, "failed to read a firewall chain")).ok()
 }
 
 /// Returns where to insert the rule; `None` = the chain has it. It follows Docker's rules, as it does after Docker
 /// restarts, so that `DOCKER-USER` also applies to instances.
-fn missing_position(listing: &str) -> Option<usize> {
+fn missing_position(listing: &str, rule: &str) -> Option<usize> {
     let rules: Vec<_> = listing.lines().filter(|line| line.starts_with("-A ")).collect();
     let dockers = rules.iter().take_while(|line| line.contains("-j DOCKER")).count();
-    (!rules.iter().any(|line| line.ends_with(&rule()))).then_some(dockers + 1)
+    (!rules.iter().any(|line| line.ends_with(rule))).then_some(dockers + 1)
 }
 
 fn iptables(arguments: &str) -> io::Result<String> {
@@ -109,10 +121,26 @@ mod tests {
     #[test]
     fn the_rule_goes_after_docker_and_before_other_firewalls() {
         let listing = "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j ufw-before-forward\n";
-        assert_eq!(missing_position("-P INPUT DROP\n"), Some(1));
-        assert_eq!(missing_position(listing), Some(2));
-        let ours = "-A FORWARD -m mark --mark 0x20000000/0x20000000 -j ACCEPT\n";
-        assert_eq!(missing_position(&format!("{listing}{ours}")), None);
+        let rule = "-m mark --mark 0x20000000/0x20000000 -j ACCEPT";
+        assert_eq!(missing_position("-P INPUT DROP\n", rule), Some(1));
+        assert_eq!(missing_position(listing, rule), Some(2));
+        assert_eq!(missing_position(&format!("{listing}-A FORWARD {rule}\n"), rule), None);
+    }
+
+    #[test]
+    fn an_unreadable_chain_does_not_keep_the_others_closed() {
+        let expected = [
+            "-I FORWARD 1 -m mark --mark 0x20000000/0x20000000 -j ACCEPT",
+            "-I OUTPUT 1 -o skv+ -j ACCEPT",
+            "-I OUTPUT 1 -o skein0 -j ACCEPT",
+        ];
+        assert_eq!(insertions(|chain| (chain != "INPUT").then(String::new)), expected);
+    }
+
+    #[test]
+    fn a_bridge_without_dockers_rules_stays_closed_while_it_exists() {
+        let bridges = docker_bridges(&["lo", "removed0"].map(str::to_owned).into());
+        assert!(bridges.contains("lo") && !bridges.contains("removed0"), "{bridges:?}");
     }
 
     #[test]
