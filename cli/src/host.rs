@@ -6,6 +6,7 @@ pub mod address;
 pub mod checks;
 pub mod docker;
 pub mod name_check;
+mod neighbors;
 mod public_address;
 pub mod ranges;
 mod routed;

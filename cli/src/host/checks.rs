@@ -15,7 +15,7 @@ use skein_output::{
 
 use super::{
     docker::DockerEndpoint,
-    routed,
+    neighbors, routed,
     unit::{Installation, PackagedUnit, execute},
 };
 
@@ -63,6 +63,7 @@ pub async fn prerequisites(host: &Installation, roles: MachineRoles) -> Vec<Chec
     if roles.node {
         results
             .extend(execute("iptables", &["-S", "DOCKER-USER"]).ok().and_then(|rules| docker_user(&rules)));
+        results.extend(neighbors::checks(host));
     }
     results
 }

@@ -72,7 +72,8 @@ pub fn conditions(
         }
         if !latest.name_server_error.is_empty() {
             let message = format!("containers cannot resolve service names: {}", latest.name_server_error);
-            let remedy = "free port 53 on Docker's bridge, or set the agent's dns-address";
+            let remedy =
+                "on the node, bind other DNS servers to specific addresses; see ss -lnup 'sport = :53'";
             add(node, "NameServerDown", true, message, remedy);
         }
         for message in latest.shared_network_uses.iter().filter_map(|pair| shared_use(state, *pair)) {
