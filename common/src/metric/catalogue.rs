@@ -197,7 +197,7 @@ pub const MASTERS: &[MetricDefinition] = &[
     gauge("skein_service_usage_ratio", Ratio, "service, stack, resource, of", "Usage as a fraction of the reservation or limit, across measured instances."),
     gauge("skein_service_request_rate", PerSecond, SERVICE, "Client requests per second, including rejected and queued requests."),
     gauge("skein_service_response_rate", PerSecond, "service, stack, class", "Attempts per second by result: ok, client_error, server_error, unreachable, late, broken, abandoned."),
-    gauge("skein_service_error_ratio", Ratio, SERVICE, "Fraction of attempts that failed because of the service; absent if there were no attempts."),
+    gauge("skein_service_error_ratio", Ratio, SERVICE, "Fraction of attempts that failed because of the service, counting rejected requests as failures; absent without traffic."),
     gauge("skein_service_refused_rate", PerSecond, SERVICE, "Requests per second rejected because no instance could accept them."),
     gauge("skein_service_in_flight_requests", Count, SERVICE, "Requests in flight."),
     gauge("skein_service_waiting_requests", Count, SERVICE, "Requests waiting for an instance."),

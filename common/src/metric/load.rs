@@ -301,6 +301,14 @@ impl ServiceLoad {
         self.per_second(asked.saturating_add(self.front.waiting.into()))
     }
 
+    /// The share of attempts that failed. A rejected request counts as a failed attempt. `None` = there were none.
+    #[must_use]
+    pub fn error_ratio(&self) -> Option<f64> {
+        let (endings, refused) = (self.counts().endings, self.front.refused);
+        let all = endings.all().saturating_add(refused);
+        (all > 0).then(|| endings.failures().saturating_add(refused) as f64 / all as f64)
+    }
+
     /// Converts a count of the window to a rate per second.
     #[must_use]
     pub fn per_second(&self, count: u64) -> f64 {
@@ -378,6 +386,18 @@ mod tests {
                 instances: vec![instance],
             }],
         }
+    }
+
+    #[test]
+    fn rejected_requests_are_errors() {
+        let mut report = report(2, 0, 0, 0, 0);
+        for (ok, expected) in [(0, 1.0), (15, 0.25)] {
+            report.ports[0].instances[0].counts.endings.ok = ok;
+            let sum =
+                ServiceLoad::sum(ServiceId::from_random(1), None, [(NodeId::from_random(1), [&report])]);
+            assert_eq!(sum.error_ratio(), Some(expected));
+        }
+        assert_eq!(ServiceLoad::default().error_ratio(), None);
     }
 
     #[test]

@@ -107,11 +107,9 @@ fn of_service(
 fn traffic(load: &ServiceLoad) -> v1::ServiceTraffic {
     let counts = load.counts();
     let latency = |part| counts.latencies.quantile(part).map(duration_to_wire);
-    #[allow(clippy::cast_precision_loss)] // Never that many requests in some seconds.
-    let ratio = counts.endings.failures() as f64 / counts.endings.all().max(1) as f64;
     v1::ServiceTraffic {
         request_rate: load.rate(),
-        error_ratio: ratio,
+        error_ratio: load.error_ratio().unwrap_or_default(),
         in_flight: load.in_flight(),
         waiting: load.front.waiting,
         p50: latency(0.5),

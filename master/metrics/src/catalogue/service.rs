@@ -256,8 +256,8 @@ fn write_load(
     ] {
         samples.put("skein_service_response_rate", &labels.with("class", class), load.per_second(count));
     }
-    if ends.all() > 0 {
-        samples.put("skein_service_error_ratio", labels, float(ends.failures()) / float(ends.all()));
+    if let Some(ratio) = load.error_ratio() {
+        samples.put("skein_service_error_ratio", labels, ratio);
     }
     samples.put("skein_service_refused_rate", labels, load.per_second(load.front.refused));
     samples.count("skein_service_in_flight_requests", labels, load.in_flight());

@@ -223,7 +223,14 @@ fn alerts_of_removed_objects_resolve_immediately_even_on_a_new_leader() {
 
 #[test]
 fn alerts_resolve_when_their_service_is_stopped() {
-    for rule in ["ServiceUnavailable", "ServiceBelowDesired", "JobFailed", "JobBlocked", "RolloutStuck"] {
+    for rule in [
+        "ServiceUnavailable",
+        "ServiceBelowDesired",
+        "ServiceRequestsFailing",
+        "JobFailed",
+        "JobBlocked",
+        "RolloutStuck",
+    ] {
         let mut monitor = firing(rule);
         let stop = StackCommand::new("shop", StackAction::Stop);
         monitor.world.cluster.accept(CommandKind::ControlStack(stop.into()));
