@@ -250,9 +250,22 @@ impl<S: SeriesSource> RuleEvaluation<'_, S> {
         !self.rule.expression.asks_absence() || self.is_settled()
     }
 
+    /// Whether a metric of the alert has only just disappeared, as it does while an agent reconnects.
+    fn is_interrupted(&self, alert: &Alert) -> bool {
+        let (source, now) = (self.source, self.now);
+        let instants = self.rule.expression.selections().into_iter().filter(|(_, back)| back.is_zero());
+        instants.map(|(selector, _)| narrowed(selector, alert)).any(|selector| {
+            source.instant(&selector, now, true).is_empty()
+                && !source.find(&selector, now - source.lookback(), now, true).is_empty()
+        })
+    }
+
     /// Whether an alert may resolve when its condition is no longer true. Its metrics must be available again, or the
     /// recording must be complete.
     fn may_resolve(&self, alert: &Alert) -> bool {
+        if self.is_interrupted(alert) {
+            return false;
+        }
         if self.is_settled() {
             return true;
         }

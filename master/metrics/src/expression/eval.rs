@@ -15,7 +15,7 @@ use super::{
     over_time::{self, RangeWindow},
     value::{EvalError, Evaluated, ExprValue, VectorElement, group},
 };
-use crate::series::{Point, STALE_AFTER, Series, SeriesStore};
+use crate::series::{Point, STALE_AFTER, Series, SeriesStore, TICK_MS};
 
 /// The source of the time series.
 pub trait SeriesSource {
@@ -40,6 +40,16 @@ impl SeriesSource for SeriesStore {
             series.points.retain(|point| point.at > from && point.at <= to);
         }
         found.retain(|series| !series.points.is_empty());
+        found
+    }
+
+    /// As in a query, a series ends with the first recording that lacks it, so it never overlaps its successor.
+    fn instant(&self, selector: &SeriesSelector, at: Timestamp, is_now: bool) -> Vec<Series> {
+        let mut found = self.find(selector, at - self.lookback(), at, is_now);
+        if is_now && at >= self.newest() {
+            let is_latest = |point: &Point| self.newest().since(point.at) < Duration::from_millis(TICK_MS);
+            found.retain(|series| series.points.last().is_some_and(is_latest));
+        }
         found
     }
 }

@@ -124,7 +124,7 @@ fn missing_metrics_after_failover_do_not_resolve_alerts() {
     assert!(town.is_firing());
     town.passes(2);
     assert!(!town.is_firing());
-    // Without a failover, the alert resolves immediately when its metric is missing, as in Prometheus.
+    // Without a failover, the alert resolves soon after its metric has disappeared.
     town.measure("n1", 11.0);
     town.passes(4);
     assert!(town.is_firing());
@@ -404,4 +404,25 @@ fn notification_with_unknown_outcome_is_resent() {
         town.passes(8);
         assert_eq!(town.take_received(), expected, "{value}, then {then}");
     }
+}
+
+#[test]
+fn a_series_is_not_counted_together_with_its_successor() {
+    let mut town = AlertingFixture::new(config(vec![rule("Two", "count(figure) > 1", 0)]));
+    for node in ["old", "new", "newer"] {
+        town.figures.clear();
+        town.measure(node, 1.0);
+        town.pass();
+        assert_eq!(town.phases(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_short_gap_in_its_metric_does_not_resolve_an_alert() {
+    let mut town = AlertingFixture::new(config(vec![high(0)]));
+    town.measure("n1", 11.0);
+    town.passes(25);
+    town.figures.clear();
+    town.passes(2);
+    assert!(town.is_firing());
 }
