@@ -236,6 +236,9 @@ async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
     let text = files::read_text_argument(&app.folder, &args.file, files::MAX_TEXT_BYTES);
     let text = text.map_err(|error| Failure::Usage(format!("{shown}: {error}")))?;
     let file = AlertFile::read(&shown, &text).map_err(Failure::File)?;
+    for warning in file.warnings() {
+        app.terminal.print_stderr(&warning.to_string());
+    }
     let set = app.api.set_alert_config((&file.config).into(), args.etag, args.dry_run).await;
     let etag = set.map_err(|failure| match failure {
         // A newer master may report errors that this version of skein does not check for.

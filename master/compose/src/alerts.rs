@@ -11,7 +11,7 @@ use skein_common::alert::{
     AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, EmailSecurity, EmailTarget, InhibitionRule,
     LabelSet, ReceiverKind,
 };
-use skein_master_metrics::alerting::violations;
+use skein_master_metrics::alerting::{RuleSet, violations};
 
 use super::{
     Diagnostic, Severity,
@@ -118,6 +118,17 @@ impl AlertFile {
                 .map(|one| file.diagnostic_for_field(&one.field, &one.description)),
         );
         if found.is_empty() { Ok(file) } else { Err(found) }
+    }
+
+    /// Returns a warning for each rule that reads data which no leader has.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Diagnostic> {
+        let rules = RuleSet::of(&self.config).rules.into_iter().filter(|rule| !rule.is_default);
+        let warnings = rules.enumerate().filter_map(|(at, rule)| {
+            let found = self.diagnostic_for_field(&format!("rules[{at}].expr"), &rule.unreadable_data()?);
+            Some(Diagnostic { severity: Severity::Warning, ..found })
+        });
+        warnings.collect()
     }
 
     /// Converts the cluster's message about a field into a diagnostic at that field's source position.
@@ -443,6 +454,20 @@ mod tests {
         let both = EXAMPLE.replace(file, &format!("{file}\n      password_secret: mail"));
         let found = AlertFile::read("f", &both).map(|file| file.config).unwrap_err();
         assert!(found.iter().any(|one| one.to_string().contains("excludes password_file")), "{found:?}");
+    }
+
+    #[test]
+    fn a_rule_that_can_have_no_data_causes_a_warning() {
+        assert_eq!(AlertFile::read("f", EXAMPLE).unwrap().warnings().len(), 0);
+        for (expr, expected) in [
+            ("skein_node_up and node_load1 > 9", "node_load1 is not a metric"),
+            ("absent(skein_nod_up)", "skein_nod_up is not a metric"),
+            ("skein_node_up < skein_node_up offset 1d", "rules can read only the last hour"),
+        ] {
+            let file = AlertFile::read("f", &format!("rules:\n  - alert: A\n    expr: {expr}\n")).unwrap();
+            let shown = file.warnings()[0].to_string();
+            assert!(shown.starts_with(&format!("f:3:11: warning: rules[0].expr: {expected}")), "{shown}");
+        }
     }
 
     #[test]

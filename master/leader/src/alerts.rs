@@ -116,7 +116,10 @@ impl Alerts {
         self.rules.take_if(|(of, _)| *of != revision);
         let (_, rules) = self.rules.get_or_insert_with(|| (revision, RuleSet::of(alerts.config())));
         let result = alerting::evaluate_rules(alerts, rules, &**inputs.series(), at, since);
-        self.facts.problems = result.problems.into_iter().map(|one| (one.rule, one.problem)).collect();
+        let unreadable =
+            rules.rules.iter().filter_map(|one| Some((one.spec.name.clone(), one.unreadable_data()?)));
+        self.facts.problems =
+            unreadable.chain(result.problems.into_iter().map(|one| (one.rule, one.problem))).collect();
         Some(result.steps)
     }
 

@@ -268,6 +268,18 @@ impl ExprNode {
         }
     }
 
+    fn longest_offset(&self) -> Duration {
+        match self {
+            Self::Number(_) => Duration::ZERO,
+            Self::Select { offset, .. } => *offset,
+            Self::Negate(body) | Self::Aggregate { body, .. } => body.longest_offset(),
+            Self::Binary(binary) => binary.left.longest_offset().max(binary.right.longest_offset()),
+            Self::Call { arguments, .. } => {
+                arguments.iter().map(Self::longest_offset).max().unwrap_or_default()
+            }
+        }
+    }
+
     /// Calls `see` for every selector. If `is_needed` is set, skips selectors that are tested for absence.
     fn selections<'a>(&'a self, is_needed: bool, see: &mut impl FnMut(&'a SeriesSelector, Duration)) {
         match self {
@@ -314,6 +326,11 @@ impl Expression {
     #[must_use]
     pub fn shortest_window(&self) -> Duration {
         self.root.shortest_window()
+    }
+
+    #[must_use]
+    pub fn longest_offset(&self) -> Duration {
+        self.root.longest_offset()
     }
 
     /// How far the expression looks back.

@@ -169,7 +169,7 @@ const PACK: &[DefaultRuleRow] = &[
      "Delivery is being retried. See: skein alert rules, skein alert test {{ $labels.receiver }}"),
     ("AlertRuleBroken", "skein_alert_rule_problem == 1", 5, "warning",
      "Rule {{ $labels.rule }} cannot be evaluated",
-     "Its alerts keep their current state. See: skein alert rules"),
+     "Its alerts may neither fire nor resolve. See: skein alert rules"),
 ];
 
 /// `keep_firing_for` in minutes, for causes that recur instead of lasting.

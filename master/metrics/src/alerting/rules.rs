@@ -5,10 +5,11 @@ use std::sync::Arc;
 use skein_common::{
     Violations,
     alert::{AlertConfig, AlertRule},
+    metric::{SeriesSelector, catalogue::MASTERS},
 };
 
 use super::{NO_LEADER, default_rules::default_rules, template};
-use crate::expression::Expression;
+use crate::{expression::Expression, series::SeriesLimits};
 
 /// A rule that can be evaluated.
 #[derive(Debug, Clone, PartialEq)]
@@ -16,6 +17,21 @@ pub struct Rule {
     pub spec: Arc<AlertRule>,
     pub expression: Expression,
     pub is_default: bool,
+}
+
+impl Rule {
+    /// Why a part of the expression never has data on a leader. Earlier releases accepted such rules, so this is
+    /// reported instead of rejected.
+    #[must_use]
+    pub fn unreadable_data(&self) -> Option<String> {
+        let is_recorded =
+            |selector: &SeriesSelector| MASTERS.iter().any(|one| selector.selects_name(one.name));
+        if let Some((unknown, _)) = self.expression.reads().into_iter().find(|(one, _)| !is_recorded(one)) {
+            return Some(format!("{unknown} is not a metric that rules can read: see skein metrics ls"));
+        }
+        (self.expression.longest_offset() >= SeriesLimits::default().keep)
+            .then(|| "rules can read only the last hour: use an offset below 1h".to_owned())
+    }
 }
 
 /// All active rules, with the default rules first.
