@@ -46,34 +46,7 @@ pub enum NotifyError {
     Credential(#[from] CredentialError),
     /// Another error, whose message contained a secret.
     #[error("{message}")]
-    Scrubbed { message: String, may_have_been_delivered: bool },
-}
-
-impl NotifyError {
-    /// Whether the receiver may have accepted the notification anyway: it was sent, but no response arrived.
-    #[must_use]
-    pub fn may_have_been_delivered(&self) -> bool {
-        use HttpError::{BrokenOff, Exchange, Late, Status, TooLong};
-        match self {
-            Self::Http { source, .. } => {
-                // This includes a timeout of a gateway in front of the receiver.
-                matches!(
-                    source,
-                    BrokenOff { .. }
-                        | Exchange { .. }
-                        | Late { .. }
-                        | TooLong { .. }
-                        | Status { status: 502..=504, .. }
-                )
-            }
-            Self::Email(email::EmailError::Send { source, .. }) => {
-                !source.is_permanent() && !source.is_transient()
-            }
-            Self::Late { .. } | Self::Program(program::ProgramError::Late { .. }) => true,
-            Self::Encode(_) | Self::Program(_) | Self::Email(_) | Self::Credential(_) => false,
-            Self::Scrubbed { may_have_been_delivered, .. } => *may_have_been_delivered,
-        }
-    }
+    Scrubbed { message: String },
 }
 
 /// Sends notifications, subject to this master's restrictions.
@@ -106,7 +79,7 @@ impl Notifier {
                 if message == with_causes(&error) {
                     return error;
                 }
-                NotifyError::Scrubbed { message, may_have_been_delivered: error.may_have_been_delivered() }
+                NotifyError::Scrubbed { message }
             })
         })
     }

@@ -25,7 +25,7 @@ use skein_master_state::{
 
 use crate::{
     controller::{BATCH_BYTES, Controller, Output, Pass, Policy, Runner, Signal},
-    effect::{DeliveryFailure, Effect, Event},
+    effect::{Effect, Event},
     inputs::Inputs,
 };
 
@@ -134,7 +134,7 @@ impl Alerts {
             return Default::default();
         }
         self.look_at = elapsed + LOOK_EVERY;
-        let (mut notices, mut drop_groups) = alerting::due_notifications(alerts, now, &self.repeated);
+        let (mut notices, mut log) = alerting::due_notifications(alerts, now, &self.repeated);
         let due: BTreeSet<&GroupKey> = notices.iter().map(|notice| &notice.group).collect();
         self.retries.retain(|group, _| due.contains(group));
         self.repeated.retain(|group, _| alerts.notification_log().any(|(known, _)| known == group));
@@ -149,17 +149,13 @@ impl Alerts {
                 && self.in_flight.insert(notice.group.clone())
         });
         // A group with a notification in flight will be written to the log again.
-        drop_groups.retain(|group| !self.in_flight.contains(group));
-        let sent = notices.iter().filter_map(DueNotification::intent).collect();
-        (AlertPass { sent, drop_groups, ..AlertPass::default() }, notices)
+        log.drop_groups.retain(|group| !self.in_flight.contains(group));
+        log.sent.retain(|entry| !self.in_flight.contains(&entry.group));
+        log.sent.extend(notices.iter().filter_map(DueNotification::intent));
+        (log, notices)
     }
 
-    fn record_result(
-        &mut self,
-        notice: &DueNotification,
-        result: Result<(), DeliveryFailure>,
-        elapsed: Duration,
-    ) {
+    fn record_result(&mut self, notice: &DueNotification, result: Result<(), String>, elapsed: Duration) {
         let is_alertmanager = matches!(notice.receiver.kind, ReceiverKind::Alertmanager { .. });
         let entry = match &result {
             Ok(()) if notice.is_repeat && is_alertmanager => {
@@ -167,8 +163,8 @@ impl Alerts {
                 None
             }
             Ok(()) => Some(notice.entry_after_delivery()),
-            Err(failure) if failure.may_have_been_delivered => None,
-            Err(_) => notice.entry_after_rejection(),
+            // The intent stays in the log, so the receiver learns of the alert even if it resolves first.
+            Err(_) => None,
         };
         match entry {
             Some(entry) => self.unlogged.push(entry),
@@ -182,7 +178,7 @@ impl Alerts {
             tally.failed += 1;
             self.retries.insert(notice.group.clone(), (elapsed + RETRY.after(failures), failures));
         }
-        tally.problem = result.err().map(|failure| failure.message);
+        tally.problem = result.err();
     }
 }
 

@@ -44,7 +44,7 @@ pub enum Event {
     Listed(PoolId, Timestamp, Result<Box<ProviderListing>, String>),
     Called(ProviderCall, NodeFailures),
     CallsFinished(PoolId),
-    Notified(Box<DueNotification>, Result<(), DeliveryFailure>),
+    Notified(Box<DueNotification>, Result<(), String>),
 }
 
 /// When any of this changes, the provider's client must be created again.
@@ -62,10 +62,4 @@ pub struct PoolStatus {
     pub listings: ProviderListings,
     /// What each pool is waiting for.
     pub notes: BTreeMap<PoolId, String>,
-}
-
-#[derive(Debug)]
-pub struct DeliveryFailure {
-    pub message: String,
-    pub may_have_been_delivered: bool,
 }

@@ -18,7 +18,7 @@ use skein_master_state::{
 use crate::{
     alerts,
     controller::{LeaderTime, Runner},
-    effect::{DeliveryFailure, Effect, Event},
+    effect::{Effect, Event},
     inputs::{Inputs, Locked},
     observer, planner, pools, reboots,
     report_queue::ReportQueue,
@@ -128,8 +128,7 @@ fn a_notification_waits_for_its_log_entry_and_is_retried_until_it_is_delivered()
     drive(&mut runner, &mut cluster, (1_000, 60_000), |at, effect| {
         let Effect::Notify(notice) = effect else { return None };
         attempts.push(at);
-        let failure = DeliveryFailure { message: "refused".to_owned(), may_have_been_delivered: false };
-        Some(Event::Notified(notice, if attempts.len() < 3 { Err(failure) } else { Ok(()) }))
+        Some(Event::Notified(notice, if attempts.len() < 3 { Err("refused".to_owned()) } else { Ok(()) }))
     });
     assert_eq!(attempts, [1_000, 3_000, 7_000]);
 }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures_util::future::join_all;
 use skein_common::PoolId;
 use skein_master_consensus::shared::ErasedArc;
-use skein_master_leader::effect::{DeliveryFailure, Effect, Event, ProviderSettings};
+use skein_master_leader::effect::{Effect, Event, ProviderSettings};
 use skein_master_planner::{
     disruption::DeletionPermit,
     node_pools::{NodeFailures, NodeOperation, ProviderCall},
@@ -73,12 +73,9 @@ impl Effects {
             Effect::Notify(notice) => self.spawn(async move {
                 let result =
                     leader.alerts.notifier.send_notification(&notice, leader.sessions.store.now()).await;
-                let result = result.map_err(|error| DeliveryFailure {
-                    message: with_causes(&error),
-                    may_have_been_delivered: error.may_have_been_delivered(),
-                });
+                let result = result.map_err(|error| with_causes(&error));
                 if let Err(failure) = &result {
-                    leader.alerts.log_failure(&notice.receiver.name, &failure.message);
+                    leader.alerts.log_failure(&notice.receiver.name, failure);
                 }
                 Event::Notified(notice, result)
             }),

@@ -105,9 +105,7 @@ async fn exec_receivers_get_the_payload_and_are_restricted() {
         let mut notice = notice(ReceiverKind::Exec { command });
         Arc::make_mut(&mut notice.receiver).timeout = Some(timeout);
         let told = notifier.send_notification(&notice, NOW).await;
-        told.map_err(|error| {
-            format!("{} (perhaps taken: {})", with_causes(&error), error.may_have_been_delivered())
-        })
+        told.map_err(|error| with_causes(&error))
     };
     let tell = async |command: Vec<String>| tell_within(Duration::from_secs(20), command).await;
     assert_eq!(tell(program(folder.path(), "cat > \"$1\"")).await, Ok(()));
@@ -115,10 +113,10 @@ async fn exec_receivers_get_the_payload_and_are_restricted() {
     let taken: serde_json::Value = serde_json::from_slice(&taken).unwrap();
     assert_eq!(taken["status"], "firing");
     let failed = tell(program(folder.path(), "echo 'no pager' >&2; exit 3")).await.unwrap_err();
-    assert!(failed.ends_with("page failed with exit status: 3: no pager (perhaps taken: false)"), "{failed}");
+    assert!(failed.ends_with("page failed with exit status: 3: no pager"), "{failed}");
     let short = Duration::from_millis(500);
     let late = tell_within(short, program(folder.path(), "sleep 60")).await.unwrap_err();
-    assert!(late.contains("after 500ms") && late.ends_with("(perhaps taken: true)"), "{late}");
+    assert!(late.contains("after 500ms"), "{late}");
     let outside = tell(vec!["/bin/true".to_owned()]).await.unwrap_err();
     assert!(outside.contains("is not in") && outside.contains("--alert-programs"), "{outside}");
     let nowhere = tell(vec![folder.path().join("none").display().to_string()]).await.unwrap_err();
@@ -261,5 +259,4 @@ async fn delivery_succeeds_if_any_alertmanager_accepts() {
     let error = Notifier::default().send_notification(&notice(kind), NOW).await.unwrap_err();
     let refused = with_causes(&error);
     assert!(refused.contains("cannot connect to") && !refused.contains("secret"), "{refused}");
-    assert!(!error.may_have_been_delivered(), "{refused}");
 }

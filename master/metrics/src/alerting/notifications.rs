@@ -1,7 +1,8 @@
 //! Uses the routes and the notification log to decide which receivers must be notified of which alerts.
 //!
 //! A notification is logged both before it is sent ([`DueNotification::intent`]) and afterwards. If the leader fails in between,
-//! the next leader resends it. Receivers may therefore see duplicates, but never miss an alert or its resolution.
+//! the next leader resends it. An alert that waits for its group or for a failing receiver is also logged, so that its
+//! resolution is sent. Receivers may therefore see duplicates, but never miss an alert that outlasts `group_wait`.
 //!
 //! Invariant: a notification is sent only if it contains a change for its receiver or its repeat interval has elapsed.
 //! Silenced and inhibited alerts do not trigger notifications, but their resolution is sent to every receiver that was
@@ -20,7 +21,7 @@ use skein_common::{
         NO_SEVERITY, NotifiedState, ReceiverKind,
     },
 };
-use skein_master_state::alerts::{AlertingState, NotificationLogEntry};
+use skein_master_state::alerts::{AlertPass, AlertingState, NotificationLogEntry};
 
 use super::{silences::Matchers, suppressed_alerts};
 
@@ -84,18 +85,7 @@ impl DueNotification {
     /// The log entry to write when the receiver has accepted the notification.
     #[must_use]
     pub fn entry_after_delivery(&self) -> NotificationLogEntry {
-        self.log(&self.after)
-    }
-
-    /// The log entry to write when the receiver definitely did not get the notification; `None` if no intent was
-    /// logged.
-    #[must_use]
-    pub fn entry_after_rejection(&self) -> Option<NotificationLogEntry> {
-        self.intent().map(|_| self.log(&self.before))
-    }
-
-    fn log(&self, told: &NotifiedState) -> NotificationLogEntry {
-        let NotifiedState { at, firing, unsure } = told.clone();
+        let NotifiedState { at, firing, unsure } = self.after.clone();
         NotificationLogEntry { group: self.group.clone(), firing, unsure, at }
     }
 }
@@ -120,14 +110,14 @@ struct NotificationGroup {
     resolved: Vec<Arc<Alert>>,
 }
 
-/// Returns the notifications that are due at `now`, and the log entries that are no longer needed. `repeated` holds the
-/// time of each group's last repeat notification that is not in the log.
+/// Returns the notifications that are due at `now`, and the changes to the log for groups without a notification in
+/// flight. `repeated` holds the time of each group's last repeat notification that is not in the log.
 #[must_use]
 pub fn due_notifications(
     alerts: &AlertingState,
     now: Timestamp,
     repeated: &BTreeMap<GroupKey, Timestamp>,
-) -> (Vec<DueNotification>, Vec<GroupKey>) {
+) -> (Vec<DueNotification>, AlertPass) {
     let config = alerts.config();
     let receivers: BTreeMap<&str, Arc<AlertReceiverSpec>> =
         config.receivers.iter().map(|one| (one.name.as_str(), Arc::new(one.clone()))).collect();
@@ -150,13 +140,39 @@ pub fn due_notifications(
             }
         }
     }
-    let drop = unneeded(alerts, &groups);
+    let log = AlertPass {
+        sent: groups.iter().filter_map(|(key, (_, group))| waiting(alerts, key, group)).collect(),
+        drop_groups: unneeded(alerts, &groups),
+        ..AlertPass::default()
+    };
     let due = groups.into_iter().filter_map(|(key, (manner, group))| {
         let receiver = receivers.get(key.receiver.as_str())?.clone();
         let told = alerts.notified_state(&key).map(AsRef::as_ref);
         due(key, &manner, group, receiver, told, now, repeated)
     });
-    (due.collect(), drop)
+    (due.collect(), log)
+}
+
+/// Adds the alerts that have joined a group since its last notification to its log entry.
+fn waiting(
+    alerts: &AlertingState,
+    key: &GroupKey,
+    group: &NotificationGroup,
+) -> Option<NotificationLogEntry> {
+    let told = alerts.notified_state(key)?;
+    let known: BTreeSet<&LabelSet> = told.firing.iter().collect();
+    let new: BTreeSet<_> =
+        group.firing.iter().map(|alert| &alert.labels).filter(|one| !known.contains(one)).collect();
+    let with_new = |old: &[LabelSet]| -> Vec<LabelSet> {
+        let all: BTreeSet<&LabelSet> = old.iter().chain(new.iter().copied()).collect();
+        all.into_iter().cloned().collect()
+    };
+    (!new.is_empty()).then(|| NotificationLogEntry {
+        group: key.clone(),
+        firing: with_new(&told.firing),
+        unsure: with_new(&told.unsure),
+        at: told.at,
+    })
 }
 
 /// Log entries without alerts, and those of groups that no longer exist because their route or their alerts are gone.

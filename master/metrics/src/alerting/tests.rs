@@ -143,10 +143,10 @@ impl AlertingFixture {
 
     /// The notifications that are due, and the log entries to write before sending them.
     fn begin(&self) -> (Vec<DueNotification>, AlertPass) {
-        let (notices, drop_groups) =
+        let (notices, mut log) =
             due_notifications(self.cluster.state.alerts(), self.cluster.now, &self.repeated);
-        let sent = notices.iter().filter_map(DueNotification::intent).collect();
-        (notices, AlertPass { drop_groups, sent, ..AlertPass::default() })
+        log.sent.extend(notices.iter().filter_map(DueNotification::intent));
+        (notices, log)
     }
 
     /// Sends the notifications. Returns the log entries to write afterwards.
@@ -154,7 +154,6 @@ impl AlertingFixture {
         let mut pass = AlertPass::default();
         for notice in notices {
             if self.deaf {
-                pass.sent.extend(notice.entry_after_rejection());
                 continue;
             }
             self.told.push(shown(&notice));

@@ -2,7 +2,7 @@
 //! any two steps.
 //!
 //! Invariant: a receiver is notified once, and in order, each time an alert fires or resolves, regardless of leader
-//! failures. Only a notification with an unknown outcome may be resent, once.
+//! failures. Only a change that was logged but not confirmed may be resent, or be replaced by the next change.
 
 use std::collections::BTreeSet;
 
@@ -58,8 +58,10 @@ impl FaultSimulation {
         if self.dies() {
             return;
         }
-        self.town.propose(intents);
         let begun: Vec<String> = notices.iter().map(|notice| notice.group.labels["node"].clone()).collect();
+        let logged = intents.sent.iter().map(|entry| entry.group.labels["node"].clone());
+        self.doubts.extend(logged.filter(|node| !begun.contains(node)));
+        self.town.propose(intents);
         if self.dies() {
             return self.doubts.extend(begun);
         }
@@ -67,12 +69,10 @@ impl FaultSimulation {
         self.town.dumb = self.faults && self.one_in(4);
         let told = self.town.deliver_notifications(notices);
         self.hear();
-        if self.dies() || self.town.dumb && !self.town.deaf {
+        if self.dies() || self.town.dumb || self.town.deaf {
             return self.doubts.extend(begun);
         }
-        if !self.town.deaf {
-            self.doubts.retain(|node| !begun.contains(node));
-        }
+        self.doubts.retain(|node| !begun.contains(node));
         self.town.propose(told);
     }
 

@@ -426,3 +426,26 @@ fn a_short_gap_in_its_metric_does_not_resolve_an_alert() {
     town.passes(2);
     assert!(town.is_firing());
 }
+
+#[test]
+fn an_alert_that_ends_before_it_can_be_sent_is_reported_as_resolved() {
+    let mut town = AlertingFixture::new(config(vec![high(0)]));
+    town.measure("n1", 11.0);
+    town.pass();
+    // Within the group interval.
+    town.measure("n2", 11.0);
+    town.pass();
+    town.measure("n2", 1.0);
+    town.passes(10);
+    assert_eq!(town.take_received(), ["hook: +n1", "hook: +n1 -n2"]);
+
+    let mut town = AlertingFixture::new(config(vec![high(0)]));
+    town.deaf = true;
+    town.measure("n1", 11.0);
+    town.pass();
+    town.measure("n1", 1.0);
+    town.passes(100);
+    town.deaf = false;
+    town.passes(10);
+    assert_eq!(town.take_received(), ["hook: -n1"]);
+}
