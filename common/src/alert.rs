@@ -213,8 +213,8 @@ pub struct Alert {
     pub labels: LabelSet,
     pub annotations: LabelSet,
     pub phase: AlertPhase,
-    /// The value of the expression when the alert started firing or, while it is pending, when the expression became
-    /// true.
+    /// The value of the expression at the last update of a firing alert or, while it is pending, when the expression
+    /// became true.
     pub value: String,
     /// The expression has held since then.
     pub since: Timestamp,

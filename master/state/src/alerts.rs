@@ -95,7 +95,7 @@ pub struct AlertStep {
 pub enum AlertChange {
     /// The expression is true. The alert fires immediately if its rule has no `for`.
     Begin { annotations: LabelSet, value: String, fires: bool },
-    /// The expression has been true for long enough.
+    /// The expression has been true for long enough. From feature level 5, this also updates an alert that is firing.
     Fire { annotations: LabelSet, value: String },
     /// The alert is still firing, but its expression is no longer true.
     Quiet,

@@ -24,11 +24,16 @@ use super::{
     rules::{Rule, RuleSet},
     template,
 };
-use crate::expression::{SeriesSource, VectorElement};
+use crate::{
+    expression::{SeriesSource, VectorElement},
+    series::RECORD_EVERY,
+};
 
 /// A new leader's metrics are considered complete after this time. Agents resend theirs within seconds of finding the
 /// leader, so any metric that is still missing does not exist.
 const SETTLED_AFTER: Duration = Duration::from_mins(5);
+/// How often the value and the annotations of firing alerts are updated. Each update is a write to the state.
+const REFRESH_EVERY: Duration = Duration::from_mins(5);
 /// A resolved alert is deleted after this time if all receivers have been notified.
 const KEEP_RESOLVED: Duration = Duration::from_mins(15);
 /// A resolved alert is deleted after this time unconditionally.
@@ -213,9 +218,20 @@ impl<S: SeriesSource> RuleEvaluation<'_, S> {
                 Some(AlertChange::Fire { annotations, value })
             }
             AlertPhase::Pending => None,
-            AlertPhase::Firing => alert.quiet_since.map(|_| AlertChange::Loud),
+            AlertPhase::Firing if alert.quiet_since.is_some() => Some(AlertChange::Loud),
+            AlertPhase::Firing => self.refresh(alert, element),
             AlertPhase::Resolved => Some(self.begin(element)),
         }
+    }
+
+    /// All alerts are refreshed in the same pass, so that they share a command.
+    fn refresh(&self, alert: &Alert, element: &VectorElement) -> Option<AlertChange> {
+        if u128::from(self.now.unix_ms()) % REFRESH_EVERY.as_millis() >= RECORD_EVERY.as_millis() {
+            return None;
+        }
+        let (annotations, value) = (self.annotations(element), template::number(element.value));
+        (annotations != alert.annotations || value != alert.value)
+            .then_some(AlertChange::Fire { annotations, value })
     }
 
     fn on_condition_false(&self, alert: &Alert) -> Option<AlertChange> {

@@ -133,6 +133,11 @@ fn apply_alert_step(step: &mut ApplyContext<'_>, AlertStep { labels, change }: &
             resolved_at: None,
             ..Alert::clone(&before)
         },
+        (AlertChange::Fire { annotations, value }, Some(before), Some(AlertPhase::Firing))
+            if step.state.guards_data() =>
+        {
+            Alert { annotations: annotations.clone(), value: value.clone(), ..Alert::clone(&before) }
+        }
         (AlertChange::Quiet, Some(before), Some(AlertPhase::Firing)) => {
             Alert { quiet_since: Some(now), ..Alert::clone(&before) }
         }

@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_common::{
-    SilenceId,
+    ClusterId, SilenceId,
     alert::{AlertRouteSpec, InhibitionRule, Silence},
 };
+use skein_master_state::FeatureLevel;
 
 use super::*;
 
@@ -448,4 +449,24 @@ fn an_alert_that_ends_before_it_can_be_sent_is_reported_as_resolved() {
     town.deaf = false;
     town.passes(10);
     assert_eq!(town.take_received(), ["hook: -n1"]);
+}
+
+#[test]
+fn the_text_of_a_firing_alert_follows_its_value_every_five_minutes() {
+    let mut town = AlertingFixture::new(config(vec![high(0)]));
+    let (id, level) = (ClusterId::from_random(1), FeatureLevel::NEWEST);
+    town.cluster.accept(CommandKind::FormCluster { id, level, routed: false });
+    town.measure("n1", 11.0);
+    town.pass();
+    town.commands();
+    for value in 12..32 {
+        town.measure("n1", f64::from(value));
+        town.pass();
+    }
+    assert_eq!(town.commands(), 1);
+    town.passes(20);
+    let alert = town.cluster.state.alerts().alerts().next().unwrap().clone();
+    assert_eq!((alert.annotations["summary"].as_str(), alert.value.as_str()), ("n1 at 31", "31"));
+    assert_eq!(town.reasons(), ["AlertsConfigured", "AlertFiring"]);
+    assert_eq!(town.take_received(), ["hook: +n1"]);
 }
