@@ -3,9 +3,9 @@
 //!
 //! Invariant: none of this is replicated, because replication requires a leader. While a master sees no leader, it
 //! sends its own notifications with its name in the labels. It sends the resolution to every receiver that was notified
-//! of the alert. Alertmanager is notified repeatedly, because it resolves alerts that are not refreshed.
+//! of the alert, even after a restart. Alertmanager is notified repeatedly, because it resolves alerts that are not refreshed.
 
-use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, fs, io, path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use skein_common::{
@@ -17,11 +17,12 @@ use skein_master_metrics::alerting::{
     ALERTMANAGER_REPEAT, DueNotification, NO_LEADER, NotificationAlert, is_silenced, receivers_of,
 };
 use skein_master_state::alerts::AlertingState;
-use skein_os::clock;
+use skein_os::{clock, durable_file};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::Notifier;
+use crate::blocking;
 
 /// Delay before the first notification; an election takes only a second or two.
 const TOLD_AFTER: Duration = Duration::from_secs(60);
@@ -29,6 +30,11 @@ const TOLD_AFTER: Duration = Duration::from_secs(60);
 const OWED_FOR: Duration = Duration::from_hours(24);
 /// Interval between checks, and between retries.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Holds the [`Unresolved`] alert in the data directory.
+const FILE: &str = "no-leader.json";
+
+/// When the alert started, and the receivers that await its resolution.
+type Unresolved = Option<(Timestamp, Vec<String>)>;
 
 /// Runs until `stop`.
 pub async fn run(store: Store, notifier: Notifier, stop: CancellationToken) {
@@ -41,26 +47,52 @@ pub async fn run(store: Store, notifier: Notifier, stop: CancellationToken) {
 async fn watch(store: Store, notifier: Notifier) {
     let mut ticks = interval(LOOK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut outage: Option<Outage> = None;
+    let directory = store.data_dir().to_owned();
+    let mut saved = blocking::run(move || load(&directory)).await;
+    let mut outage = Outage::resume(saved.clone(), Instant::now());
     loop {
         ticks.tick().await;
         let has_leader = store.leadership().borrow().leader_id.is_some();
         let now = ClockReading { instant: Instant::now(), time: clock::now() };
         outage = Outage::after(outage, has_leader, now);
-        let Some(outage) = &mut outage else { continue };
-        let notices = outage.notices(store.snapshot().alerts(), &store.status().name, now);
-        // Notify all receivers concurrently, so that a slow one does not delay the others.
-        let told = join_all(notices.iter().map(|notice| notifier.send_notification(notice, now.time))).await;
-        for (notice, result) in notices.iter().zip(told) {
-            match result {
-                Ok(()) => outage.note(notice, now),
-                Err(error) => {
-                    let (error, receiver) = (&error as &dyn Error, &notice.receiver.name);
-                    tracing::warn!(error, receiver, "no-leader notification failed; retrying");
-                }
+        if let Some(outage) = &mut outage {
+            notify(&store, &notifier, outage, now).await;
+        }
+        let unresolved = outage.as_ref().and_then(Outage::unresolved);
+        if unresolved != saved {
+            saved.clone_from(&unresolved);
+            let directory = store.data_dir().to_owned();
+            if let Err(error) = blocking::run(move || save(&directory, unresolved.as_ref())).await {
+                tracing::warn!(
+                    error = &error as &dyn Error,
+                    "failed to save the state of the no-leader alert"
+                );
             }
         }
     }
+}
+
+async fn notify(store: &Store, notifier: &Notifier, outage: &mut Outage, now: ClockReading) {
+    let notices = outage.notices(store.snapshot().alerts(), &store.status().name, now);
+    // Notify all receivers concurrently, so that a slow one does not delay the others.
+    let told = join_all(notices.iter().map(|notice| notifier.send_notification(notice, now.time))).await;
+    for (notice, result) in notices.iter().zip(told) {
+        match result {
+            Ok(()) => outage.note(notice, now),
+            Err(error) => {
+                let (error, receiver) = (&error as &dyn Error, &notice.receiver.name);
+                tracing::warn!(error, receiver, "no-leader notification failed; retrying");
+            }
+        }
+    }
+}
+
+fn load(directory: &Path) -> Unresolved {
+    serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()
+}
+
+fn save(directory: &Path, unresolved: Option<&(Timestamp, Vec<String>)>) -> io::Result<()> {
+    durable_file::replace(directory, FILE, &serde_json::to_vec(&unresolved)?)
 }
 
 /// A point in time on both the monotonic clock, for durations, and the wall clock, for display.
@@ -80,6 +112,16 @@ struct Outage {
 }
 
 impl Outage {
+    fn resume(unresolved: Unresolved, instant: Instant) -> Option<Self> {
+        let (time, receivers) = unresolved?;
+        let told = receivers.into_iter().map(|name| (name, instant)).collect();
+        Some(Self { since: ClockReading { instant, time }, ended: None, told })
+    }
+
+    fn unresolved(&self) -> Unresolved {
+        (!self.told.is_empty()).then(|| (self.since.time, self.told.keys().cloned().collect()))
+    }
+
     fn after(before: Option<Self>, has_leader: bool, now: ClockReading) -> Option<Self> {
         match before {
             None => (!has_leader).then(|| Self { since: now, ended: None, told: BTreeMap::new() }),

@@ -151,3 +151,16 @@ fn a_silence_suppresses_firing_but_not_resolution() {
     town.live(minutes(5), false);
     assert_eq!(town.heard("hook"), []);
 }
+
+#[test]
+fn the_resolution_is_sent_after_a_restart() {
+    let (mut town, directory) = (OutageHarness::new(), tempfile::tempdir().unwrap());
+    assert_eq!(load(directory.path()), None);
+    for (has_leader, expected) in [(false, vec![true]), (false, vec![]), (true, vec![false]), (true, vec![])]
+    {
+        town.live(minutes(2), has_leader);
+        assert_eq!(town.heard("hook").iter().map(|(_, is_firing)| *is_firing).collect::<Vec<_>>(), expected);
+        save(directory.path(), town.outage.as_ref().and_then(Outage::unresolved).as_ref()).unwrap();
+        town.outage = Outage::resume(load(directory.path()), town.begun + town.passed);
+    }
+}
