@@ -26,7 +26,7 @@ pub use self::{
         receivers_of,
     },
     rules::{Rule, RuleSet, violations},
-    silences::{SuppressionReason, is_silenced, suppressed_alerts},
+    silences::{SuppressionReason, is_silenced, joined_matchers, suppressed_alerts},
 };
 
 /// The alert that each master sends on its own while it sees no leader, because rules are not evaluated without one.

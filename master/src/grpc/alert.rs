@@ -15,8 +15,8 @@ use skein_common::{
     metric::LabelMatcher,
 };
 use skein_master_metrics::alerting::{
-    DueNotification, NotificationAlert, RuleSet, SuppressionReason, receivers_of, suppressed_alerts,
-    violations,
+    DueNotification, NotificationAlert, RuleSet, SuppressionReason, joined_matchers, receivers_of,
+    suppressed_alerts, violations,
 };
 use skein_master_state::{
     CommandKind, CommandOutcome, Rejection, alerts::AlertingState, command::ObjectKind,
@@ -170,7 +170,7 @@ fn matchers(texts: &[String]) -> Result<Vec<LabelMatcher>, Violations> {
     let mut found = Violations::default();
     let mut matchers = Vec::new();
     for (at, text) in texts.iter().enumerate() {
-        match matcher(text) {
+        match joined_matchers(text).map_or_else(|| matcher(text), Err) {
             Ok(matcher) => matchers.push(matcher),
             Err(why) => found.add(format!("matchers[{at}]"), why),
         }
@@ -306,6 +306,11 @@ fn silence(
     for (field, text) in [("silence.author", &wire.author), ("silence.comment", &wire.comment)] {
         if text.len() > MAX_TEXT {
             checks.add(field, format!("is longer than {MAX_TEXT} bytes"));
+        }
+    }
+    for (at, text) in wire.matchers.iter().enumerate() {
+        if let Some(why) = joined_matchers(text) {
+            checks.add(&format!("silence.matchers[{at}]"), why);
         }
     }
     let v1::Silence { matchers, author, comment, .. } = wire;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use skein_common::{
     Violations,
-    alert::{AlertConfig, AlertRule},
+    alert::{AlertConfig, AlertRouteSpec, AlertRule},
     metric::{SeriesSelector, catalogue::MASTERS},
 };
 
-use super::{NO_LEADER, default_rules::default_rules, template};
+use super::{NO_LEADER, default_rules::default_rules, joined_matchers, template};
 use crate::{expression::Expression, series::SeriesLimits};
 
 /// A rule that can be evaluated.
@@ -74,6 +74,11 @@ pub fn violations(config: &AlertConfig) -> Violations {
             }
         }
     }
+    check_route("route", &config.route, &mut found);
+    for (at, inhibition) in config.inhibit.iter().enumerate() {
+        check_matchers(&format!("inhibit[{at}].source"), &inhibition.source, &mut found);
+        check_matchers(&format!("inhibit[{at}].target"), &inhibition.target, &mut found);
+    }
     let known = default_rules();
     let mut names: Vec<&str> = known.iter().map(|rule| rule.name.as_str()).collect();
     names.push(NO_LEADER);
@@ -84,4 +89,17 @@ pub fn violations(config: &AlertConfig) -> Violations {
         }
     }
     found
+}
+
+fn check_route(field: &str, route: &AlertRouteSpec, found: &mut Violations) {
+    check_matchers(&format!("{field}.matchers"), &route.matchers, found);
+    for (at, child) in route.routes.iter().enumerate() {
+        check_route(&format!("{field}.routes[{at}]"), child, found);
+    }
+}
+
+fn check_matchers(field: &str, matchers: &[String], found: &mut Violations) {
+    for (at, why) in matchers.iter().enumerate().filter_map(|(at, text)| Some((at, joined_matchers(text)?))) {
+        found.add(format!("{field}[{at}]"), why);
+    }
 }

@@ -24,6 +24,24 @@ impl SuppressionReason {
     }
 }
 
+/// Rejects Alertmanager's `a="x", b="y"`, which would be read as one matcher with a long value. It is not part of
+/// [`matcher`], because masters must apply old commands as before.
+#[must_use]
+pub fn joined_matchers(text: &str) -> Option<String> {
+    let (mut is_quoted, mut letters) = (false, text.chars());
+    while let Some(letter) = letters.next() {
+        match letter {
+            '\\' => _ = letters.next(),
+            '"' => is_quoted = !is_quoted,
+            ',' if !is_quoted && matcher(letters.as_str()).is_ok() => {
+                return Some(format!("{text:?} contains several matchers: specify each one separately"));
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
 /// Parsed matchers. An invalid one matches nothing.
 pub(super) struct Matchers(Option<Vec<LabelMatcher>>);
 

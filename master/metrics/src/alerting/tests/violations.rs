@@ -120,3 +120,18 @@ fn default_rules_are_valid_and_use_known_metrics() {
         }
     }
 }
+
+#[test]
+fn several_matchers_in_one_string_are_rejected() {
+    for (text, is_joined) in [
+        (r#"severity="critical", team="db""#, true),
+        ("node=n3,service=web", true),
+        (r#"note="a,b=c""#, false),
+        (r#"note="a\",b=c""#, false),
+        ("node=~n[0-9]{1,2}", false),
+    ] {
+        let (mut config, matchers) = (config(vec![]), vec![text.to_owned()]);
+        config.route.routes = vec![AlertRouteSpec { matchers, ..AlertRouteSpec::default() }];
+        assert_eq!(violations(&config).0.len(), usize::from(is_joined), "{text}");
+    }
+}
