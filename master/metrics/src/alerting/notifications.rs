@@ -18,7 +18,7 @@ use skein_common::{
     Timestamp,
     alert::{
         ALERT_NAME, Alert, AlertConfig, AlertPhase, AlertReceiverSpec, AlertRouteSpec, GroupKey, LabelSet,
-        NO_SEVERITY, NotifiedState, ReceiverKind,
+        NO_SEVERITY, NotifiedState, ReceiverKind, SEVERITY,
     },
 };
 use skein_master_state::alerts::{AlertPass, AlertingState, NotificationLogEntry};
@@ -30,6 +30,8 @@ use super::{silences::Matchers, suppressed_alerts};
 pub const ALERTMANAGER_FORGETS: Duration = Duration::from_mins(5);
 /// Alerts are therefore resent at this interval, as Prometheus does.
 pub const ALERTMANAGER_REPEAT: Duration = Duration::from_mins(1);
+/// The default rule whose label `receiver` names a failing receiver.
+const RECEIVER_FAILING: &str = "AlertReceiverFailing";
 
 /// A notification that must be sent to a receiver.
 #[derive(Debug, Clone, PartialEq)]
@@ -270,13 +272,23 @@ fn matching_routes(config: &AlertConfig, labels: &LabelSet) -> Vec<RouteSettings
     };
     let mut found = Vec::new();
     descend(&config.route, &root, labels, &mut found);
+    // A receiver cannot report its own failure, so that alert also goes where critical alerts go.
+    let is_about_receiver = labels.get(ALERT_NAME).is_some_and(|name| name == RECEIVER_FAILING);
+    if let Some(failing) = labels.get("receiver").filter(|_| is_about_receiver)
+        && found.iter().all(|manner| manner.receiver == *failing)
+    {
+        let (mut critical, mut others) = (labels.clone(), Vec::new());
+        critical.insert(SEVERITY.to_owned(), "critical".to_owned());
+        descend(&config.route, &root, &critical, &mut others);
+        found.extend(others.into_iter().filter(|manner| manner.receiver != *failing));
+    }
     let alertmanagers = |name: &str| {
         let mut named = config.receivers.iter().filter(|one| one.name == name);
         named.any(|one| matches!(one.kind, ReceiverKind::Alertmanager { .. }))
     };
     // Alerts that need no attention are sent only to receivers of a route that matches them explicitly, and to
     // Alertmanagers, which have their own routes.
-    let is_quiet = labels.get(skein_common::alert::SEVERITY).is_some_and(|severity| severity == NO_SEVERITY);
+    let is_quiet = labels.get(SEVERITY).is_some_and(|severity| severity == NO_SEVERITY);
     found.retain(|manner: &RouteSettings| {
         let is_wanted = !is_quiet || manner.is_asked_for || alertmanagers(&manner.receiver);
         !manner.receiver.is_empty() && is_wanted

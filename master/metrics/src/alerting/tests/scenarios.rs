@@ -470,3 +470,16 @@ fn the_text_of_a_firing_alert_follows_its_value_every_five_minutes() {
     assert_eq!(town.reasons(), ["AlertsConfigured", "AlertFiring"]);
     assert_eq!(town.take_received(), ["hook: +n1"]);
 }
+
+#[test]
+fn the_failure_of_the_default_receiver_is_reported_to_the_pager() {
+    let mut wanted = config(vec![]);
+    wanted.receivers.push(webhook("pager"));
+    let (matchers, receiver) = (vec!["severity=critical".to_owned()], "pager".to_owned());
+    wanted.route.routes = vec![AlertRouteSpec { matchers, receiver, ..AlertRouteSpec::default() }];
+    for (failing, expected) in [("hook", "hook pager"), ("pager", "hook")] {
+        let labels =
+            set(&[("alertname", "AlertReceiverFailing"), ("severity", "warning"), ("receiver", failing)]);
+        assert_eq!(receivers_of(&wanted, &labels).join(" "), expected);
+    }
+}
