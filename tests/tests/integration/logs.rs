@@ -267,3 +267,14 @@ async fn previous_shows_the_latest_crash_during_the_backoff() -> Result<()> {
     site.logs(&[])?.succeeds(&site).await?;
     site.cluster.stop().await
 }
+
+#[tokio::test]
+async fn the_omission_of_a_crashed_container_is_reported() -> Result<()> {
+    let mut site = Site::start(1, 1, Duration::from_millis(10)).await?;
+    site.cluster.end_container(&site.instances[0], 1).await?;
+    site.containers_are(&[1, 2]).await?;
+    site.write(1)?;
+    let (code, errors) = site.logs(&[])?.exit().await?;
+    ensure!(code == Some(0) && errors.contains("add --all"), "{code:?} {errors}");
+    site.cluster.stop().await
+}

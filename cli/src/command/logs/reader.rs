@@ -42,6 +42,8 @@ pub struct LogStreamReader<'a> {
     printer: LogPrinter<'a>,
     problems: LogProblems,
     retry: Option<RequestRetry<'a>>,
+    /// A container that was read is not the first one of its instance.
+    has_restarted: bool,
     /// The result if no line is found.
     if_empty: Option<Failure>,
 }
@@ -70,6 +72,7 @@ impl<'a> LogStreamReader<'a> {
             printer: LogPrinter::new(app, args),
             problems: LogProblems::default(),
             retry: None,
+            has_restarted: false,
             if_empty: None,
         }
     }
@@ -173,6 +176,7 @@ impl<'a> LogStreamReader<'a> {
         if self.revision.is_none() && !is_of_services(&message, &self.request.services) {
             return Ok(());
         }
+        self.has_restarted |= message.position.map_or(message.attempt, |position| position.attempt) > 1;
         if message.mark() == LogMark::End {
             self.cursors.remove(&message.instance_id);
         } else if let Some(cursor) = self.cursors.get_mut(&message.instance_id) {
@@ -200,6 +204,9 @@ impl<'a> LogStreamReader<'a> {
             } else if self.request.all {
                 self.app.terminal.note("no matching lines in current or archived logs");
             }
+        }
+        if self.has_restarted && !self.args.follow && !self.args.reads_archives() {
+            self.app.terminal.note("the output from before a restart is not shown: add --all to include it");
         }
         // Unreachable nodes have been reported, but a mistyped name is the more likely cause of an empty result.
         self.if_empty.filter(|_| is_empty).or(failure).map_or(Ok(()), Err)

@@ -65,7 +65,7 @@ const PACK: &[DefaultRuleRow] = &[
     // must be recent, and may be a little older only if the crashes have lasted for 20 minutes.
     ("ServiceCrashLooping", "round(increase(skein_service_crashes_total[30m])) > 3 and (increase(skein_service_crashes_total[5m]) > 0 or (increase(skein_service_crashes_total[10m]) > 0 and round(increase(skein_service_crashes_total[30m])) > round(increase(skein_service_crashes_total[20m]))))", 6, "warning",
      "Service {{ $labels.service }} is crash looping",
-     "{{ $value }} restarts in 30 minutes. See: skein service ps {{ $labels.service }}, skein logs {{ $labels.service }}"),
+     "{{ $value }} restarts in 30 minutes. See: skein service ps {{ $labels.service }}, skein logs -p {{ $labels.service }}"),
     ("ServiceRequestsFailing", "skein_service_error_ratio > 0.25 and skein_service_request_rate > 0.1 and on (service) skein_service_desired > 0", 10, "critical",
      "{{ $value | humanizePercentage }} of the requests to service {{ $labels.service }} fail",
      "Its instances return server errors, do not respond, or cannot accept the requests. See: skein balance {{ $labels.service }}, skein logs {{ $labels.service }}"),
