@@ -185,7 +185,8 @@ impl LogLineSplitter {
                 continue;
             }
             to.bytes.extend_from_slice(&taken);
-            if is_line || to.bytes.len() >= LONGEST_LINE {
+            // A full part waits for the next byte, which may be its newline.
+            if is_line || !rest.is_empty() {
                 let line = to.bytes.split().freeze();
                 push(&mut self.ready, self.since, to, line);
             }
@@ -309,6 +310,9 @@ mod tests {
         frames.push(out("1970-01-01T00:00:00.009Z \n"));
         let sizes: Vec<_> = lines(frames).into_iter().map(|(_, _, text)| text.len()).collect();
         assert_eq!(sizes, [LONGEST_LINE, LONGEST_LINE, 16 * 1024]);
+        let mut frames = vec![out(piece); 4];
+        frames.push(out("1970-01-01T00:00:00.009Z \n"));
+        assert_eq!(lines(frames).len(), 1, "no empty line follows a full part");
     }
 
     #[test]
