@@ -12957,7 +12957,7 @@ pub struct ServiceTraffic {
     /// Requests per second, including rejected and queued requests.
     #[prost(double, tag = "1")]
     pub request_rate: f64,
-    /// Share of attempts that failed because of the service; zero if there were no attempts.
+    /// Share of attempts that failed because of the service, counting rejected requests as failures; zero without traffic.
     #[prost(double, tag = "2")]
     pub error_ratio: f64,
     /// Current in-flight requests across all nodes (connections in tcp mode).
@@ -15445,7 +15445,7 @@ pub struct Alert {
     /// Pending, firing or resolved.
     #[prost(enumeration = "AlertPhase", tag = "3")]
     pub phase: i32,
-    /// The expression's value when the alert started firing or, while it is pending, when the expression became true.
+    /// The expression's value: updated every five minutes while the alert fires, and its first value while it is pending.
     #[prost(string, tag = "4")]
     pub value: ::prost::alloc::string::String,
     /// When the expression became true.
