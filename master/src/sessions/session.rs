@@ -82,6 +82,8 @@ struct Session<'a> {
     /// The sampling intervals.
     monitoring: watch::Receiver<Arc<SamplingSettings>>,
     interval: Duration,
+    /// The masters' API addresses that the agent was told.
+    masters: Vec<String>,
     last_heard: Instant,
     process: AgentProcess,
     /// The agent's last heartbeat reported an unresponsive container engine.
@@ -153,6 +155,7 @@ impl<'a> Session<'a> {
         let agents = context.store.snapshot().node_count().max(context.dispatch.registry.len());
         Ok(Self {
             interval: context.liveness.heartbeat(agents),
+            masters: context.store.api_addresses(),
             sync: SessionSync::new(hello.node_id, context.term, hello.description.balances, position),
             network: SessionNetwork::new(hello.network.clone()),
             routing: SessionRouting::default(),
@@ -188,7 +191,7 @@ impl<'a> Session<'a> {
             session_id: self.entry.mailbox.session.to_string(),
             term: self.context.term,
             heartbeat_interval: Some(duration_to_wire(self.interval)),
-            masters: self.context.store.api_addresses(),
+            masters: self.masters.clone(),
             monitoring: Some(monitoring),
             removed_node_ids: self.removed_neighbours(&hello),
             join_token: self.join_token(&hello).await,
@@ -260,6 +263,10 @@ impl<'a> Session<'a> {
                 () = &mut silence => {
                     if self.last_heard.elapsed() >= patience {
                         return Err(SessionError::Silent { silence: patience }.into());
+                    }
+                    // Only a new session updates the masters that the agent fails over to, and its node's role.
+                    if self.context.store.api_addresses() != self.masters {
+                        return self.send(Message::Redirect(redirect(&self.context.store))).await;
                     }
                     silence.as_mut().reset((self.last_heard + patience).into());
                 }

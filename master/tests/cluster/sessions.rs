@@ -104,6 +104,22 @@ async fn a_follower_redirects_to_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connected_agent_learns_of_changed_masters() {
+    let cluster = MasterTestCluster::start(3).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let (mut agent, _) = ScriptedAgent::join(cluster.address(leader), hello(1)).await;
+    cluster.master(leader).store().remove_master(cluster.master(follower).name()).await.unwrap();
+    let redirect = until("a Redirect", async || {
+        agent.beat().await;
+        let Message::Redirect(redirect) = agent.next().await.unwrap() else { return None };
+        Some(redirect)
+    })
+    .await;
+    assert_eq!((redirect.leader, redirect.masters.len()), (cluster.address(leader).to_string(), 2));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resync_resends_all_assignments_and_heartbeats_get_responses() {
     let cluster = MasterTestCluster::start(1).await;
     let (mut agent, _) = ScriptedAgent::join(cluster.address(0), hello(1)).await;
