@@ -20,7 +20,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, SystemTime},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -29,7 +29,7 @@ use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use rustls::{ServerConfig, sign::CertifiedKey};
 use skein_common::{Timestamp, access::Digest};
 use skein_master_state::access::AccessState;
-use skein_os::clock::{self, ClockAnchor};
+use skein_os::clock;
 use skein_security::{ClusterKey, ConnectionTrust, TokenText, connect::TlsClients, sealing, tls::ApiServer};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -47,7 +47,8 @@ pub const TLS_ONLY_FILE: &str = "tls-only";
 /// Interval at which a master renews its API certificate.
 const RENEW_EVERY: Duration = Duration::from_hours(24);
 /// Interval between clock checks, because a machine's clock may be corrected only after its master has started.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Well below the time after which nodes that reject the certificate are marked as down.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long a client stays on the list after its last plaintext call.
 const PLAIN_SINCE: Duration = Duration::from_mins(10);
 /// The secret name under which the unlock key is encrypted. It is not a valid name for a real secret.
@@ -93,6 +94,8 @@ struct KeyMaterial {
     /// TLS clients for connections to other masters, one for each key in the ring.
     clients: TlsClients,
     api: ArcSwap<ApiServer>,
+    /// The date of the API certificate.
+    issued_at: Mutex<SystemTime>,
     /// The console's host, and the settings for clients that request it.
     console: ArcSwapOption<(String, Arc<ServerConfig>)>,
     /// Hostnames and addresses in the API certificate.
@@ -109,7 +112,8 @@ impl Security {
     /// # Errors
     /// The TLS library rejects the key.
     pub fn new(ring: KeyRing, files: KeyFiles, names: Vec<String>) -> Result<Self, rustls::Error> {
-        let api = ArcSwap::from_pointee(ApiServer::new(&ring.present.key, &names, SystemTime::now())?);
+        let now = SystemTime::now();
+        let api = ArcSwap::from_pointee(ApiServer::new(&ring.present.key, &names, now)?);
         let clients = Arc::new(ArcSwap::from_pointee(ring.clients()));
         let (accepts_plain, plain_clients) = (Arc::default(), Mutex::default());
         let (ring, files) = (ArcSwap::from_pointee(ring), Mutex::new(files));
@@ -118,6 +122,7 @@ impl Security {
             files,
             clients,
             api,
+            issued_at: Mutex::new(now),
             console: ArcSwapOption::empty(),
             names,
             accepts_plain,
@@ -251,7 +256,7 @@ impl Security {
         };
         let missing = || KeyChangeError::Missing { pin, data_dir: files.data_dir.clone() };
         let new = ring.replaced_by(pin).ok_or_else(missing)?;
-        keys.api.store(Arc::new(ApiServer::new(&new.present.key, &keys.names, SystemTime::now())?));
+        keys.api.store(Arc::new(ApiServer::new(&new.present.key, &keys.names, *keys.issued_at.lock())?));
         keys.clients.store(Arc::new(new.clients()));
         keys.ring.store(Arc::new(new.clone()));
         ring.present.replaced.cancel();
@@ -308,17 +313,21 @@ impl Security {
         clients.map(|clients| recent(&clients)).unwrap_or_default()
     }
 
-    /// Renews the API certificate until `stop`. It is also renewed when the system clock jumps, because its validity
-    /// period is then wrong. Open connections keep their certificate.
-    pub async fn renew(self, stop: CancellationToken) {
+    /// Keeps the API certificate's date within a day of `time`, until `stop`. Agents check it against their own clocks,
+    /// so a leader that relied on its clock alone could lock them all out. Open connections keep their certificate.
+    pub async fn renew(self, time: impl Fn() -> Timestamp + Send, stop: CancellationToken) {
         let Some(keys) = self.0 else { return };
-        let mut made = ClockAnchor::now();
         while stop.run_until_cancelled(sleep(LOOK_EVERY)).await.is_some() {
-            if made.elapsed() < RENEW_EVERY && made.clock_set().is_none() {
+            let now = UNIX_EPOCH + Duration::from_millis(time().unix_ms());
+            let distance =
+                now.duration_since(*keys.issued_at.lock()).unwrap_or_else(|ahead| ahead.duration());
+            if distance < RENEW_EVERY {
                 continue;
             }
-            made = ClockAnchor::now();
-            match ApiServer::new(&keys.ring.load().present.key, &keys.names, SystemTime::now()) {
+            // Keeps a concurrent rotation from being overwritten with the old key.
+            let _turn = keys.files.lock();
+            *keys.issued_at.lock() = now;
+            match ApiServer::new(&keys.ring.load().present.key, &keys.names, now) {
                 Ok(newer) => keys.api.store(Arc::new(newer)),
                 Err(error) => {
                     let error = &error as &dyn std::error::Error;

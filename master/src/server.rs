@@ -393,7 +393,8 @@ impl BoundMaster {
         stop: &CancellationToken,
     ) {
         tracker.spawn(present_console_certificate(store.clone(), security.clone(), stop.clone()).boxed());
-        tracker.spawn(security.clone().renew(stop.clone()).boxed());
+        let clocks = store.clone();
+        tracker.spawn(security.clone().renew(move || clocks.agreed_time(), stop.clone()).boxed());
         if let Some(address) = self.config.metrics_address {
             tracker.spawn(serve_metrics(address, store.clone(), leader.clone(), stop.clone()));
         }

@@ -54,6 +54,12 @@ pub fn wall_time(others: &[Timestamp]) -> Timestamp {
     median_clocks(now(), others).1
 }
 
+/// The median of the known clocks. If there are two, the time of the latest command decides between them.
+pub fn agreed_time(applied: Timestamp, own: Timestamp, others: &[Timestamp]) -> Timestamp {
+    let (earlier, later) = median_clocks(own, others);
+    applied.clamp(earlier, later)
+}
+
 impl ClockState {
     fn accept_wall_time(
         &mut self,
@@ -69,8 +75,7 @@ impl ClockState {
         }
         self.others = self.others.max(others.len());
         let Some((time, since)) = self.believed else {
-            // If the two median clocks differ, clamp the latest command's time to the range between them.
-            let time = applied.clamp(earlier, later);
+            let time = agreed_time(applied, own, others);
             self.believed = Some((time, instant));
             return time;
         };
@@ -127,6 +132,17 @@ impl ClusterClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_wrong_clock_does_not_change_the_agreed_time() {
+        let (right, month) = (Timestamp::from_unix_ms(1_800_000_000_000), Duration::from_hours(720));
+        for wrong in [right + month, right - month] {
+            assert_eq!(agreed_time(right, wrong, &[right, right]), right);
+            assert_eq!(agreed_time(right, wrong, &[right]), right);
+            assert_eq!(agreed_time(right, right, &[wrong]), right);
+            assert_eq!(agreed_time(wrong, right, &[]), right, "the only clock was corrected");
+        }
+    }
 
     #[test]
     fn cluster_time_slews_when_ahead_of_the_wall_clock() {

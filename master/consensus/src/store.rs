@@ -411,6 +411,13 @@ impl Store {
         crate::cluster_clock::wall_time(&self.0.peers.clocks())
     }
 
+    /// The best estimate of what other machines' clocks read. Unlike cluster time, it follows a correction immediately.
+    #[must_use]
+    pub fn agreed_time(&self) -> Timestamp {
+        let applied = self.0.published.state.load().time();
+        crate::cluster_clock::agreed_time(applied, clock::now(), &self.0.peers.clocks())
+    }
+
     /// Index of the last entry applied on this master.
     #[must_use]
     pub fn changed(&self) -> watch::Receiver<Revision> {
