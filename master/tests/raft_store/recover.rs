@@ -94,6 +94,23 @@ async fn sole_survivor_is_recovered_as_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn time_reset_opens_a_recovery_if_there_were_other_masters() {
+    for count in [1, 2] {
+        let mut cluster = StoreTestCluster::start(count).await;
+        cluster.write(0..1).await;
+        for node in 0..count {
+            cluster.kill(node).await;
+        }
+        let recovered = recover(cluster.data(0), RecoverCause::WrongTime).await.unwrap();
+        std::fs::remove_dir_all(&recovered.kept).unwrap();
+        cluster.restart(0).await;
+        cluster.linearize(0).await;
+        assert_eq!(cluster.store(0).snapshot().recovery().is_some(), count > 1);
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_data_there_is_nothing_to_recover() {
     let folder = tempfile::tempdir().unwrap();
     for data in [folder.path().to_owned(), folder.path().join("missing")] {

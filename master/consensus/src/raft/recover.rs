@@ -13,7 +13,11 @@ use std::{
 
 use futures_util::{future::BoxFuture, stream};
 use openraft::{RaftLogReader as _, storage::RaftStateMachine as _};
-use skein_master_state::{ClusterState, CommandKind, command::RecoveryCommand};
+use skein_common::Revision;
+use skein_master_state::{
+    ClusterState, Command, CommandKind,
+    command::{Actor, RecoveryCommand},
+};
 
 use super::{
     LogId, MemberNode, StoredMembership,
@@ -122,7 +126,7 @@ pub fn recover(data_dir: &Path, cause: RecoverCause) -> BoxFuture<'_, Result<Rec
         // The open log keeps the directory locked until recovery finishes.
         let (mut log, _closed) =
             LogStore::open(&folder.join("log"), LogOptions::default(), noop_fatal_handler())?;
-        let ReplayedState { last, term, members, state } =
+        let ReplayedState { last, term, members, mut state } =
             replay(&mut log, &folder).await?.ok_or_else(no_data)?;
         let (me, others): (Vec<_>, Vec<_>) = members.nodes().partition(|(id, _)| **id == identity.id());
         let Some((_, me)) = me.first().copied() else {
@@ -131,18 +135,19 @@ pub fn recover(data_dir: &Path, cause: RecoverCause) -> BoxFuture<'_, Result<Rec
 
         let (me, others): (_, Vec<_>) =
             (me.clone(), others.into_iter().map(|(_, node)| node.clone()).collect());
-        let first = match cause {
-            // The only master has every change. This command changes only the revision.
-            RecoverCause::LostQuorum if others.is_empty() => CommandKind::Observe { reports: Vec::new() },
-            // A survivor cannot tell how much the others have committed without it.
-            RecoverCause::LostQuorum | RecoverCause::OutdatedState => {
-                CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: state.time() })
-            }
-            RecoverCause::WrongTime => {
-                CommandKind::Recovery(RecoveryCommand::ResetTime { to: skein_os::clock::now() })
-            }
+        if cause == RecoverCause::WrongTime {
+            let kind = CommandKind::Recovery(RecoveryCommand::ResetTime { to: skein_os::clock::now() });
+            let reset = Command { request: None, at: state.time(), actor: Actor::User, kind };
+            let _ = state.apply(Revision(last.index + 1), &reset);
+        }
+        // One of several masters cannot tell how much the others have committed without it.
+        let opens_recovery = cause == RecoverCause::OutdatedState || !others.is_empty();
+        let first = if opens_recovery {
+            CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: state.time() })
+        } else {
+            // This command changes only the revision.
+            CommandKind::Observe { reports: Vec::new() }
         };
-        let opens_recovery = matches!(first, CommandKind::Recovery(RecoveryCommand::Open { .. }));
         let master = LoneMaster { identity: &identity, me: &me, term, index: last.index, state, first };
         let kept = master.replace(&folder, "recovery", |new| copy_other_files(&folder, new)).await?;
         Ok(RecoveredMaster {
