@@ -550,8 +550,8 @@ fn check_listen(key: &str, text: &str, insecure: bool, wrong: &mut Vec<String>) 
     };
     if !insecure && !address.ip().is_loopback() {
         wrong.push(format!(
-            "{key}: {address} is not a loopback address and traffic is not encrypted; create a secured \
-             cluster with --new, or allow unencrypted traffic with --insecure"
+            "{key}: {address} is not a loopback address and traffic is not encrypted; join an existing \
+             cluster with skein join, create a secured one with --new, or allow unencrypted traffic with --insecure"
         ));
     }
     Some(address)

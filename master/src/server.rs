@@ -202,7 +202,10 @@ impl StartError {
                 | IdentityError::SameId { .. } => EXIT_USAGE,
             },
             Self::Open(
-                OpenError::Folder { .. } | OpenError::Log(_) | OpenError::Snapshot(_) | OpenError::Newer(_),
+                OpenError::Folder { .. }
+                | OpenError::Log(_)
+                | OpenError::Snapshot(_)
+                | OpenError::CorruptSnapshot(_),
             ) => 74,
         }
     }

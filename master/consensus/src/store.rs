@@ -143,13 +143,10 @@ pub enum OpenError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Log(#[from] OpenLogError),
-    #[error(
-        "the snapshot cannot be used; delete everything in the data directory except cluster.key, and \
-         restart this master without `new`: the other masters have the data"
-    )]
-    Snapshot(#[source] SnapshotError),
+    #[error("{}. {}", .0, crate::raft::fatal::REJOIN)]
+    CorruptSnapshot(SnapshotError),
     #[error(transparent)]
-    Newer(SnapshotError),
+    Snapshot(SnapshotError),
     #[error("the Raft timing is invalid: {0}")]
     Timing(String),
     #[error("failed to start consensus: {0}")]
@@ -159,9 +156,9 @@ pub enum OpenError {
 impl From<SnapshotError> for OpenError {
     fn from(error: SnapshotError) -> Self {
         match error {
-            // The data is intact, so it must not be deleted.
-            SnapshotError::Newer { .. } => Self::Newer(error),
-            SnapshotError::Io { .. } | SnapshotError::Corrupt { .. } => Self::Snapshot(error),
+            // The data may be intact, so it must not be replaced.
+            SnapshotError::Io { .. } | SnapshotError::Newer { .. } => Self::Snapshot(error),
+            SnapshotError::Corrupt { .. } => Self::CorruptSnapshot(error),
         }
     }
 }
@@ -238,7 +235,7 @@ fn open_files(options: &StoreOptions) -> Result<OpenedStorage, OpenError> {
     // A vote also counts as data: a master that voted during bootstrap may have no entries yet.
     let has_data = log.reader().term_and_next_index() != (0, 0) || published.applied.borrow().0 > 0;
     if !has_data {
-        Identity::discard_if_renamed(folder, &options.me.name)?;
+        Identity::discard(folder)?;
     }
     let identity = Identity::open(folder, &options.me.name, &options.initial_masters)?;
     let is_copy = has_data && directory_stamp::is_copy(folder).map_err(unusable)?;
@@ -513,5 +510,18 @@ impl StoreInner {
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Store({})", self.0.identity.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_corrupt_snapshot_suggests_replacing_the_data() {
+        let denied = SnapshotError::Io { file: "s".into(), source: io::ErrorKind::PermissionDenied.into() };
+        assert_eq!(OpenError::from(denied).to_string(), "cannot access the snapshot s");
+        let corrupt = OpenError::from(SnapshotError::Corrupt { file: "s".into(), what: "cut".to_owned() });
+        assert!(corrupt.to_string().contains("If the other masters have a quorum"), "{corrupt}");
     }
 }

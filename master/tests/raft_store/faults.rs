@@ -282,3 +282,19 @@ async fn two_member_cluster_survives_one_wiped_member() {
     cluster.until(wiped, |state| state.node_count() == 10).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wiped_member_with_another_initial_list_waits_and_rejoins_without_it() {
+    let mut cluster = StoreTestCluster::start(3).await;
+    cluster.write(0..5).await;
+    let (wiped, other) = cluster.two_others(cluster.leader().await);
+    cluster.kill(wiped).await;
+    cluster.wipe(wiped);
+    cluster.restart_with(wiped, vec![cluster.member(wiped), cluster.member(other)]).await;
+    retry_until_some("it is claimed", async || cluster.store(wiped).status().has_lost_data.then_some(()))
+        .await;
+    cluster.kill(wiped).await;
+    cluster.restart_with(wiped, Vec::new()).await;
+    cluster.until(wiped, |state| state.node_count() == 5).await;
+    cluster.stop().await;
+}

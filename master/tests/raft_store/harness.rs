@@ -176,11 +176,16 @@ impl StoreTestCluster {
     }
 
     pub async fn restart(&mut self, node: usize) {
+        self.restart_with(node, self.initial.clone()).await;
+    }
+
+    /// Restarts a master with this list of initial masters.
+    pub async fn restart_with(&mut self, node: usize, initial: Vec<MemberNode>) {
         let address = self.nodes[node].inside;
         let listener =
             retry_until_some("the port is free", async || TcpListener::bind(address).await.ok()).await;
         self.set_link_state(node, LinkState::Open).await;
-        self.open(node, listener, self.initial.clone()).await;
+        self.open(node, listener, initial).await;
     }
 
     /// Gives a stopped master another address, which all masters are given at their next start.

@@ -44,8 +44,8 @@ impl<F: Fn(u64) -> Option<u64>> CommittedLog<F> {
 pub const EXPLANATION: &str = "the leader lacks changes that this master knows to be committed: another master \
     was started from an old copy or snapshot of its data. This master's data is intact. To keep it and discard the \
     other masters' changes since then, stop all masters and run `skein-master recover` here. To discard it instead, \
-    delete everything in the data directory except cluster.key, and restart this master without `new`. See \
-    docs/recover/lost-masters.md";
+    move everything except cluster.key out of the data directory, and restart this master without `new` and \
+    `initial-masters`. See docs/recover/lost-masters.md";
 
 #[cfg(test)]
 mod tests {

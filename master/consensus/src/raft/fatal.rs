@@ -8,6 +8,11 @@ use std::{fmt, sync::Arc};
 /// Exit code of a master whose storage failed (`EX_IOERR`). Restarting checks the log first.
 pub const EXIT_STORAGE_FAILED: i32 = 74;
 
+/// How a master gets its data from the others. A master with unusable data cannot tell whether there are any.
+pub const REJOIN: &str = "If the other masters have a quorum, move everything except cluster.key out of the data \
+    directory, and restart this master without `new` and `initial-masters`. Otherwise this data may be the only \
+    copy: keep it, and see docs/recover/README.md";
+
 /// Called once with the reason, from any thread. It may terminate the process.
 #[derive(Clone)]
 pub struct FatalHandler(Arc<dyn Fn(&str) + Send + Sync>);

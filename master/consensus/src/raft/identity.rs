@@ -1,7 +1,7 @@
 //! This member's identity: its name, its Raft ID, and the formation that it belongs to.
 //!
-//! Invariant: the identity is written once and never changes, with three exceptions. A member without Raft data can be
-//! renamed. A member that is waiting to be added learns its formation on first contact, or from the initial masters
+//! Invariant: the identity is written once and never changes, with three exceptions. A member without Raft data starts
+//! over. A member that is waiting to be added learns its formation on first contact, or from the initial masters
 //! that it is started with. A recovered master gets a new formation (`recover.rs`). Peers from another formation are
 //! rejected, so a mistyped address in a flag cannot merge two clusters.
 //!
@@ -112,11 +112,11 @@ impl Identity {
         Ok(Self::new(folder, stored))
     }
 
-    /// Discards an identity with another name. Only for a master without a vote or a log, which has promised nothing
-    /// under that name.
-    pub fn discard_if_renamed(folder: &Path, name: &str) -> Result<(), IdentityError> {
+    /// Discards the identity, so that a corrected name or list of initial masters takes effect. Only for a master
+    /// without a vote or a log, which has promised nothing under it.
+    pub fn discard(folder: &Path) -> Result<(), IdentityError> {
         let file = folder.join(FILE);
-        if read(&file)?.is_some_and(|stored| stored.name != name) {
+        if read(&file)?.is_some() {
             fs::remove_file(&file).map_err(|source| IdentityError::Io { file, source })?;
         }
         Ok(())

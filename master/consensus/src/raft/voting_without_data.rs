@@ -119,6 +119,17 @@ impl ConsensusAdmission {
         self.is_open()
     }
 
+    /// Records that a cluster which was formed from another list of initial masters counts this empty master as a
+    /// member. It must then not bootstrap a second cluster.
+    pub fn claim_for_other_formation(&self) {
+        if self.0.forms && !self.is_open() && !self.0.claimed.swap(true, Ordering::AcqRel) {
+            tracing::warn!(
+                "this master has no data, but is a member of an existing cluster; to rejoin it, restart this \
+                 master without `new` and `initial-masters`"
+            );
+        }
+    }
+
     /// Whether this master has lost its data while a cluster still counts it as a voter.
     #[must_use]
     pub fn has_lost_data(&self) -> bool {

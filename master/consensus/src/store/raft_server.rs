@@ -35,6 +35,7 @@ use crate::raft::{
         TransferMessage, TransferReply, VoteMessage, VoteReply,
     },
     committed_conflict,
+    fatal::REJOIN,
     identity::FormationId,
     network::peers::{CLOCK_KEY, EMPTY_KEY, FORMATION_KEY, MAX_MESSAGE_BYTES, MEMBER_KEY, TARGET_KEY},
 };
@@ -63,6 +64,11 @@ impl RaftServer {
 
     /// Checks that the caller may talk to this master, and returns the caller's Raft ID.
     fn admit(&self, metadata: &MetadataMap) -> Result<u64, Status> {
+        self.admit_call(metadata, false)
+    }
+
+    /// `is_probe`: the caller may itself be waiting to bootstrap, so the call proves no existing cluster.
+    fn admit_call(&self, metadata: &MetadataMap, is_probe: bool) -> Result<u64, Status> {
         let text = |key| metadata.get(key).and_then(|value| value.to_str().ok());
         let number = |key| text(key).and_then(|value| value.parse::<u64>().ok());
         let identity = &self.store.0.identity;
@@ -81,10 +87,15 @@ impl RaftServer {
         }
         match identity.admit(formation) {
             Ok(true) => Ok(member),
-            Ok(false) => Err(Status::failed_precondition(format!(
-                "master {} and the caller belong to different clusters: check the cluster addresses",
-                identity.name()
-            ))),
+            Ok(false) => {
+                if !is_probe && self.store.0.log.term_and_next_index() == (0, 0) {
+                    self.store.0.admission.claim_for_other_formation();
+                }
+                Err(Status::failed_precondition(format!(
+                    "master {} and the caller belong to different clusters: check the cluster addresses",
+                    identity.name()
+                )))
+            }
             Err(error) => Err(Status::internal(format!("failed to save this master's identity: {error}"))),
         }
     }
@@ -126,8 +137,8 @@ impl RaftServer {
 
     fn answer_vote(&self, request: Request<Bytes>, pre_vote: bool) -> BoxFuture<'_, Result<Bytes, Status>> {
         Box::pin(async move {
-            let candidate = self.admit(request.metadata())?;
             let ask: VoteMessage = decode(FrameKind::Vote, request.get_ref())?;
+            let candidate = self.admit_call(request.metadata(), ask.is_status_probe())?;
             if ask.is_status_probe() {
                 return encode(FrameKind::Voted, &self.status_reply());
             }
@@ -386,9 +397,7 @@ impl AppendRequestStream {
         }
         let reason = format!(
             "this master has acknowledged the log up to {} but its log now ends at {}: its data directory \
-             was replaced by an old copy. Delete everything in the directory except cluster.key, and \
-             restart this master without `new`: the other masters have the data, and will promote this \
-             master to a voter once it has caught up",
+             was replaced by an old copy. {REJOIN}",
             append.acknowledged - 1,
             known.saturating_sub(1)
         );

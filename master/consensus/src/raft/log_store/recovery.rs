@@ -30,9 +30,9 @@ pub enum OpenLogError {
     InUse { folder: PathBuf },
     #[error(
         "the Raft log is corrupt: {} at offset {offset}: {what}. This master refuses to start, because it \
-         may have lost acknowledged writes. Keep a copy of the data directory, delete everything in it \
-         except cluster.key, and restart this master without `new`: the other masters have the data",
-        file.display()
+         may have lost acknowledged writes. {}",
+        file.display(),
+        crate::raft::fatal::REJOIN
     )]
     Corrupt { file: PathBuf, offset: u64, what: String },
 }
