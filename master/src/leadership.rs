@@ -422,7 +422,9 @@ pub async fn announce(store: Store, me: MemberNode, is_listed: bool, stop: Cance
             if let Some(known) = members.iter().find(|member| member.name == me.name) {
                 let has_moved = is_listed && known.cluster_address != me.cluster_address;
                 // Announce the API address first and separately, because the leader may reject the cluster address.
-                let cluster_address = if known.api_address != me.api_address {
+                // That is impossible while the leader cannot reach this master.
+                let is_cut_off = has_moved && store.leadership().borrow().leader_id.is_none();
+                let cluster_address = if known.api_address != me.api_address && !is_cut_off {
                     known.cluster_address.clone()
                 } else if has_moved {
                     me.cluster_address.clone()

@@ -312,6 +312,32 @@ async fn all_masters_move_to_other_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_master_moves_unless_it_was_removed() {
+    let mut cluster = StoreTestCluster::start(3).await;
+    cluster.write(0..5).await;
+    let leader = cluster.leader().await;
+    let (moved, _) = cluster.two_others(leader);
+    cluster.acknowledged(leader, moved).await;
+    cluster.kill(moved).await;
+    cluster.relocate(moved).await;
+    cluster.restart(moved).await;
+    let announce =
+        async |cluster: &StoreTestCluster| cluster.store(moved).add_master(cluster.member(moved)).await;
+    retry_until_some("it is announced", async || announce(&cluster).await.ok()).await;
+    cluster.write(5..10).await;
+    cluster.until(moved, |state| state.node_count() == 10).await;
+
+    cluster.kill(moved).await;
+    cluster.store(leader).remove_master(&cluster.name(moved)).await.unwrap();
+    cluster.relocate(moved).await;
+    cluster.restart(moved).await;
+    let is_removed = |error: &MembershipError| error.to_string().contains("has been removed");
+    retry_until_some("it is rejected", async || announce(&cluster).await.err().filter(is_removed)).await;
+    assert_eq!(cluster.store(leader).status().members.len(), 2);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_transferred_on_request() {
     let cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;

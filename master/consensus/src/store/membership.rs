@@ -112,7 +112,7 @@ impl Store {
                         self.0.forward_change(leader, &change).await
                     }
                     Some(_) => self.0.change_here(change.clone()).await,
-                    None => Err(MembershipError::NoLeader),
+                    None => self.0.change_without_leader(&change).await,
                 };
                 match result {
                     // The leader was lost during the change. Adding and removing are idempotent, so a retry resumes
@@ -139,6 +139,25 @@ impl Store {
 }
 
 impl StoreInner {
+    /// A master that has moved knows no leader, because the leader still calls its old address. It therefore offers its
+    /// new address to each voter.
+    async fn change_without_leader(&self, change: &MembershipChange) -> Result<(), MembershipError> {
+        let (members, me) = (self.members(), self.identity.id());
+        if let (MembershipChange::Add(master), Some(known)) = (change, members.get_node(&me))
+            && master.name == known.name
+            && master.cluster_address != known.cluster_address
+        {
+            let others: Vec<u64> = members.voter_ids().filter(|id| *id != me).collect();
+            for other in others {
+                match self.forward_change(other, change).await {
+                    Err(MembershipError::NoLeader) => {}
+                    result => return result,
+                }
+            }
+        }
+        Err(MembershipError::NoLeader)
+    }
+
     async fn forward_change(&self, leader: u64, change: &MembershipChange) -> Result<(), MembershipError> {
         let Some(peer) = self.peer(leader) else { return Err(MembershipError::NoLeader) };
         let wire = match change.clone() {

@@ -315,9 +315,16 @@ impl RaftService for RaftServer {
         &self,
         request: Request<v1::ChangeMembersRequest>,
     ) -> Result<Response<v1::ChangeMembersResponse>, Status> {
-        self.admit(request.metadata())?;
+        let caller = self.admit(request.metadata())?;
         let change = change(request.into_inner())?;
         let mut answer = v1::ChangeMembersResponse::default();
+        // A master that was removed while it was offline must not add itself by announcing an address.
+        if matches!(change, MembershipChange::Add(_))
+            && let Err(removed) = self.refuse_removed(caller)
+        {
+            answer.refusal = removed.message().to_owned();
+            return Ok(Response::new(answer));
+        }
         match self.store.0.change_here(change).await {
             Ok(()) => {}
             Err(MembershipError::NoLeader) => answer.not_leader = true,
