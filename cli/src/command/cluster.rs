@@ -129,12 +129,19 @@ pub async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
 }
 
 async fn status(app: &App) -> Result<(), Failure> {
-    let status = app.api.status().await?;
+    let mut status = app.api.status().await?;
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml) {
         return app.print_one(&ClusterStatusOutput(status));
     }
-    let answers = status.members.iter().map(|member| query_member(app, member, &status));
-    let members: Vec<MemberView> = futures_util::future::join_all(answers).await;
+    let mut members = query_members(app, &status).await;
+    // A follower whose disk hangs keeps responding and applying. A healthy one stores an entry within moments.
+    let committed = leader_status(&members).map_or(0, |leader| leader.applied_index);
+    if mark_lagging(&mut members, committed) {
+        tokio::time::sleep(MEMBER_TIMEOUT).await;
+        status = app.api.status().await?;
+        members = query_members(app, &status).await;
+        mark_lagging(&mut members, committed);
+    }
     if app.format != OutputFormat::Name {
         app.terminal.print(&headline(&status, &members))?;
         app.terminal.print(&unfinished_upgrade(&members))?;
@@ -142,6 +149,21 @@ async fn status(app: &App) -> Result<(), Failure> {
         app.terminal.print(&leader_status(&members).and_then(round_trips).unwrap_or_default())?;
     }
     app.print_list(&members)
+}
+
+async fn query_members(app: &App, status: &GetStatusResponse) -> Vec<MemberView> {
+    futures_util::future::join_all(status.members.iter().map(|member| query_member(app, member, status)))
+        .await
+}
+
+/// Marks the responding members that, according to the leader, have not stored this entry. Returns whether there are any.
+fn mark_lagging(members: &mut [MemberView], index: u64) -> bool {
+    let known = leader_status(members).map(|leader| leader.members.clone()).unwrap_or_default();
+    for view in members.iter_mut().filter(|view| view.answer.is_ok()) {
+        let stored = known.iter().find(|one| one.name == view.member.name).and_then(|one| one.matched_index);
+        view.lags = stored.is_some_and(|stored| stored < index);
+    }
+    members.iter().any(|view| view.lags)
 }
 
 /// Shows the round-trip times from the leader to the other masters, and warns if the timeouts are too tight for them.
@@ -263,7 +285,7 @@ async fn query_member(app: &App, member: &Member, asked: &GetStatusResponse) -> 
             reason
         }
     });
-    MemberView { member: member.clone(), answer }
+    MemberView { member: member.clone(), answer, lags: false }
 }
 
 /// Does not retry, because the command shows which masters are unreachable right now.
@@ -305,6 +327,8 @@ impl TableRow for ClusterStatusOutput {
 struct MemberView {
     member: Member,
     answer: Result<GetStatusResponse, MasterProblem>,
+    /// It has not stored a committed entry.
+    lags: bool,
 }
 
 impl MemberView {
@@ -313,9 +337,9 @@ impl MemberView {
     }
 
     /// Returns whether the master follows the leader and therefore counts towards the quorum. A process that responds
-    /// but is cut off from the other masters does not count.
+    /// but lags, or is cut off from the other masters, does not count.
     fn counts_towards_quorum(&self, cluster_id: &str, leader: Option<&str>) -> bool {
-        let answer = self.answer.as_ref().ok();
+        let answer = self.answer.as_ref().ok().filter(|_| !self.lags);
         answer.is_some_and(|status| {
             status.cluster_id == cluster_id && leader.is_some_and(|leader| status.leader == leader)
         })
@@ -346,6 +370,7 @@ impl TableRow for MemberView {
         let state = match &self.answer {
             Ok(status) if status.leader == self.member.name => "leader",
             Ok(status) if status.leader.is_empty() => "no known leader",
+            Ok(_) if self.lags => "lagging",
             Ok(_) => "follower",
             Err(_) if self.needs_login() => "unknown",
             Err(_) => "unreachable",
@@ -390,7 +415,11 @@ mod tests {
             ..Default::default()
         };
         let member = Member { name: name.to_owned(), role: MemberRole::Voter.into(), ..Default::default() };
-        MemberView { member, answer: leader.map(status).ok_or_else(|| "unreachable".to_owned().into()) }
+        MemberView {
+            member,
+            answer: leader.map(status).ok_or_else(|| "unreachable".to_owned().into()),
+            lags: false,
+        }
     }
 
     #[test]
@@ -415,7 +444,11 @@ mod tests {
             upgrade_waits_for: waits_for.to_owned(),
             ..Default::default()
         };
-        let view = |answer: GetStatusResponse| MemberView { member: Member::default(), answer: Ok(answer) };
+        let view = |answer: GetStatusResponse| MemberView {
+            member: Member::default(),
+            answer: Ok(answer),
+            lags: false,
+        };
         let earlier = status("0.1.0", 0, "");
         let mixed = [earlier.clone(), status("0.2.0", 2, "m1 runs an earlier version: upgrade it")];
         assert_eq!(
@@ -434,6 +467,21 @@ mod tests {
         let text =
             "m2: state has diverged from the other masters and will be overwritten; see skein events\n\n";
         assert_eq!(differing_states(&members), text);
+    }
+
+    #[test]
+    fn follower_that_stores_nothing_does_not_count_towards_quorum() {
+        let mut members = ["m1", "m2", "m3"].map(|name| member(name, Some("m1")));
+        let stored = |name: &str, index| Member {
+            name: name.to_owned(),
+            matched_index: Some(index),
+            ..Default::default()
+        };
+        members[0].answer.as_mut().unwrap().members = vec![stored("m2", 20), stored("m3", 18)];
+        assert!(!mark_lagging(&mut members, 18));
+        assert!(mark_lagging(&mut members, 20));
+        let asked = GetStatusResponse { cluster_id: "c".to_owned(), ..Default::default() };
+        assert!(headline(&asked, &members).contains("2 of 3 voters available; failure tolerance: 0"));
     }
 
     #[test]

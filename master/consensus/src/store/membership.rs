@@ -273,6 +273,14 @@ impl StoreInner {
         Err(MembershipError::Refused(refusal))
     }
 
+    /// Whether a member has recently responded to this leader's heartbeat.
+    fn responds(&self, id: u64, metrics: &openraft::RaftMetrics<TypeConfig>) -> bool {
+        let answered = metrics.heartbeat.as_ref().and_then(|others| others.get(&id).copied().flatten());
+        answered.is_some_and(|answered| {
+            answered.elapsed() < Duration::from_millis(self.current_timing().election_max_ms)
+        })
+    }
+
     /// Whether a learner is reachable and has nearly the whole log, according to its acknowledgements since it became a
     /// learner.
     pub(super) fn has_caught_up(
@@ -281,10 +289,7 @@ impl StoreInner {
         node: &MemberNode,
         metrics: &openraft::RaftMetrics<TypeConfig>,
     ) -> bool {
-        let answered = metrics.heartbeat.as_ref().and_then(|others| others.get(&id).copied().flatten());
-        let is_there = answered.is_some_and(|answered| {
-            answered.elapsed() < Duration::from_millis(self.current_timing().election_max_ms)
-        });
+        let is_there = self.responds(id, metrics);
         let acknowledged = self.peers.get(id, node).map_or(0, |peer| peer.acknowledged());
         is_there && acknowledged > 0 && acknowledged + CAUGHT_UP > metrics.last_log_index.unwrap_or(0)
     }
@@ -307,7 +312,15 @@ impl StoreInner {
 
     async fn remove(&self, name: &str) -> Result<(), MembershipError> {
         let members = self.members();
-        let Some((id, _)) = members.nodes().find(|(_, node)| node.name == name) else { return Ok(()) };
+        let Some((id, _)) = members.nodes().find(|(_, node)| node.name == name) else {
+            // An earlier attempt may have put the removal into the log without committing it.
+            let is_committed = |metrics: &openraft::RaftMetrics<TypeConfig>| {
+                metrics.committed_membership_config.nodes().all(|(_, node)| node.name != name)
+            };
+            let waited = self.raft.wait(Some(CHANGE)).metrics(is_committed, "a removal").await;
+            let unknown = |_| MembershipError::Unknown("timed out waiting for a quorum".to_owned());
+            return waited.map(drop).map_err(unknown);
+        };
         let id = BTreeSet::from([*id]);
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         if voters == id {
@@ -321,8 +334,8 @@ impl StoreInner {
         self.change_membership(ChangeMembers::RemoveVoters(id), false).await
     }
 
-    /// Rejects a change after which no majority of the voters would be reachable. Nothing could be changed after that,
-    /// not even the membership.
+    /// Rejects a change after which no majority of the voters would be reachable and store entries. Nothing could be
+    /// changed after that, not even the membership.
     pub(super) async fn check_quorum(
         &self,
         removed: &str,
@@ -330,10 +343,14 @@ impl StoreInner {
         rest: &BTreeSet<u64>,
     ) -> Result<(), MembershipError> {
         let (asked, me) = (Instant::now(), self.identity.id());
+        let last = self.raft.metrics().borrow_watched().last_log_index;
         // A response to an earlier heartbeat may come from a master that has since failed.
         let answers = |metrics: &openraft::RaftMetrics<TypeConfig>, voter: &u64| {
             let answered = metrics.heartbeat.as_ref().and_then(|others| others.get(voter).copied().flatten());
-            *voter == me || answered.is_some_and(|answered| answered.elapsed() < asked.elapsed())
+            // A master whose disk hangs still responds to heartbeats.
+            let stored = metrics.replication.as_ref().and_then(|all| all.get(voter).copied().flatten());
+            stored.map(|stored| stored.index) >= last
+                && (*voter == me || answered.is_some_and(|answered| answered.elapsed() < asked.elapsed()))
         };
         let quorum = |metrics: &openraft::RaftMetrics<TypeConfig>| {
             let answering = rest.iter().filter(|voter| answers(metrics, voter)).count();
@@ -349,8 +366,8 @@ impl StoreInner {
                 let silent: Vec<_> =
                     silent.filter_map(|id| Some(members.get_node(id)?.name.as_str())).collect();
                 Err(MembershipError::Refused(format!(
-                    "without {removed} the cluster would have {} voters, and {} is unreachable: the cluster \
-                     would lose its quorum and could not accept any changes; restart {} or remove it first",
+                    "without {removed} the cluster would have {} voters, and {} is unreachable or lags: the \
+                     cluster would lose its quorum and could not accept any changes; restart {} or remove it first",
                     rest.len(),
                     silent.join(", "),
                     silent.first().copied().unwrap_or_default()
@@ -371,7 +388,11 @@ impl StoreInner {
                 .iter()
                 .copied()
                 .find(|id| metrics.membership_config.get_node(id).is_some_and(|node| node.name == name)),
-            None => voters.iter().copied().filter(|id| *id != me).max_by_key(matched),
+            // In an idle cluster, the log of a dead master also looks current.
+            None => {
+                let others = voters.iter().copied().filter(|id| *id != me);
+                others.max_by_key(|id| (self.responds(*id, &metrics), matched(id)))
+            }
         };
         let Some(target) = target else { return refused("cannot transfer leadership: no such voter") };
         if target == me {
