@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use futures_util::future::try_join_all;
 use rand::{RngExt as _, rngs::StdRng};
+use skein_proto::v1::TransferLeadershipRequest;
 
 use crate::{
     client::spec,
@@ -102,13 +103,26 @@ pub async fn inject_and_repair(case: ChaosCase, masters: &Deployment, random: &m
     }
 }
 
-/// A full disk rejects new objects but still allows deletion. Afterwards the space is freed.
+/// A leader with a full disk hands over. If it leads again, it rejects new objects but still allows deletion. Afterwards
+/// the space is freed.
 async fn fill_disk(masters: &Deployment, leader: usize) -> Result<()> {
     masters.client.apply(spec::service(SPARE).replicas(0)).await?;
     let machine = &masters.masters[leader].machine;
     // It fails when it has allocated all free blocks.
     machine.run("! fallocate --length 1T /filler").await?;
+    wait::until("another master leads", LIMIT, async || {
+        let current = masters.leader().await.map_err(|error| format!("{error:#}"))?;
+        wait::expect(current != leader, || "the full master leads".to_owned())
+    })
+    .await?;
     wait::until("new work is refused", LIMIT, async || {
+        let back = TransferLeadershipRequest { to: masters.masters[leader].name().to_owned() };
+        masters
+            .client
+            .cluster(leader)
+            .transfer_leadership(back)
+            .await
+            .map_err(|status| status.to_string())?;
         match masters.client.apply(spec::service(SPARE).replicas(1)).await {
             Err(status) if status.message().contains("disk") => Ok(()),
             other => Err(format!("{other:?}")),

@@ -18,9 +18,8 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
 
-use super::Store;
+use super::{MembershipChange, Store};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Name of the reserve file.
@@ -83,23 +82,6 @@ impl DiskSpace {
         self.space.lock()
     }
 
-    /// Checks the disk until `stop`.
-    pub(crate) async fn watch(&self, stop: CancellationToken) {
-        let mut ticks = interval(CHECK_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                _ = ticks.tick() => {}
-            }
-            // A few system calls; the reserve is allocated without writing it.
-            if let Err(error) = self.check() {
-                let error = &error as &dyn std::error::Error;
-                tracing::debug!(folder = %self.folder.display(), error, "cannot determine free disk space");
-            }
-        }
-    }
-
     fn check(&self) -> io::Result<()> {
         let found = statvfs(&self.folder)?;
         let free = found.f_bavail.saturating_mul(found.f_frsize);
@@ -133,7 +115,21 @@ impl DiskSpace {
 impl Store {
     /// Checks the disk until the store is closed.
     pub(super) async fn watch_disk(self) {
-        self.0.disk.watch(self.0.stop.clone()).await;
+        let (disk, stop) = (&self.0.disk, &self.0.stop);
+        let mut ticks = interval(CHECK_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+            let was_full = disk.is_full();
+            // A few system calls; the reserve is allocated without writing it.
+            if let Err(error) = disk.check() {
+                let error = &error as &dyn std::error::Error;
+                tracing::debug!(folder = %disk.folder.display(), error, "cannot determine free disk space");
+            }
+            // Another master may have space. Try only once, because its disk may also be full.
+            if !was_full && disk.is_full() && self.0.leadership.borrow().is_self {
+                let _ = stop.run_until_cancelled(self.0.change_here(MembershipChange::Lead(None))).await;
+            }
+        }
     }
 }
 

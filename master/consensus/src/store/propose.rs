@@ -168,7 +168,8 @@ impl StoreInner {
             return Ok(());
         }
         let message = format!(
-            "the disk on the leader {} is full. Only deletions are accepted until space is freed",
+            "the disk on the leader {} is full. Only deletions are accepted until space is freed; if \
+             another master has space, run skein cluster transfer-leadership",
             self.identity.name()
         );
         Err(Rejection::FailedPrecondition { message, precondition: Precondition::LimitReached })
