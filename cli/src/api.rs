@@ -610,9 +610,9 @@ impl ApiClient {
         Ok(call!(self, RetrySafety::Resumable, cluster.add_master(request))?.members)
     }
 
-    pub async fn remove_master(&self, name: &str) -> Result<Vec<v1::Member>, Failure> {
+    pub async fn remove_master(&self, name: &str) -> Result<v1::RemoveMasterResponse, Failure> {
         let request = v1::RemoveMasterRequest { name: name.to_owned() };
-        Ok(call!(self, RetrySafety::Resumable, cluster.remove_master(request))?.members)
+        call!(self, RetrySafety::Resumable, cluster.remove_master(request))
     }
 
     pub async fn transfer_leadership(&self, to: &str) -> Result<String, Failure> {

@@ -11,7 +11,9 @@ use clap_complete::ArgValueCompleter;
 use serde_json::Value;
 use skein_common::Timestamp;
 use skein_output::{Column, OutputFormat, TableRow, column, json, text, wide};
-use skein_proto::v1::{AddMasterRequest, GetStatusRequest, GetStatusResponse, Member, MemberRole};
+use skein_proto::v1::{
+    AddMasterRequest, GetStatusRequest, GetStatusResponse, Member, MemberRole, RemoveMasterResponse,
+};
 
 use crate::{
     api,
@@ -118,14 +120,22 @@ pub async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
             app.report(&format!("{} is now a voting member\n", args.name))
         }
         ClusterCommand::RemoveMaster(args) => {
-            app.api.remove_master(&args.name).await?;
-            app.report(&format!("{} is no longer a member; you can stop its process\n", args.name))
+            app.report(&removal_report(&args.name, &app.api.remove_master(&args.name).await?))
         }
         ClusterCommand::TransferLeadership(args) => {
             let leader = app.api.transfer_leadership(&args.to).await?;
             app.report(&format!("{leader} is the leader\n"))
         }
     }
+}
+
+/// The name may be mistyped, and the user must then not stop the intended master.
+fn removal_report(name: &str, response: &RemoveMasterResponse) -> String {
+    if response.removed {
+        return format!("{name} is no longer a member; you can stop its process\n");
+    }
+    let names: Vec<_> = response.members.iter().map(|member| member.name.as_str()).collect();
+    format!("no master is named {name}; the masters are: {}\n", names.join(", "))
 }
 
 async fn status(app: &App) -> Result<(), Failure> {
@@ -420,6 +430,13 @@ mod tests {
             answer: leader.map(status).ok_or_else(|| "unreachable".to_owned().into()),
             lags: false,
         }
+    }
+
+    #[test]
+    fn removing_an_unknown_master_lists_the_members() {
+        let members = vec![member("m3", None).member];
+        let report = removal_report("m33", &RemoveMasterResponse { members, removed: false });
+        assert_eq!(report, "no master is named m33; the masters are: m3\n");
     }
 
     #[test]

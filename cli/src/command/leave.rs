@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use skein_output::{node::name, node::needed_data, text};
 use skein_proto::v1::{Availability, Liveness, MemberRole, Node};
 use tokio::time::timeout;
@@ -62,6 +62,9 @@ pub async fn run(mut app: App, args: &LeaveArgs) -> Result<(), Failure> {
         app.api = host.master_api(app.api.masters.patience());
         standing = master_standing(&app).await;
     }
+    if standing == MasterStanding::Member {
+        check_quorum(&other_voters(&app).await?).map_err(Failure::Failed)?;
+    }
     let node = own_node(&app, &host).await;
     if !args.force {
         check(&host, standing, node.as_ref()).await.map_err(Failure::Failed)?;
@@ -100,6 +103,35 @@ async fn master_standing(app: &App) -> MasterStanding {
     match timeout(LOOKUP_TIMEOUT, app.api.cluster_config()).await {
         Ok(Ok(_)) => MasterStanding::Member,
         _ => MasterStanding::Unknown,
+    }
+}
+
+/// The names of the other voters, and whether each responds.
+async fn other_voters(app: &App) -> Result<Vec<(String, bool)>, Failure> {
+    let status = app.api.status().await?;
+    let others = status
+        .members
+        .iter()
+        .filter(|member| member.role() == MemberRole::Voter && member.name != status.name);
+    let queries = others.map(async |member| {
+        // If this master cannot relay the query, the leader decides at the removal.
+        let relayed = app.api.member_status(&member.name).await.ok();
+        (member.name.clone(), relayed.is_none_or(|relayed| relayed.status.is_some()))
+    });
+    Ok(join_all(queries).await)
+}
+
+/// Applies even with `--force`, which a node with data needs: a working cluster can remove its failed masters first.
+fn check_quorum(others: &[(String, bool)]) -> Result<(), String> {
+    let silent: Vec<_> =
+        others.iter().filter(|(_, responds)| !responds).map(|(name, _)| name.as_str()).collect();
+    match silent.first() {
+        Some(first) if silent.len() * 2 >= others.len() => Err(format!(
+            "the cluster would lose its quorum, because these masters are unreachable: {}\n\
+             next: start {first}, or run skein cluster remove-master {first}",
+            silent.join(", ")
+        )),
+        _ => Ok(()),
     }
 }
 
@@ -239,5 +271,22 @@ fn tolerate<T>(app: &App, force: bool, result: Result<T, Failure>) -> Result<boo
             Ok(false)
         }
         result => result.map(|_| true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn master_leaves_only_if_a_majority_of_the_others_responds() {
+        let check = |responds: &[bool]| {
+            check_quorum(
+                &responds.iter().zip(2..).map(|(up, number)| (format!("m{number}"), *up)).collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(check(&[true]), Ok(()));
+        assert_eq!(check(&[true, true, false]), Ok(()));
+        assert!(check(&[true, false]).unwrap_err().contains("remove-master m3"));
     }
 }
