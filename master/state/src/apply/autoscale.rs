@@ -2,7 +2,8 @@
 //!
 //! Invariant: a decision applies only to the version of the service that it was made for, so late and duplicate
 //! decisions are skipped. While a policy is active, the replica count in a user's spec is only the initial value. After
-//! the policy is removed, the count stays unchanged until a spec specifies a different count than before.
+//! the policy is removed, the count stays unchanged until a spec specifies a different count than before, unless it is
+//! zero.
 //!
 //! See `master/autoscaler` for how decisions are made.
 
@@ -47,7 +48,8 @@ pub(super) fn updated_spec(
     let said_before = known.map_or(present, |state| state.given);
     let decided =
         has_active_policy(&service.spec) && has_active_policy(spec) && !service.is_stopped_by_hand();
-    let stays = decided || (given == said_before && !service.is_stopped_by_hand());
+    let would_never_wake = present == 0 && !has_active_policy(spec) && step.state.guards_data();
+    let stays = decided || (given == said_before && !service.is_stopped_by_hand() && !would_never_wake);
     let number = match &spec.autoscale {
         // This also applies when the policy was removed or disabled: the count that it set is kept.
         _ if stays => present,

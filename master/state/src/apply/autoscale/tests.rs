@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skein_common::{
-    Revision,
+    ClusterId, Revision,
     service::{AutoscaleMode, PortPublishing},
 };
 
@@ -111,6 +111,21 @@ fn removing_a_policy_keeps_the_count_until_the_spec_changes_it() {
         cluster.update(id, scaled(2, gone.clone()));
         assert_eq!(number(&cluster, id), 2);
         assert_eq!(cluster.state.service(id).unwrap().autoscale.is_some(), gone.is_some());
+    }
+}
+
+#[test]
+fn removing_the_policy_of_a_sleeping_service_starts_it() {
+    let off = AutoscalePolicy { mode: AutoscaleMode::Off, ..policy(0, 9) };
+    for (level, gone, expected) in
+        [(FeatureLevel::FIFTH, None, 2), (FeatureLevel::FIFTH, Some(off), 2), (FeatureLevel::FOURTH, None, 0)]
+    {
+        let mut cluster = Cluster::new(1);
+        cluster.accept(CommandKind::FormCluster { id: ClusterId::from_random(1), level, routed: false });
+        let id = cluster.create(scaled(2, Some(policy(0, 9))));
+        decide(&mut cluster, id, 2, 0);
+        cluster.update(id, scaled(2, gone));
+        assert_eq!(number(&cluster, id), expected);
     }
 }
 
