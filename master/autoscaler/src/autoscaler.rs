@@ -132,10 +132,13 @@ impl Autoscaler {
         // A node without a recent report may have received requests.
         let may_be_asked = current > 0 && !load.is_complete() && service.spec.is_load_balanced();
         signals.held = demand.wanted || may_be_asked;
-        if load.is_known() {
+        if load.is_known() && has_balanced_port(state, service) {
             for target in &policy.targets {
-                signals.shared.extend(shared(target, &demand));
+                signals.shared.extend(shared(target, &demand, signals.ready));
             }
+        }
+        if lacks_capacity_target(service) {
+            signals.awaited_milli = quantity::milli(demand.awaited);
         }
         if !signals.held && sleeps_without_requests(&service.spec) {
             signals.shared.extend(
@@ -203,6 +206,24 @@ fn has_latency_target(service: &Service) -> bool {
     targets.any(|target| target.metric == AutoscaleMetric::LatencyP95)
 }
 
+/// Whether the policy relies on the default target or on latency, which do not show how many requests an instance can
+/// serve.
+fn lacks_capacity_target(service: &Service) -> bool {
+    let is_capacity = |target: &MetricTarget| {
+        matches!(target.metric, AutoscaleMetric::Requests | AutoscaleMetric::InFlight | AutoscaleMetric::Load)
+    };
+    service.spec.autoscale.as_ref().is_some_and(|policy| {
+        policy.uses_default_target()
+            || (has_latency_target(service) && !policy.targets.iter().any(is_capacity))
+    })
+}
+
+/// Without one, the service's requests are unknown rather than zero.
+fn has_balanced_port(state: &ClusterState, service: &Service) -> bool {
+    service.spec.is_load_balanced()
+        || state.instances_of(service.id).any(|one| !one.observed.exposed.is_empty())
+}
+
 /// The instances that a scale-down to `keep` should spare: those with the most open requests, then the most CPU usage.
 /// Replicas with data stop in the order of their slots, so that the same data stays in use.
 fn busiest(
@@ -229,14 +250,21 @@ fn busiest(
 fn shared(
     MetricTarget { metric, value_milli: target_milli }: &MetricTarget,
     demand: &super::load_window::MeasuredDemand,
+    ready: u32,
 ) -> Option<(AutoscaleMetric, ServiceReading)> {
     let (value, recent) = match metric {
         AutoscaleMetric::Requests | AutoscaleMetric::Load => (demand.rate, Some(demand.rate_now)),
         AutoscaleMetric::InFlight => (demand.in_flight, Some(demand.in_flight_now)),
         AutoscaleMetric::LatencyP95 => {
             // Outliers can prevent a scale-down, but cannot cause a scale-up.
-            let ceiling = demand.repeated_ms.max(quantity::float(*target_milli) / 1000.0);
-            (demand.p95_ms.min(ceiling), None)
+            let target = quantity::float(*target_milli) / 1000.0;
+            // Requests without a response have no latency, although they are the slowest.
+            let floor = match demand.outcomes {
+                outcomes if outcomes.shows_overload() && ready > 0 => 2.0 * target,
+                outcomes if outcomes.hides_latency() => target,
+                _ => 0.0,
+            };
+            (demand.p95_ms.min(demand.repeated_ms.max(target)).max(floor), None)
         }
         AutoscaleMetric::Cpu
         | AutoscaleMetric::CpuCores

@@ -39,11 +39,20 @@ pub fn decide(question: &DecisionInput<'_>) -> Decision {
             policy.targets.iter().map(|target| proposal::measured(question, target)).collect();
         decision.proposals.extend(proposal::forecast_proposal(question));
     }
-    let asked = if measured {
+    let mut asked = if measured {
         combine(question, &decision.proposals)
     } else {
         CombinedProposal::For(question.effective_min())
     };
+    if let CombinedProposal::For(wish) = &mut asked
+        && question.signals.awaited_milli > 0
+    {
+        let kept = proposal::for_awaited_requests(question);
+        if let Some(count) = kept.replicas.ok().filter(|count| *count > (*wish).max(1)) {
+            *wish = count;
+            decision.proposals.push(kept);
+        }
+    }
     let mut limits = ReplicaLimiter::new(question, &mut decision);
     match asked {
         CombinedProposal::For(wish) => limits.apply(wish),

@@ -4,7 +4,10 @@
 
 use std::{fmt, time::Duration};
 
-use skein_common::{Timestamp, service::AutoscalePolicy};
+use skein_common::{
+    Timestamp,
+    service::{AutoscaleMetric, AutoscalePolicy},
+};
 use skein_master_state::scaling_decision::{
     Burst, LimitKind, ProposalSource, ReplicaChange, ScalingLimitRecord, ScalingReason,
 };
@@ -100,7 +103,13 @@ impl Decision {
     #[must_use]
     pub fn alternatives(&self, policy: &AutoscalePolicy) -> Vec<String> {
         let measured = self.proposals.iter().filter(|proposal| proposal.source == ProposalSource::Measured);
-        let edges = measured.filter(|proposal| proposal.replicas.is_ok()).map(|proposal| {
+        // Without a target, requests in flight only limit a scale-down.
+        let has_edges = |proposal: &&ReplicaProposal| {
+            proposal.replicas.is_ok()
+                && (proposal.metric != AutoscaleMetric::InFlight
+                    || policy.targets.iter().any(|target| target.metric == proposal.metric))
+        };
+        let edges = measured.filter(has_edges).map(|proposal| {
             let (above, below) = proposal.edges_milli;
             let metric = &proposal.metric;
             format!(

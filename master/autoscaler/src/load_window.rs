@@ -15,7 +15,7 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
-    metric::load::{LatencyHistogram, LoadReport, PortLoad},
+    metric::load::{LatencyHistogram, LoadReport, PortLoad, RequestCounts, bucket_start},
     node::{Liveness, Node},
 };
 
@@ -30,6 +30,8 @@ pub const SHORT: Duration = Duration::from_secs(5);
 const SILENCE: Duration = Duration::from_secs(30);
 /// This many slow requests in a window are not evidence of overload.
 const OUTLIERS: u64 = 2;
+/// The 95th percentile ignores one in this many requests.
+const IGNORED_ONE_IN: u64 = 20;
 
 /// The recent load of all services over all nodes.
 #[derive(Debug, Default)]
@@ -63,7 +65,44 @@ struct RequestTotals {
     asked: u64,
     /// Total duration of all requests, in seconds. Dividing it by the elapsed time gives the average concurrency.
     busy: f64,
+    /// The sum of the latencies, in seconds.
+    awaited: f64,
     latencies: LatencyHistogram,
+    outcomes: RequestOutcomes,
+}
+
+/// What has become of the requests in a window. Only those with a response have a latency.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RequestOutcomes {
+    started: u64,
+    answered: u64,
+    /// In the balancer's queue, or at an instance.
+    timed_out: u64,
+    abandoned: u64,
+}
+
+impl RequestOutcomes {
+    /// Whether so many requests had no response that the latencies of the others prove nothing.
+    pub const fn hides_latency(self) -> bool {
+        self.matters(self.timed_out.saturating_add(self.abandoned))
+            || (self.answered == 0 && self.started > OUTLIERS)
+    }
+
+    /// Clients also cancel requests to a fast service, but not most of them.
+    pub const fn shows_overload(self) -> bool {
+        self.matters(self.timed_out) || (self.abandoned > OUTLIERS && self.abandoned > self.answered)
+    }
+
+    const fn matters(self, count: u64) -> bool {
+        count > OUTLIERS && count > self.answered / IGNORED_ONE_IN
+    }
+
+    const fn add(&mut self, other: Self) {
+        self.started = self.started.saturating_add(other.started);
+        self.answered = self.answered.saturating_add(other.answered);
+        self.timed_out = self.timed_out.saturating_add(other.timed_out);
+        self.abandoned = self.abandoned.saturating_add(other.abandoned);
+    }
 }
 
 /// The measured demand for one service.
@@ -77,6 +116,9 @@ pub struct MeasuredDemand {
     pub in_flight: f64,
     /// Like `in_flight`, over the short window.
     pub in_flight_now: f64,
+    /// Average number of requests that wait for a response. Unlike `in_flight`, it omits idle connections.
+    pub awaited: f64,
+    pub outcomes: RequestOutcomes,
     pub p95_ms: f64,
     /// The highest latency apart from [`OUTLIERS`]. With few requests, the 95th percentile is the slowest one.
     pub repeated_ms: f64,
@@ -129,7 +171,8 @@ impl LoadWindow {
             0 => 0.0,
             rank => millis((float(rank) - 0.5) / float(latencies.count())),
         };
-        MeasuredDemand { p95_ms: millis(0.95), repeated_ms, ..*demand }
+        let open = if demand.outcomes.hides_latency() { demand.in_flight } else { 0.0 };
+        MeasuredDemand { p95_ms: millis(0.95), repeated_ms, awaited: demand.awaited.max(open), ..*demand }
     }
 
     /// The requests and connections that each instance of the service has open.
@@ -192,6 +235,8 @@ impl NodeLoad {
                 demand.wanted |= totals.asked > 0;
                 demand.rate += rate(totals.asked, long);
                 demand.in_flight += mean(totals.busy, long);
+                demand.awaited += mean(totals.awaited, long);
+                demand.outcomes.add(totals.outcomes);
                 if age < short_ticks {
                     demand.rate_now += rate(totals.asked, short);
                     demand.in_flight_now += mean(totals.busy, short);
@@ -213,11 +258,21 @@ impl NodeLoad {
 impl RequestTotals {
     fn add(&mut self, port: &PortLoad, time: Duration, with_latencies: bool) {
         self.asked = self.asked.saturating_add(port.front.refused);
+        self.outcomes.add(RequestOutcomes { timed_out: port.front.refused, ..RequestOutcomes::default() });
         for one in &port.instances {
+            let RequestCounts { tries, endings, latencies, .. } = &one.counts;
+            let seconds = |(bucket, count)| bucket_start(bucket + 1).as_secs_f64() * float(count);
+            self.awaited += latencies.counts().map(seconds).sum::<f64>();
+            self.outcomes.add(RequestOutcomes {
+                started: *tries,
+                answered: latencies.count(),
+                timed_out: endings.late,
+                abandoned: endings.abandoned,
+            });
             self.busy += f64::from(one.in_flight) * time.as_secs_f64();
             self.asked = self.asked.saturating_add(one.counts.tries.saturating_sub(one.counts.retries));
             if with_latencies {
-                self.latencies.merge(&one.counts.latencies);
+                self.latencies.merge(latencies);
             }
         }
     }

@@ -12,6 +12,9 @@ use super::{
     signal::SampleClass,
 };
 
+/// An instance that serves one request at a time still responds promptly at this utilization, in thousandths.
+const SERIAL_UTILIZATION: u64 = 700;
+
 /// The proposal of a metric, or of its forecast.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReplicaProposal {
@@ -50,8 +53,8 @@ impl ReplicaProposal {
     }
 }
 
-pub fn measured(question: &DecisionInput<'_>, target: &MetricTarget) -> ReplicaProposal {
-    let mut proposal = ReplicaProposal {
+fn unmeasured(question: &DecisionInput<'_>, target: &MetricTarget) -> ReplicaProposal {
+    ReplicaProposal {
         metric: target.metric.clone(),
         source: ProposalSource::Measured,
         target_milli: target.value_milli,
@@ -64,7 +67,11 @@ pub fn measured(question: &DecisionInput<'_>, target: &MetricTarget) -> ReplicaP
         burst: None,
         moves: true,
         edges_milli: Tolerance::of(question.policy).edges(target.value_milli),
-    };
+    }
+}
+
+pub fn measured(question: &DecisionInput<'_>, target: &MetricTarget) -> ReplicaProposal {
+    let mut proposal = unmeasured(question, target);
     match question.signals.shared.get(&target.metric) {
         Some(shared) if shares(&target.metric) => {
             let each = float(question.policy.each_milli(target).max(1));
@@ -76,6 +83,20 @@ pub fn measured(question: &DecisionInput<'_>, target: &MetricTarget) -> ReplicaP
         None => of_instances(question, &mut proposal),
     }
     proposal
+}
+
+/// The instances that a scale-down keeps in case each serves one request at a time. Such a server uses little CPU while
+/// it waits, and is fast until it is saturated.
+pub fn for_awaited_requests(question: &DecisionInput<'_>) -> ReplicaProposal {
+    let target = MetricTarget { metric: AutoscaleMetric::InFlight, value_milli: SERIAL_UTILIZATION };
+    let mut proposal = unmeasured(question, &target);
+    propose_from_total(
+        question,
+        &mut proposal,
+        float(question.signals.awaited_milli),
+        float(SERIAL_UTILIZATION),
+    );
+    ReplicaProposal { replicas: proposal.replicas.map(|count| count.min(question.current)), ..proposal }
 }
 
 /// Whether instances share the metric, so that the total divided by the target is the number of instances needed.
@@ -118,7 +139,11 @@ fn propose_service_wide(question: &DecisionInput<'_>, proposal: &mut ReplicaProp
     } else {
         // If no instance is ready, count the instances that are starting.
         let ready = if question.signals.ready == 0 { current } else { question.signals.ready };
-        quantity::ceil(pressure * f64::from(ready))
+        Tolerance::of(question.policy).keep_direction(
+            pressure,
+            quantity::ceil(pressure * f64::from(ready)),
+            current,
+        )
     });
 }
 

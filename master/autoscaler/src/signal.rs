@@ -15,6 +15,9 @@ pub struct Signals {
     /// There were recent requests, or some are in flight or waiting. This prevents scaling to zero, and wakes a service
     /// that is at zero.
     pub held: bool,
+    /// The average number of requests that wait for a response, in thousandths. It is set only if no target states how
+    /// many an instance can serve, and then limits a scale-down.
+    pub awaited_milli: u64,
     /// Service-wide metrics.
     pub shared: ByMetric<ServiceReading>,
 }
@@ -145,7 +148,7 @@ impl Signals {
     pub fn of(instances: Vec<InstanceSample>) -> Self {
         let serves = |one: &&InstanceSample| one.ready && one.state == SampleState::Running;
         let ready = u32::try_from(instances.iter().filter(serves).count()).unwrap_or(u32::MAX);
-        Self { ready, instances, held: false, shared: ByMetric::default() }
+        Self { ready, instances, ..Self::default() }
     }
 
     #[must_use]

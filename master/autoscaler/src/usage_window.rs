@@ -90,7 +90,7 @@ impl UsageWindow {
             seen: now,
             begun: now - covered.min(MAX_INTERVAL) - TRANSIT,
             cpu_millis: usage.cpu_millis,
-            memory_bytes: usage.memory_bytes,
+            memory_bytes: usage.unreclaimable_bytes.unwrap_or(usage.memory_bytes),
         });
         while recent.seen.len() > 1 && recent.seen.front().is_some_and(|first| now.since(first.seen) > WINDOW)
         {
@@ -366,7 +366,9 @@ mod tests {
                     let mean = last.iter().sum::<u64>() / 10;
                     let at = instance.created_at + Duration::from_secs(measured as u64);
                     let idle = InstanceUsage::idle(instance.id, at);
-                    Some(InstanceUsage { cpu_millis: mean, memory_bytes: mean * MEGABYTE, ..idle })
+                    // The file cache is no load.
+                    let (memory_bytes, unreclaimable_bytes) = (1_000 * MEGABYTE, Some(mean * MEGABYTE));
+                    Some(InstanceUsage { cpu_millis: mean, memory_bytes, unreclaimable_bytes, ..idle })
                 };
                 let (now, external) = (self.cluster.now, BTreeMap::new());
                 let seen = Observations { now, reports: &[], usage: &usage, external: &external };

@@ -83,3 +83,83 @@ fn scale_down_keeps_the_replica_with_open_connections() {
     (0..20).for_each(|_| world.pass_with(vec![report.clone(); 2], 0));
     assert_eq!(Vec::from_iter(world.cluster.live(world.service).iter().map(|one| one.id)), [busy]);
 }
+
+/// The replica counts in ten minutes, starting from 3, if `change` gives the reports of one node. No CPU is used.
+fn counts_with(policy: AutoscalePolicy, change: impl Fn(&mut PortLoad)) -> (u32, u32) {
+    let mut world = AutoscalerFixture::new(policy, 3);
+    let mut report = world.report(PASS);
+    change(&mut report.ports[0]);
+    let counts = Vec::from_iter((0..120).map(|_| {
+        world.pass_with(vec![report.clone(), world.report(PASS)], 0);
+        world.number()
+    }));
+    (*counts.iter().min().unwrap(), *counts.iter().max().unwrap())
+}
+
+fn respond(port: &mut PortLoad, count: u64, millis: u64) {
+    let counts = &mut port.instances[0].counts;
+    counts.tries += count;
+    (0..count).for_each(|_| counts.latencies.record(Duration::from_millis(millis)));
+}
+
+#[test]
+fn requests_without_a_response_do_not_count_as_fast() {
+    for (answered, late, refused, abandoned, expected) in [
+        (0, 10, 0, 0, 9),
+        (20, 0, 10, 0, 9),
+        (0, 0, 0, 10, 9),
+        (100, 0, 0, 10, 3),
+        (0, 0, 0, 0, 3),
+        (1_000, 1, 1, 10, 1),
+    ] {
+        let policy = AutoscalePolicy::new(9).with(AutoscaleMetric::LatencyP95, 100);
+        let (least, most) = counts_with(policy, |port| {
+            respond(port, answered, 1);
+            port.front.refused = refused;
+            let counts = &mut port.instances[0].counts;
+            counts.tries += 10;
+            (counts.endings.late, counts.endings.abandoned) = (late, abandoned);
+        });
+        let reached = if expected > 3 { most } else { least };
+        assert_eq!(reached, expected, "{answered} {late} {refused} {abandoned}");
+    }
+}
+
+#[test]
+fn a_server_that_waits_for_io_keeps_its_busy_replicas() {
+    let by = |metric| AutoscalePolicy::new(9).with(metric, 2_000);
+    for (policy, millis, expected) in [
+        (AutoscalePolicy::new(9), 400, 3),
+        (AutoscalePolicy::new(9), 9_000, 3),
+        (AutoscalePolicy::new(9), 5, 1),
+        (by(AutoscaleMetric::LatencyP95), 400, 3),
+        (by(AutoscaleMetric::LatencyP95).with(AutoscaleMetric::InFlight, 100), 400, 1),
+        (by(AutoscaleMetric::CpuCores), 400, 1),
+    ] {
+        let counts = counts_with(policy, |port| {
+            respond(port, 20, millis);
+            // Idle connections keep nothing.
+            port.instances[0].in_flight = 50;
+        });
+        assert_eq!(counts, (expected, 3), "{millis} ms");
+    }
+}
+
+#[test]
+fn requests_are_unknown_without_a_balanced_port() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 3);
+    let autoscale = Some(Box::new(policy(1, 9)));
+    world.service = world.cluster.create(ServiceSpec { autoscale, ..replicated("worker", 3) });
+    world.cluster.settle();
+    world.passes(300);
+    assert_eq!(world.numbers, [3]);
+    assert!(world.keeper.latest(world.service).unwrap().record.broken);
+}
+
+#[test]
+fn a_value_above_its_target_removes_no_replica() {
+    let policy = AutoscalePolicy::new(9).with(AutoscaleMetric::LatencyP95, 100);
+    let signals = Signals { ready: 1, ..Signals::default() }.with(AutoscaleMetric::LatencyP95, 150_000);
+    let history = ScalingHistory::default();
+    assert_eq!(decide(&DecisionInput::new(&policy, 4, &signals, &history, Timestamp::default())).replicas, 4);
+}
