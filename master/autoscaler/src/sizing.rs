@@ -33,6 +33,8 @@ use crate::usage_window::{WARM_UP_WHILE_READY, first_ready};
 pub const PERIOD: Duration = Duration::from_secs(5);
 /// For this long, the memory usage of a new instance counts as its startup peak.
 const STARTUP: Duration = Duration::from_secs(300);
+/// Kills that are reported this soon after a limit was raised have happened at the previous limit.
+const RAISE_DELAY: Duration = Duration::from_secs(15);
 /// Samples are capped at this amount, so that no sum can overflow.
 const MAX_AMOUNT: u64 = 1 << 46;
 /// A smaller rise is not a burst.
@@ -63,6 +65,7 @@ struct ServiceLearner {
     recorder: HistoryRecorder,
     /// The OOM kills of each instance that have been counted.
     kills: BTreeMap<InstanceId, u64>,
+    raised_at: Option<Timestamp>,
 }
 
 /// One pass in progress.
@@ -100,6 +103,7 @@ impl SizeLearner {
                 memory_bursts: BurstTracker::default(),
                 recorder: HistoryRecorder::resume(state.sizing(service.id).map(|known| &*known.history)),
                 kills: BTreeMap::new(),
+                raised_at: None,
             });
             learner.learn(service, &mut pass);
             pass.changes.extend(recommendation::resizes(state, service));
@@ -159,13 +163,15 @@ impl ServiceLearner {
         if service.spec.mode.is_job() {
             return;
         }
-        if self.count_kills(service, pass) {
+        if self.count_kills(service, pass) && self.raised_at.is_none_or(|at| now.since(at) >= RAISE_DELAY) {
             // Usage has reached the limit, although no sample may show it.
             let declared = service.spec.resources.limit.memory_bytes;
             let limit =
                 service.spec.sizing.as_ref().map_or(declared, |_| state.memory_limit(service.id, declared));
             self.recorder.record_memory(limit.min(MAX_AMOUNT), None);
-            pass.changes.extend(recommendation::raised_limit(state, service));
+            let raise = recommendation::raised_limit(state, service);
+            self.raised_at = raise.is_some().then_some(now);
+            pass.changes.extend(raise);
         }
         self.recorder.finish_pass(busiest_cpu, now);
         if self.recorder.is_unsaved(stored.map(|known| &*known.history)) {

@@ -62,7 +62,10 @@ impl Recommendation {
             notes.extend(cap.map(|(_, name)| format!("{kind} is capped by {name}")));
             cap.map_or(size, |(cap, _)| cap)
         });
-        if history.oom_kills > 0 && (1..history.recommended.memory_bytes).contains(&limit.memory_bytes) {
+        if history.oom_kills > 0
+            && limit.memory_bytes >= bounds.max.memory_bytes
+            && (1..history.recommended.memory_bytes).contains(&limit.memory_bytes)
+        {
             let setting = if policy.is_some() { "x-skein.sizing.max.memory" } else { "the limit" };
             notes.push(format!(
                 "it ran out of memory at its limit of {} MiB: raise {setting}",

@@ -27,8 +27,11 @@ struct SizedCluster {
 
 impl SizedCluster {
     fn new() -> Self {
-        let mut cluster = Cluster::new(1);
-        let (id, level) = (ClusterId::from_random(1), FeatureLevel::FOURTH);
+        Self::at(FeatureLevel::FOURTH)
+    }
+
+    fn at(level: FeatureLevel) -> Self {
+        let (mut cluster, id) = (Cluster::new(1), ClusterId::from_random(1));
         cluster.accept(CommandKind::FormCluster { id, level, routed: false });
         Self { cluster, learner: SizeLearner::default(), usage: BTreeMap::new(), hosts: BTreeMap::new() }
     }
@@ -273,6 +276,36 @@ fn each_oom_kill_raises_the_limit_once_up_to_the_maximum() {
     let found = world.recommendation(web);
     assert_eq!((found.reservation.memory_bytes, found.oom_kills), (300 * MIB, 4));
     assert!(found.notes.concat().contains("raise x-skein.sizing.max.memory"));
+}
+
+#[test]
+fn kills_at_one_limit_raise_it_once_and_another_limit_resets_it() {
+    let (mut world, mut spec) = (SizedCluster::at(FeatureLevel::FIFTH), replicated("web", 2));
+    spec.resources.limit.memory_bytes = 50 * MIB;
+    let max = Resources { cpu_millis: 0, memory_bytes: GIB };
+    spec.sizing = Some(Box::new(SizingPolicy { max, ..SizingPolicy::default() }));
+    let web = world.cluster.create(spec);
+    world.cluster.settle();
+    for one in world.cluster.live(web) {
+        let progress = AttemptProgress { attempt: 2, phase: InstancePhase::Ready };
+        let observed = ObservedState {
+            reported_cause: Some(InstanceCause::OutOfMemory),
+            exit_code: Some(137),
+            ..ObservedState::of(progress, world.cluster.now)
+        };
+        let (node, news) = (world.cluster.node("n1"), ReportedStatus::Observed(observed));
+        let reports = vec![AgentInstanceReport { node, instance: one.id, news }];
+        world.cluster.accept(CommandKind::Observe { reports });
+        world.run(5);
+    }
+    assert_eq!(world.recommendation(web).limit.memory_bytes, 150 * MIB);
+    for mib in [40, 50] {
+        world.change(web, |spec| spec.resources.limit.memory_bytes = mib * MIB);
+        world.run(120);
+        let found = world.recommendation(web);
+        assert_eq!(found.limit.memory_bytes, mib * MIB);
+        assert!(!found.notes.concat().contains("raise"), "sizing.max is high enough");
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use skein_common::{
 
 use super::{
     ApplyCommandResult, ApplyContext, autoscale, check_etag, completions, config, early_success, generation,
-    networks, precondition, stops,
+    networks, precondition, sizing, stops,
 };
 use crate::{
     command::{Actor, CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -147,6 +147,9 @@ pub(super) fn replace(
         return false;
     }
     early_success::accept(step, service.id);
+    if origin == SpecOrigin::User {
+        sizing::reset_raised_limit(step, &service, spec);
+    }
     let service = Service { autoscale, blocked_by: None, ..service };
     let at = step.state.time;
     let runs_again =

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
-use skein_common::{NodeId, ServiceId, event::EventSeverity, instance::Instance};
+use skein_common::{NodeId, ServiceId, event::EventSeverity, instance::Instance, service::ServiceSpec};
 
 use super::{ApplyCommandResult, ApplyContext};
 use crate::{
     command::CommandOutcome,
     sizing::{NodePressure, RaisedLimit, SizingChange},
-    state::StateChange,
+    state::{Service, StateChange},
 };
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, changes: &[SizingChange]) -> ApplyCommandResult {
@@ -47,6 +47,22 @@ fn raise_limit(step: &mut ApplyContext<'_>, id: ServiceId, limit: RaisedLimit) {
         format!("service {name} ran out of memory; its limit was raised from {from} MiB to {to} MiB");
     step.service_event(EventSeverity::Warning, "MemoryLimitRaised", &service, message);
     step.put_service(Arc::unwrap_or_clone(service));
+}
+
+/// Forgets a raise when the user returns to the limit that it replaced. Until then, a rollback still needs it, and so
+/// does any container that has it.
+pub(super) fn reset_raised_limit(step: &mut ApplyContext<'_>, service: &Service, spec: &ServiceSpec) {
+    let (state, declared) = (&*step.state, spec.resources.limit.memory_bytes);
+    let has_limit = |spec: &ServiceSpec| spec.resources.limit.memory_bytes == declared;
+    if state.guards_data()
+        && state.memory_limit(service.id, declared) != declared
+        && !has_limit(&service.spec)
+        && !state
+            .instances_of(service.id)
+            .any(|one| one.occupies().is_some() && state.spec_of(one).is_some_and(|own| has_limit(own)))
+    {
+        step.state.change_sizing(service.id, |sizing| sizing.raised_limit = None);
+    }
 }
 
 fn set_pressure(step: &mut ApplyContext<'_>, id: NodeId, pressure: NodePressure) {
