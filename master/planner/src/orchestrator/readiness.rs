@@ -277,7 +277,7 @@ fn instances(state: &ClusterState, service: &Service) -> Option<ReadinessObstacl
             let completed = &service.lifecycle.completed;
             let others = current.iter().filter(|one| serves(state, one) && !completed.contains(&one.slot));
             let ready = completed.len() + others.count();
-            (ready, usize::try_from(replicas).unwrap_or(usize::MAX))
+            (ready, required_replicas(state, service, replicas, &current))
         }
         ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::Job { .. } => {
             on_nodes(state, service, &current)
@@ -294,6 +294,22 @@ fn instances(state: &ClusterState, service: &Service) -> Option<ReadinessObstacl
     let detail = detail.or_else(|| pull.map(|pull| format!("; {pull}"))).unwrap_or_default();
     let cause = active_rollout(service).map_or(ObstacleCause::InstancesNotReady, cause_of);
     obstacle(cause, format!("{ready} of {wanted} instances are ready{detail}"))
+}
+
+/// The replicas that must be ready. Those that only the autoscaler wants, and that have never had a node, may wait for
+/// capacity as long as the load lasts.
+fn required_replicas(state: &ClusterState, service: &Service, replicas: u32, current: &[&Instance]) -> usize {
+    let all = replicas as usize;
+    let Some((policy, scaling)) =
+        service.spec.autoscale.as_ref().zip(service.autoscale.as_ref()).filter(|_| service.is_autoscaled())
+    else {
+        return all;
+    };
+    let manual = scaling.floor.filter(|floor| state.time() < floor.until).map_or(0, |floor| floor.replicas);
+    let requested = scaling.given.max(policy.min).max(manual).max(1).min(replicas);
+    let extra =
+        current.iter().filter(|one| one.node.is_none() && state.last_placed(service.id, one.slot).is_none());
+    all.saturating_sub(extra.count()).max(requested as usize)
 }
 
 /// The number of eligible nodes on which a global service is serving, and the total number of eligible nodes. Other

@@ -5,14 +5,14 @@ use skein_common::{
     instance::InstancePhase,
     node::Liveness,
     service::{
-        Dependency, DependencyCondition, FailureAction, RestartCondition, ServiceMode, ServiceSpec,
-        UpdatePolicy, rollout::RolloutControl,
+        AutoscalePolicy, Dependency, DependencyCondition, FailureAction, RestartCondition, ServiceMode,
+        ServiceSpec, UpdatePolicy, rollout::RolloutControl,
     },
 };
 use skein_master_state::{CommandKind, command::AgentInstanceReport};
 
 use super::{DeploymentStatus, ObstacleCause, readiness};
-use crate::testing::{Cluster, Planning, global, replicated, with_image};
+use crate::testing::{Cluster, Planning, global, replicated, reserving, with_image};
 
 fn of(cluster: &Cluster, service: ServiceId) -> (DeploymentStatus, Option<ObstacleCause>, String) {
     let service = cluster.state.service(service).expect("the service is there");
@@ -212,4 +212,24 @@ fn a_global_service_does_not_wait_for_nodes_that_are_down() {
     let gone = cluster.node("n3");
     cluster.judge(gone, Liveness::Down);
     assert_eq!(look(&cluster, service), HEALTHY);
+}
+
+#[test]
+fn replicas_that_only_the_autoscaler_wants_may_wait_for_capacity() {
+    let mut cluster = Cluster::new(1);
+    // Two replicas fit.
+    let scaled = |given| ServiceSpec {
+        autoscale: Some(Box::new(AutoscalePolicy::new(9))),
+        ..reserving(replicated("web", given), 1_500, 0)
+    };
+    let web = cluster.create(scaled(4));
+    // A later spec changes what the user has requested, but not the count.
+    for (given, expected) in [(3, DeploymentStatus::Converging), (1, DeploymentStatus::Healthy)] {
+        cluster.update(web, scaled(given));
+        cluster.settle();
+        assert_eq!((look(&cluster, web).0, cluster.state.pending().count()), (expected, 2));
+    }
+    cluster.scale(web, 5);
+    cluster.settle();
+    assert_eq!(look(&cluster, web).0, DeploymentStatus::Converging);
 }
