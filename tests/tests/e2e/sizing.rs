@@ -42,7 +42,7 @@ pub async fn containers_are_resized_in_place_and_overrides_deploy() -> Result<()
         })
         .await
     };
-    until("CpuShares", |shares| shares > 100).await?;
+    until("CpuShares", |shares| shares > 500).await?;
     cluster.check_untouched(&before).await?;
 
     let web = cluster.ready("shop_web", 1, LIMIT).await?.remove(0);

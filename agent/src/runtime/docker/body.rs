@@ -35,10 +35,12 @@ use super::{
 
 /// The smallest quota that the kernel accepts.
 const CPU_QUOTA_MIN_MICROS: i64 = 1000;
-/// The kernel's range of CPU weights. A container without a reservation gets the lowest, as in Kubernetes. The weights
-/// then add up in proportion to the reservations, so each container gets the CPU that it reserved.
+/// The kernel's range of CPU weights.
 const CPU_SHARES: std::ops::RangeInclusive<i64> = 2..=262_144;
 const CPU_SHARES_PER_CORE: u64 = 1024;
+/// Weights follow reservations of at least this amount. With the lowest weight, a service that declares nothing would
+/// starve next to any that reserves a little.
+const MIN_WEIGHTED_MILLIS: u64 = 100;
 /// The default volume driver.
 const LOCAL_DRIVER: &str = "local";
 pub(super) const NDOTS: &str = "ndots:0";
@@ -330,7 +332,9 @@ fn cpu_quota(limit: Resources) -> i64 {
 /// `relative` is in Docker's unit, in which other containers have [`DEFAULT_CPU_SHARES`].
 fn cpu_shares(reservation: Resources, relative: u32) -> i64 {
     let bounded = |shares: i64| shares.clamp(*CPU_SHARES.start(), *CPU_SHARES.end());
-    let shares = bounded(signed(reservation.cpu_millis.saturating_mul(CPU_SHARES_PER_CORE) / 1000));
+    let shares = bounded(signed(
+        reservation.cpu_millis.max(MIN_WEIGHTED_MILLIS).saturating_mul(CPU_SHARES_PER_CORE) / 1000,
+    ));
     if relative == 0 { shares } else { bounded(shares * i64::from(relative) / i64::from(DEFAULT_CPU_SHARES)) }
 }
 
@@ -428,7 +432,7 @@ mod tests {
     #[test]
     fn shares_follow_the_reservation_and_quota_the_limit() {
         let cpu = |cpu_millis| Resources { cpu_millis, memory_bytes: 0 };
-        for (millis, shares) in [(0, 2), (1, 2), (250, 256), (1000, 1024), (u64::MAX, 262_144)] {
+        for (millis, shares) in [(0, 102), (1, 102), (250, 256), (1000, 1024), (u64::MAX, 262_144)] {
             assert_eq!(cpu_shares(cpu(millis), 0), shares, "{millis}");
         }
         for (millis, quota) in [(1, 1000), (500, 50_000), (64_000, 6_400_000)] {
