@@ -112,11 +112,14 @@ impl HostSampler {
         let (before_at, before) = std::mem::replace(&mut self.before, (now, counters.clone()));
         let data = fullest(&counters.file_systems, &self.directories);
         let disk_bytes = data.map_or(0, |data| data.bytes.saturating_sub(data.free_bytes));
+        let usage = usage(&before, &counters, now.duration_since(before_at));
+        let zfs = fs::read_to_string(self.kernel.join("spl/kstat/zfs/arcstats")).unwrap_or_default();
         let usage = HostUsage {
+            memory_bytes: usage.memory_bytes.saturating_sub(reclaimable_zfs_cache(&zfs)),
             // As in df's percentage, the blocks that are reserved for root are neither used nor available.
             disk_bytes,
             disk_total_bytes: data.map_or(0, |data| disk_bytes.saturating_add(data.available_bytes)),
-            ..usage(&before, &counters, now.duration_since(before_at))
+            ..usage
         };
         (usage, counters)
     }
@@ -147,6 +150,15 @@ impl HostSampler {
             file_systems: self.mounts.iter().filter_map(FileSystemMount::measure).collect(),
         }
     }
+}
+
+/// ZFS releases its cache on demand, down to a minimum, but the kernel does not count it as available.
+fn reclaimable_zfs_cache(statistics: &str) -> u64 {
+    let bytes = |name: &str| {
+        let line = statistics.lines().find(|line| line.split_ascii_whitespace().next() == Some(name))?;
+        line.split_ascii_whitespace().next_back()?.parse::<u64>().ok()
+    };
+    bytes("size").zip(bytes("c_min")).map_or(0, |(size, least)| size.saturating_sub(least))
 }
 
 /// Returns the fullest file system that holds one of `directories`. Comparing whole percents keeps the choice stable
@@ -275,5 +287,11 @@ mod tests {
             }
             assert_eq!(fullest(&disks, &sampler.directories).unwrap().mount.folder, Path::new(expected));
         }
+    }
+
+    #[test]
+    fn the_zfs_cache_is_reclaimable_down_to_its_minimum() {
+        let statistics = "name  type data\nc_min  4  100\ndata_size  4  7\nsize  4  900\n";
+        assert_eq!([statistics, ""].map(reclaimable_zfs_cache), [800, 0]);
     }
 }

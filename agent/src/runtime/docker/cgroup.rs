@@ -95,7 +95,11 @@ fn sample_cgroup_v1(root: &Path, processes: &Path, group: &str) -> Option<(Conta
         processes: Some(members.lines().count() as u64),
         throttling: file("cpu", "cpu.stat").and_then(|text| throttling(&text, "throttled_time", 1)),
         memory: match file("memory", "memory.usage_in_bytes") {
-            Some(usage) => memory(number(&usage)?, fields(&file("memory", "memory.stat")?, parts))?,
+            Some(usage) => {
+                // This version does not show which part of the kernel's memory is reclaimable. Caches dominate it.
+                let kernel = file("memory", "memory.kmem.usage_in_bytes").as_deref().and_then(number);
+                memory(number(&usage)?, fields(&file("memory", "memory.stat")?, parts), kernel)?
+            }
             None => resident_memory(processes, &members)?,
         },
         disk: file("blkio", "blkio.throttle.io_service_bytes_recursive")
@@ -119,10 +123,11 @@ fn sample_cgroup_v2(root: &Path, processes: &Path, group: &str) -> Option<(Conta
         processes: Some(members.lines().count() as u64),
         throttling: throttling(&processor, "throttled_usec", 1_000),
         memory: match file("memory.current") {
-            Some(usage) => memory(
-                number(&usage)?,
-                fields(&file("memory.stat")?, ["inactive_file", "active_file", "file", "anon"]),
-            )?,
+            Some(usage) => {
+                let names = ["slab_reclaimable", "inactive_file", "active_file", "file", "anon"];
+                let [kernel, parts @ ..] = fields(&file("memory.stat")?, names);
+                memory(number(&usage)?, parts, kernel)?
+            }
             None => resident_memory(processes, &members)?,
         },
         disk: file("io.stat").map(|text| parse_disk_bytes_v2(&text)),
@@ -134,12 +139,15 @@ fn sample_cgroup_v2(root: &Path, processes: &Path, group: &str) -> Option<(Conta
     Some((sample, members))
 }
 
+/// `kernel_cache`: directory entries and inodes, of which a scan of many files leaves gigabytes.
 fn memory(
     usage: u64,
     [inactive_file, active_file, file_cache, anonymous]: [Option<u64>; 4],
+    kernel_cache: Option<u64>,
 ) -> Option<MemoryGauges> {
     let working_set = usage.saturating_sub(inactive_file?);
-    let unreclaimable = active_file.map(|active| working_set.saturating_sub(active));
+    let unreclaimable = active_file
+        .map(|active| working_set.saturating_sub(active).saturating_sub(kernel_cache.unwrap_or(0)));
     Some(MemoryGauges { usage, working_set, unreclaimable, file_cache, anonymous })
 }
 
@@ -238,6 +246,7 @@ mod tests {
             "254:0 Read 5\n254:0 Write 6\n254:0 Total 11\n7:0 Read 7\nTotal 18\n",
         ),
         ("pids/docker/ID/pids.current", "4\n"),
+        ("memory/docker/ID/memory.kmem.usage_in_bytes", "30\n"),
         ("memory/docker/ID/memory.oom_control", "oom_kill_disable 0\nunder_oom 0\noom_kill 2\n"),
         ("unified/docker/ID/io.pressure", "some avg10=0.00 total=7\nfull avg10=0.00 total=5\n"),
     ];
@@ -253,7 +262,7 @@ mod tests {
         ("system.slice/docker-ID.scope/memory.current", "1000\n"),
         (
             "system.slice/docker-ID.scope/memory.stat",
-            "anon 300\nfile 500\ninactive_file 400\nactive_file 70\n",
+            "anon 300\nfile 500\ninactive_file 400\nactive_file 70\nslab_reclaimable 30\n",
         ),
         ("system.slice/docker-ID.scope/io.stat", "254:0 rbytes=5 wbytes=6 rios=1\n7:0 rbytes=7 wbytes=0\n"),
         ("system.slice/docker-ID.scope/pids.current", "4\n"),
@@ -280,7 +289,7 @@ mod tests {
                 memory: MemoryGauges {
                     usage: 1_000,
                     working_set: 600,
-                    unreclaimable: Some(530),
+                    unreclaimable: Some(500),
                     file_cache: Some(500),
                     anonymous: Some(300),
                 },

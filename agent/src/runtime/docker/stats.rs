@@ -50,7 +50,8 @@ fn read(stats: ContainerStatsResponse) -> Option<ContainerSample> {
             usage,
             working_set: usage.saturating_sub(inactive_file),
             unreclaimable: part(["total_active_file", "active_file"])
-                .map(|active| usage.saturating_sub(inactive_file).saturating_sub(active)),
+                .map(|active| active.saturating_add(parts.get("slab_reclaimable").copied().unwrap_or(0)))
+                .map(|caches| usage.saturating_sub(inactive_file).saturating_sub(caches)),
             file_cache: part(["total_cache", "file"]),
             anonymous: part(["total_rss", "anon"]),
         },
