@@ -2,6 +2,7 @@
 import type { DescMethod } from '@bufbuild/protobuf';
 import { ImageService } from '$proto/image_pb';
 import type { Instance } from '$proto/instance_pb';
+import { RunState } from '$proto/run_state_pb';
 import {
   type PlannedInstance,
   PullPolicy,
@@ -70,6 +71,7 @@ function scale(service: Service): Action {
     if (!/^\d{1,9}$/.test(replicas)) throw new Error('Enter the number of instances as a whole number.');
     const request = { ...target, replicas: Number(replicas) };
     const next = (await call(rpc.scaleService, { ...request, validateOnly: true })).service?.spec;
+    const isStopped = service.status?.state === RunState.STOPPED;
     const autoscaled = spec.autoscale ? ' The autoscaler keeps this as a minimum for one scale-down window.' : '';
     return {
       summary:
@@ -78,8 +80,8 @@ function scale(service: Service): Action {
           : `Runs ${count(request.replicas, 'instance')} of ${name}.${autoscaled}`,
       command: skein('service', 'scale', `${name}=${replicas}`),
       changes: difference(spec, next),
-      // With a policy, the planner would ignore the number in the spec.
-      instances: await placement(next && { ...next, autoscale: undefined }),
+      // With a policy, the planner would ignore the number in the spec. It also cannot tell that a service will start.
+      instances: isStopped ? undefined : await placement(next && { ...next, autoscale: undefined }),
       apply: (requestId) => call(rpc.scaleService, { ...request, requestId }),
     };
   });
