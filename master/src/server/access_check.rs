@@ -13,7 +13,7 @@ mod restricted_calls;
 use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::access::{Caller, Digest, Role, User};
-use skein_master_consensus::store::Store;
+use skein_master_consensus::store::{LEADER_PATIENCE, Store};
 use skein_master_state::access::AccessState;
 use skein_proto::{Method, v1::Access};
 use skein_security::{TokenPurpose, TokenText};
@@ -320,10 +320,12 @@ impl AccessCheck {
             |method: &Method| matches!(method.access, Access::Deployer | Access::Operator | Access::Admin);
         match (look(), method.filter(is_privileged)) {
             (Some(user), None) => return Ok(user),
-            (Some(_), Some(method)) => {
-                if self.store.linearize().await.is_err() && !LEADERLESS.contains(&method.path) {
-                    return Err(AccessError::Unconfirmed);
-                }
+            // A master that cannot apply its log must respond before the client gives up.
+            (Some(_), Some(method)) if LEADERLESS.contains(&method.path) => {
+                let _unconfirmed = timeout(LEADER_PATIENCE, self.store.linearize()).await;
+            }
+            (Some(_), Some(_)) => {
+                self.store.linearize().await.map_err(|_| AccessError::Unconfirmed)?;
             }
             // Query the leader only for a well-formed API token.
             (None, _) if text.parse::<TokenText>().is_ok_and(|text| text.purpose == TokenPurpose::Api) => {

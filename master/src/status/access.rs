@@ -12,7 +12,7 @@ pub enum AccessError {
     NoToken,
     #[error("the token is unknown, expired or revoked: log in again, or ask an admin for a new one")]
     InvalidToken,
-    #[error("no leader has confirmed the token: retry, or see skein cluster status")]
+    #[error("no leader has confirmed the token: retry, or run skein cluster status as root on a master")]
     Unconfirmed,
     #[error("the token was revoked, or its user was deleted")]
     Revoked,
