@@ -66,6 +66,13 @@ pub fn name(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<(Strin
     let variables = VariableResolver::of_project(input, &options.env_files, &mut report);
     let of_variable = variables.lookup_and_record(NAME_VARIABLE).filter(|name| !name.is_empty());
     let stack = input.stack.or(of_variable.map(String::as_str));
+    // The part of `.env` that could not be read may set the name.
+    if stack.is_none() {
+        variables.report(&mut report);
+        if report.errors() > 0 {
+            return Err(report.into_diagnostics());
+        }
+    }
     let root = stack.is_none().then(|| document::load(input, &variables, &mut report)).flatten();
     // Without the files, the name could be that of another project.
     let is_known = stack.is_some() || root.is_some();

@@ -61,7 +61,7 @@ struct DotenvStatement<'t> {
     rest: &'t str,
 }
 
-fn lines(text: &str) -> impl Iterator<Item = &str> {
+pub fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.split("\r\n").flat_map(|part| part.split(LINE_ENDS))
 }
 

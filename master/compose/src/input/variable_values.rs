@@ -3,7 +3,7 @@
 //!
 //! Invariant: the variables that came from `.env` are recorded, because `docker stack deploy` does not read that file
 //! and may produce a different result. For the same reason, an error in `.env` is never fatal for a stack that does not
-//! need the file.
+//! need the file. A project is rejected if it needs a variable that could not be read.
 
 use std::{
     cell::{Cell, RefCell},
@@ -30,11 +30,25 @@ pub struct VariableResolver {
     path: PathBuf,
     problem: Option<String>,
     bad_lines: Vec<BadLine>,
+    /// The names that are assigned in the lines that could not be read.
+    unread: BTreeSet<String>,
+    /// Whether the result may depend on those lines.
+    is_incomplete: Cell<bool>,
     taken: RefCell<BTreeSet<String>>,
     /// Whether a lookup missed the process environment and fell back to `.env`.
     is_needed: Cell<bool>,
     /// The name of each unset variable, by the position that used it.
     missed: RefCell<BTreeMap<SourcePosition, String>>,
+}
+
+fn words(text: &str) -> impl DoubleEndedIterator<Item = &str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+}
+
+/// The variable that a line is meant to set, even if the line is invalid.
+fn assigned_name(line: &str) -> Option<String> {
+    let (start, _) = line.split_once(['=', ':']).filter(|(start, _)| !start.contains('#'))?;
+    words(start).next_back().map(str::to_owned)
 }
 
 impl VariableResolver {
@@ -69,7 +83,10 @@ impl VariableResolver {
         let mut process = self.all();
         for file in files {
             let read = Self::of_file(input, paths::normalize(&input.folder.join(file)), process);
-            read.is_needed.set(true);
+            // The lookups come later, so every variable counts.
+            let is_incomplete = Cell::new(read.is_incomplete.get() || !read.unread.is_empty());
+            let read =
+                Self { is_project: self.is_project, is_needed: Cell::new(true), is_incomplete, ..read };
             read.report(report);
             process = read.process.into_iter().chain(read.dotenv).chain(self.all()).collect();
         }
@@ -83,21 +100,41 @@ impl VariableResolver {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => {
                 return Self { process, path, ..Self::default() };
             }
-            Err(error) => return Self { process, path, problem: Some(error.to_string()), ..Self::default() },
+            Err(error) => {
+                let (problem, is_incomplete) = (Some(error.to_string()), Cell::new(true));
+                return Self { process, path, problem, is_incomplete, ..Self::default() };
+            }
         };
-        match encoding::decode(bytes) {
+        let approximate = String::from_utf8_lossy(&bytes).replace('\0', "");
+        let (read, is_referenced) = match encoding::decode(bytes) {
             Ok(text) => {
                 let dotenv::Dotenv { variables, bad_lines } = dotenv::parse_dotenv(&text, &process);
-                Self { process, path, dotenv: variables, bad_lines, ..Self::default() }
+                let lines: Vec<_> = dotenv::lines(&text).collect();
+                let skipped = bad_lines.iter().filter_map(|bad| lines.get(bad.line.checked_sub(1)?));
+                let unread: BTreeSet<_> = skipped.filter_map(|line| assigned_name(line)).collect();
+                let mut references = text.split('$').skip(1).filter_map(|rest| words(rest).next());
+                let is_referenced = !unread.is_empty() && references.any(|name| unread.contains(name));
+                (
+                    Self { process, path, dotenv: variables, bad_lines, unread, ..Self::default() },
+                    is_referenced,
+                )
             }
-            Err(error) => Self { process, path, problem: Some(error.to_string()), ..Self::default() },
-        }
+            Err(error) => {
+                let unread = dotenv::lines(&approximate).filter_map(assigned_name).collect();
+                (Self { process, path, problem: Some(error.to_string()), unread, ..Self::default() }, false)
+            }
+        };
+        // These select the project's name, files and profiles.
+        let is_setting = |name: &String| name.starts_with("COMPOSE_") && !read.process.contains_key(name);
+        read.is_incomplete.set(is_referenced || read.unread.iter().any(is_setting));
+        read
     }
 
     /// Returns the value, and records it as used if it came from `.env`.
     pub fn lookup_and_record(&self, name: &str) -> Option<&String> {
         self.process.get(name).or_else(|| {
             self.is_needed.set(true);
+            self.is_incomplete.set(self.is_incomplete.get() || self.unread.contains(name));
             let value = self.dotenv.get(name)?;
             self.taken.borrow_mut().insert(name.to_owned());
             Some(value)
@@ -114,22 +151,25 @@ impl VariableResolver {
         self.missed.borrow().get(&at).cloned()
     }
 
-    /// Warns about errors in `.env`, if a variable was looked up in it.
+    /// Reports the problems of `.env`, if a variable was looked up in it.
     pub fn report(&self, report: &mut DiagnosticReport) {
-        if !self.is_needed.get() {
+        let is_fatal = self.is_project && self.is_incomplete.get();
+        if !self.is_needed.get() && !is_fatal {
             return;
         }
+        let (severity, effect) =
+            if is_fatal { (Severity::Error, "") } else { (Severity::Warning, "skipping this line: ") };
         let path = self.path.display().to_string();
         if let Some(problem) = &self.problem {
             report.add_in(
-                Severity::Warning,
+                severity,
                 &path,
                 None,
                 format!("failed to read variables from this file: {problem}"),
             );
         }
         for BadLine { line, message } in &self.bad_lines {
-            report.add_in(Severity::Warning, &path, Some(*line), format!("skipping this line: {message}"));
+            report.add_in(severity, &path, Some(*line), format!("{effect}{message}"));
         }
     }
 

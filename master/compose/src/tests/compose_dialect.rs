@@ -361,3 +361,29 @@ fn a_name_server_at_an_ignored_fixed_address_is_reported() {
     let found = lines(&stack.warnings);
     assert!(found.contains("dns[1]: unbound does not get") && !found.contains("dns[0]"), "{found}");
 }
+
+#[test]
+fn a_project_is_rejected_if_it_needs_an_unreadable_variable() {
+    // The results are whether the name is known, and whether the project can be deployed.
+    for (content, expected) in [
+        (Some(&b"# f\xfcr\nPASSWORD=a\n"[..]), (true, false)),
+        (Some(b"# f\xfcr\nCOMPOSE_PROJECT_NAME=a\n"), (false, false)),
+        (Some(b"PASSWORD=\"a\n"), (true, false)),
+        (Some(b"PASSWORD=${PART}\nset PART=a\n"), (false, false)),
+        (None, (false, false)),
+        (Some(b"# PASSWORD=a\nUNUSED=caf\xe9\n"), (true, true)),
+        (Some(b"(a line)\nPASSWORD=a\nUNUSED=\"a\n"), (true, true)),
+    ] {
+        let read_file = |path: &Path| match content {
+            _ if !path.ends_with(".env") => Err(io::Error::from(io::ErrorKind::NotFound)),
+            Some(bytes) => Ok(bytes.to_vec()),
+            None => Err(io::ErrorKind::PermissionDenied.into()),
+        };
+        let found = with_input("services: { web: { <<: *a, command: '${PASSWORD:-b}' } }", |input| {
+            let (input, options) =
+                (ComposeInput { read_file: &read_file, ..*input }, ProjectOptions::default());
+            (project::name(&input, &options).is_ok(), project::read(&input, &options).is_ok())
+        });
+        assert_eq!(found, expected, "{:?}", content.map(String::from_utf8_lossy));
+    }
+}
