@@ -5,7 +5,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-use skein_common::{NodeId, Timestamp, image::ImageBlob, node::Liveness, service::ServiceSpec};
+use skein_common::{NodeId, Timestamp, image::ImageBlob, node::Liveness};
 use skein_master_state::{
     ClusterState,
     images::{ImageCommand, PushedImage},
@@ -63,15 +63,20 @@ pub fn repair_targets(state: &ClusterState, image: &PushedImage) -> Vec<NodeId> 
 /// Deletions of the images that are no longer needed.
 #[must_use]
 pub fn expired(state: &ClusterState, now: Timestamp) -> Vec<ImageCommand> {
-    let users = state.image_users();
-    let mut deployed: BTreeSet<_> = state.deployed_specs().flat_map(ServiceSpec::pushed_references).collect();
+    let mut needed = state.needed_images();
     let removed = state.removed_images().filter(|image| now.since(image.removed_at) < REMOVED_KEPT_FOR);
-    deployed.extend(removed.map(|image| image.reference.as_str()));
-    let is_used = |reference| users.contains_key(reference) || deployed.contains(reference);
-    let unused = state.images().filter(|image| !is_used(image.spec.reference.as_str()));
-    let expired = unused.filter(|image| {
-        let is_latest = state.image_by_name(&image.spec.stack, &image.spec.name) == Some(image);
-        now.since(image.pushed_at) >= if is_latest { UNUSED_KEPT_FOR } else { SUPERSEDED_KEPT_FOR }
+    needed.extend(removed.map(|image| image.reference.as_str()));
+    let (used, unused): (Vec<_>, Vec<_>) =
+        state.images().partition(|image| needed.contains(image.spec.reference.as_str()));
+    let used_names: BTreeSet<_> = used.iter().map(|image| (&image.spec.stack, &image.spec.name)).collect();
+    let expired = unused.into_iter().filter(|image| {
+        let (stack, name, age) = (&image.spec.stack, &image.spec.name, now.since(image.pushed_at));
+        if state.image_by_name(stack, name) == Some(*image) {
+            // Otherwise the name would silently refer to an older version again.
+            age >= UNUSED_KEPT_FOR && !used_names.contains(&(stack, name))
+        } else {
+            age >= SUPERSEDED_KEPT_FOR
+        }
     });
     expired
         .map(|one| ImageCommand::Delete {

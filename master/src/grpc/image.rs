@@ -60,9 +60,9 @@ impl ImageService for Api {
         let mut response = match state.image_by_name(&request.stack, &request.image) {
             Some(pushed) => {
                 let mut found = v1::ResolveImageResponse::default();
-                // Only a pull returns a name to the registry.
+                // Only a pull returns a name to the registry. The build may have left its tag on a node.
                 if request.remember && !request.pushed_only {
-                    found = images.resolve(&request.image, &constraints).await;
+                    found = images.resolve(&request.image, &constraints, true).await;
                 }
                 if found.reference.is_empty() {
                     found.reference.clone_from(&pushed.spec.reference);
@@ -75,7 +75,10 @@ impl ImageService for Api {
                 v1::ResolveImageResponse { reference: reference.to_owned(), ..Default::default() }
             }
             None if request.pushed_only => v1::ResolveImageResponse::default(),
-            None => images.resolve(&request.image, &constraints).await,
+            None => {
+                let prefers_registry = state.uses_registry(&request.stack, &request.image);
+                images.resolve(&request.image, &constraints, prefers_registry).await
+            }
         };
         let v1::ResolveImageRequest { stack, image, remember, .. } = request;
         if remember && response.reference.contains('@') {

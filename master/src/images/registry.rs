@@ -44,7 +44,13 @@ impl LeaderImages {
     }
 
     /// Looks up the tag's digest, unless a node has an image of this name that did not come from a registry.
-    pub async fn resolve(&self, image: &str, constraints: &[Constraint]) -> v1::ResolveImageResponse {
+    /// `prefers_registry` ignores such images.
+    pub async fn resolve(
+        &self,
+        image: &str,
+        constraints: &[Constraint],
+        prefers_registry: bool,
+    ) -> v1::ResolveImageResponse {
         let (state, image) = (self.store.snapshot(), with_tag(image));
         let mut inspections = FuturesUnordered::new();
         for node in state.nodes() {
@@ -74,7 +80,7 @@ impl LeaderImages {
             is_local |= found.origin() == ImageOrigin::Local;
             nodes.push(node);
         }
-        if is_local {
+        if is_local && !prefers_registry {
             return v1::ResolveImageResponse { error: String::new(), ..response };
         }
         let limit = if response.on_nodes { RESOLVE_CACHED_LIMIT } else { RESOLVE_LIMIT };

@@ -66,6 +66,11 @@ pub async fn a_pull_reaches_runs_first_and_services_with_the_next_up() -> Result
     let pushed = image_after("up -d").await?;
     ensure!(compose("--dry-run up -d --pull always").await?.contains("would be updated"));
     ensure!(pushed != second && image_after("up -d").await? == pushed);
+    // A build on the node leaves its tag there.
+    cluster
+        .node("n1")?
+        .run(&format!("printf 'FROM skein-sample:v1\\nENV A=1' | docker build -t {LATEST} -"))
+        .await?;
     ensure!(image_after("up -d --pull always").await? == second && image_after("up -d").await? == second);
     compose("down").await?;
     cluster.finish(&[]).await

@@ -6,7 +6,11 @@ use skein_common::{
     access::{Caller, Role, User},
     image::{BlobDigest, ImageManifest},
 };
-use skein_master_state::{CommandKind, authorization::authorize, images::ImageSpec};
+use skein_master_state::{
+    CommandKind,
+    authorization::authorize,
+    images::{ImageSpec, MAX_IMAGES_PER_STACK},
+};
 
 use skein_common::node::Availability;
 
@@ -72,7 +76,7 @@ fn lost_and_drained_holders_are_replaced() {
 }
 
 #[test]
-fn images_expire_unless_a_rollback_needs_them() {
+fn images_expire_unless_a_rollback_or_the_next_deployment_needs_them() {
     let mut cluster = Cluster::new(1);
     for version in 1..=3 {
         cluster.accept(push("shop", version, &[]));
@@ -80,7 +84,7 @@ fn images_expire_unless_a_rollback_needs_them() {
     let web = cluster.create(with_image(spec("web"), &reference(1)));
     cluster.update(web, spec("web"));
     assert!(cluster.apply(delete(1)).outcome.is_err());
-    for (hours, left) in [(0, vec![1, 2, 3]), (1, vec![1, 3]), (23, vec![1])] {
+    for (hours, left) in [(0, vec![1, 2, 3]), (1, vec![1, 3]), (23, vec![1, 3])] {
         cluster.pass(Duration::from_hours(hours));
         for command in expired(&cluster.state, cluster.now) {
             cluster.accept(CommandKind::Image(command));
@@ -88,6 +92,23 @@ fn images_expire_unless_a_rollback_needs_them() {
         let found = cluster.state.images().map(|image| image.spec.reference.clone());
         assert!(found.eq(left.into_iter().map(reference)), "{hours}");
     }
+}
+
+#[test]
+fn only_removable_images_count_towards_the_limit() {
+    let mut cluster = Cluster::new(1);
+    let numbered = |number: usize| {
+        let manifest = ImageManifest { config: blob(0), layers: Vec::new(), platform: String::new() };
+        let reference = format!("skein.internal/shop/web:{number}");
+        let spec = ImageSpec { reference, stack: "shop".into(), name: "web:latest".into(), manifest };
+        CommandKind::Image(ImageCommand::Register { spec: Arc::new(spec), holders: BTreeSet::new() })
+    };
+    for number in 0..MAX_IMAGES_PER_STACK {
+        cluster.accept(numbered(number));
+    }
+    assert!(cluster.apply(numbered(MAX_IMAGES_PER_STACK)).outcome.is_err());
+    cluster.create(with_image(spec("web"), &reference(1)));
+    cluster.accept(numbered(MAX_IMAGES_PER_STACK));
 }
 
 #[test]

@@ -99,6 +99,16 @@ pub(super) fn forget_superseded_pulls(state: &mut ClusterState, service: &Servic
     }
 }
 
+/// Images that are needed do not count, because they cannot be removed.
+fn has_too_many(state: &ClusterState, stack: &str) -> bool {
+    let own = || state.images().filter(|one| one.spec.stack == stack);
+    if own().count() < MAX_IMAGES_PER_STACK {
+        return false;
+    }
+    let needed = if state.guards_data() { state.needed_images() } else { BTreeSet::new() };
+    own().filter(|one| !needed.contains(one.spec.reference.as_str())).count() >= MAX_IMAGES_PER_STACK
+}
+
 fn register(
     state: &mut ClusterState,
     spec: &Arc<ImageSpec>,
@@ -112,7 +122,7 @@ fn register(
         Some(_) => {
             return Err(Rejection::AlreadyExists { kind: ObjectKind::Image, name: spec.reference.clone() });
         }
-        None if state.images().filter(|one| one.spec.stack == *stack).count() >= MAX_IMAGES_PER_STACK => {
+        None if has_too_many(state, stack) => {
             return Err(precondition(
                 Precondition::LimitReached,
                 format!(
@@ -139,6 +149,10 @@ fn delete(state: &mut ClusterState, reference: &str, expected: Option<Revision>)
                 "service {user} runs image {reference} or can roll back to it: see skein service history {user}"
             ),
         ));
+    }
+    if state.guards_data() && state.needed_images().contains(reference) {
+        let message = format!("a stack can roll back to image {reference}: see skein stack history");
+        return Err(precondition(Precondition::InUse, message));
     }
     state.images.remove(reference);
     Ok(())
@@ -188,6 +202,7 @@ mod tests {
                 "{deployed}"
             );
             assert_eq!(cluster.state.pulled_image("bank", "web:1"), None);
+            assert_eq!(cluster.state.uses_registry("shop", "web:1"), is_kept);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use skein_common::image::with_tag;
+use skein_common::{image::with_tag, service::ServiceSpec};
 
 use super::ClusterState;
 use crate::images::PushedImage;
@@ -32,6 +32,22 @@ impl ClusterState {
         let name = with_tag(name);
         let versions = self.images().filter(|image| image.spec.stack == stack && image.spec.name == name);
         versions.filter(|image| !image.untagged).max_by_key(|image| image.pushed_revision)
+    }
+
+    /// Whether a project gets this name from its registry, so that a node's own image of that name is a leftover.
+    #[must_use]
+    pub fn uses_registry(&self, stack: &str, name: &str) -> bool {
+        let prefix = format!("{}@", with_tag(name));
+        let mut specs = self.services_of_stack(stack).map(|service| &service.spec);
+        self.pulled_image(stack, name).is_some()
+            || specs.any(|spec| spec.is_in_project() && spec.container.image.starts_with(&prefix))
+    }
+
+    /// The references of the pushed images that a service runs, or that a service or stack can roll back to.
+    #[must_use]
+    pub fn needed_images(&self) -> BTreeSet<&str> {
+        let specs = self.specs.values().map(|spec| &**spec).chain(self.deployed_specs());
+        specs.flat_map(ServiceSpec::pushed_references).collect()
     }
 
     /// The names of the services that use a pushed image in any stored generation, by its reference.
