@@ -135,8 +135,9 @@ async fn resolve(app: &App, query: ImageQuery) -> Result<(ImageQuery, ResolvedIm
     let ImageQuery { image, stack, pushed_only, reuse_removed, constraints } = query.clone();
     let request =
         v1::ResolveImageRequest { image, stack, pushed_only, reuse_removed, constraints, remember: false };
-    let v1::ResolveImageResponse { reference, error, on_nodes, .. } = app.api.resolve_image(request).await?;
-    Ok((query, ResolvedImage { reference, error, on_nodes }))
+    let v1::ResolveImageResponse { reference, error, on_nodes, missing_on_nodes, .. } =
+        app.api.resolve_image(request).await?;
+    Ok((query, ResolvedImage { reference, error, on_nodes, missing_on_nodes }))
 }
 
 pub fn report(app: &App, notices: impl IntoIterator<Item = PinNotice>) {

@@ -12,7 +12,7 @@ use std::{
 
 use skein_common::{
     image::{is_pushed, with_tag},
-    service::Mount,
+    service::{Mount, PullPolicy},
 };
 use skein_compose::{
     ProjectPath, STACK_LABEL, Stack, StackService,
@@ -73,12 +73,21 @@ pub async fn images(
         let mut lookups = results.iter().filter(|(query, _)| query.image == written);
         lookups.find_map(|(_, lookup)| Some((Unresolved::of(image, lookup, &deployed)?, &lookup.error)))
     };
+    let always_pulled = Box::pin(local::always_pulled(app, stack, &deployed, resolve)).await?;
     let is_missing = |service: &StackService| {
         let image = &service.spec.container.image;
         !(is_pushed(image)
             || image.contains('@')
+            || always_pulled.contains(&service.spec.name)
             || matches!(unresolved(service), Some((Unresolved::Unavailable, _))))
     };
+    let cause = |service: &StackService| match build {
+        _ if !is_missing(service) => None,
+        BuildWhen::Never => unresolved(service).map(|(cause, _)| cause),
+        BuildWhen::Always | BuildWhen::Missing => Some(Unresolved::Buildable),
+    };
+    let existing = Box::pin(send_existing(app, stack, cause)).await?;
+    stack.pin_built(&existing);
     images::build(app, stack, |service| build != BuildWhen::Never && is_missing(service), false).await?;
     let mut handled: BTreeSet<_> = stack
         .services
@@ -87,13 +96,20 @@ pub async fn images(
         .filter_map(|one| pinned_name(&one.spec))
         .map(with_tag)
         .collect();
-    let (mut pushed, mut errors) = (BTreeMap::new(), stack.unbuilt_services());
+    let (mut pushed, mut errors, mut checked) = (BTreeMap::new(), stack.unbuilt_services(), BTreeSet::new());
     for service in stack.services.iter().filter(|service| service.build.is_none()) {
         let image = &service.spec.container.image;
         let name = with_tag(pinned_name(&service.spec).unwrap_or(image));
         let (cause, error) = match unresolved(service) {
             _ if handled.contains(&name) => continue,
             Some((cause, error)) => (cause, error.as_str()),
+            None if !checked.insert(format!(
+                "{image} {:?} {:?}",
+                service.spec.container.pull, service.spec.placement.constraints
+            )) =>
+            {
+                continue;
+            }
             None => match Box::pin(local::never_pulled(app, &service.spec, known)).await? {
                 Some(cause) => (cause, ""),
                 None => continue,
@@ -120,6 +136,28 @@ pub async fn images(
     notices.retain(|notice| !is_sent(&notice.service));
     images::report(app, notices);
     Ok(())
+}
+
+/// As in Docker Compose, a named image is not built if the local Docker has it. Returns the references by name.
+async fn send_existing(
+    app: &App,
+    stack: &Stack,
+    cause: impl Fn(&StackService) -> Option<Unresolved>,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let mut sent = BTreeMap::new();
+    for service in &stack.services {
+        let name = with_tag(&service.spec.container.image);
+        if service.build.as_ref().is_some_and(|build| !build.is_unnamed)
+            && service.spec.container.pull != PullPolicy::Always
+            && !sent.contains_key(&name)
+            && let Some(cause) = cause(service)
+            && let Some(reference) = Box::pin(local::offer(app, &service.spec, &name, cause)).await?
+        {
+            app.terminal.note(&format!("using the local {name}; to build it again, add --build"));
+            sent.insert(name, reference);
+        }
+    }
+    Ok(sent)
 }
 
 /// Sends the files and directories that services mount. The cluster asks only for the parts that it lacks.

@@ -90,7 +90,7 @@ async fn run(app: &App, stack: &Stack, jobs: &[BuildJob<'_>]) -> Result<Vec<Stri
         let BuildJob { image, build, platform, services, .. } = &jobs[position];
         let label = (!is_alone(position)).then(|| stack.services[services[0]].key.as_str());
         app.terminal.note(&format!("building {image} for {platform}"));
-        docker::build(app, image, build, platform, &stack.secrets, label).await?;
+        docker::build(app, image, build, platform, &stack.build_secrets, label).await?;
         let _turn = push_turn.lock().await;
         let reference = Box::pin(push::push_if_changed(app, &stack.name, image)).await?;
         Ok::<_, Failure>((position, reference))

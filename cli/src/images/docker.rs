@@ -2,15 +2,13 @@
 
 use std::{
     collections::BTreeSet,
-    ffi::OsStr,
     fs::File,
     io::{self, Seek as _, Write as _},
-    os::unix::ffi::OsStrExt as _,
     process::Stdio,
 };
 
 use skein_common::image::with_tag;
-use skein_compose::{ImageBuild, StackFile};
+use skein_compose::{BuildSecret, BuildSecrets, ImageBuild};
 use skein_images::{ImageProvenance, SavedImage};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, BufReader},
@@ -59,7 +57,7 @@ pub(super) async fn build(
     image: &str,
     build: &ImageBuild,
     platform: &str,
-    secrets: &[StackFile],
+    secrets: &BuildSecrets,
     label: Option<&str>,
 ) -> Result<(), Failure> {
     let built = async {
@@ -85,11 +83,17 @@ pub(super) async fn build(
             command.arg("--file=-").stdin(file);
         }
         for (number, (id, name)) in build.secrets.iter().enumerate() {
-            let secret = secrets.iter().find(|secret| secret.path.strip_prefix("secrets.") == Some(name));
-            let undefined = || io::Error::other(format!("define secrets.{name} with file or environment"));
-            let variable = format!("BUILD_SECRET_{number}");
-            command.arg(format!("--secret=id={id},env={variable}"));
-            command.env(variable, OsStr::from_bytes(&secret.ok_or_else(undefined)?.spec.content));
+            let undefined =
+                || io::Error::other(format!("secrets.{name} needs a file, or a variable that is set"));
+            let source = match secrets.sources.get(name).ok_or_else(undefined)? {
+                // Docker parses the option as CSV.
+                BuildSecret::File(path) => format!("\"src={}\"", path.to_string_lossy().replace('"', "\"\"")),
+                BuildSecret::Value(value) => {
+                    command.env(format!("BUILD_SECRET_{number}"), value);
+                    format!("env=BUILD_SECRET_{number}")
+                }
+            };
+            command.arg(format!("--secret=id={id},{source}"));
         }
         run(command.args(["--", &build.context]), &app.terminal, label.unwrap_or_default()).await
     };
@@ -102,6 +106,27 @@ pub async fn inspect(image: &str) -> Option<ImageProvenance> {
     command.args(["image", "inspect", "--", image]).kill_on_drop(true);
     let output = command.output().await.ok().filter(|output| output.status.success())?;
     serde_json::from_slice::<Vec<ImageProvenance>>(&output.stdout).ok()?.pop()
+}
+
+/// The IDs of the images of those containers that the local Docker has.
+pub(super) async fn images_of(containers: &[String]) -> Vec<String> {
+    let mut command = Command::new("docker");
+    command.args(["container", "inspect", "--format={{.Image}}", "--"]).args(containers);
+    // The command fails if a container is on another machine, but still prints the others.
+    let printed = command.kill_on_drop(true).output().await.map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&printed).split_whitespace().map(str::to_owned).collect()
+}
+
+/// Removes a name from the local Docker, if it has it.
+///
+/// # Errors
+/// When Docker refuses, for example because a container uses the image.
+pub async fn remove(app: &App, image: &str) -> io::Result<()> {
+    if inspect(image).await.is_none() {
+        return Ok(());
+    }
+    let mut command = Command::new("docker");
+    run(command.args(["image", "rm", "--", image]).stdout(Stdio::null()), &app.terminal, "").await
 }
 
 /// Creates an unnamed file, which disappears however this process exits.

@@ -1,15 +1,22 @@
-//! Sends an image of the local Docker that a project names without building it.
+//! Sends an image of the local Docker that a project names, instead of building or pulling it.
 //!
 //! Invariant: a pushed image hides the registry's until the next pull, so this pushes only on evidence that no registry
 //! provides the image, and only for a platform that the service can run on.
 
+use std::collections::BTreeSet;
+
+use prost_types::Timestamp;
 use skein_common::{
     cause::EngineCause,
     image::{is_pushed, with_tag},
     service::{PullPolicy, ServiceSpec},
 };
-use skein_compose::stack::image_pins::{DeployedSpecs, ResolvedImage};
+use skein_compose::{
+    Stack,
+    stack::image_pins::{DeployedSpecs, ResolveWhen, ResolvedImage},
+};
 use skein_output::{
+    instance::is_wanted,
     service::{is_run, state},
     text::printable,
 };
@@ -31,8 +38,10 @@ pub enum Unresolved {
     LookupFailed,
     /// The stack runs a digest of this repository, whose registry now fails or denies access, as after a token expires.
     Unavailable,
-    /// `pull_policy: never` rules out the registry, and a node lacks the image.
+    /// `pull_policy: never` rules out the registry, and a node lacks the image or runs an earlier build.
     NeverPulled,
+    /// The image would otherwise be built from the current files, which may be of another version.
+    Buildable,
 }
 
 fn repository(image: &str) -> String {
@@ -62,7 +71,7 @@ impl Unresolved {
     /// `is_published` tells whether the local image came from the registry, if Docker knows.
     fn allows_push(self, name: &str, is_published: Option<bool>) -> bool {
         match self {
-            Self::Pushed | Self::NotInRegistry | Self::NeverPulled => true,
+            Self::Pushed | Self::NotInRegistry | Self::NeverPulled | Self::Buildable => true,
             Self::OnNode => is_published == Some(false),
             // Users cannot publish a name without a namespace, so their own build of it exists nowhere else. This keeps
             // a cluster without internet access working.
@@ -82,40 +91,97 @@ pub async fn never_pulled(
     known: &[Service],
 ) -> Result<Option<Unresolved>, Failure> {
     let image = &service.container.image;
-    if service.container.pull != PullPolicy::Never
-        || image.contains('@')
-        || has_run(app, image, known).await?
-        || docker::inspect(&with_tag(image)).await.is_none()
-    {
+    if service.container.pull != PullPolicy::Never || image.contains('@') {
         return Ok(None);
     }
-    let constraints = service.placement.constraints.iter().map(ToString::to_string).collect();
-    let request = ResolveImageRequest {
-        image: image.clone(),
-        stack: service.stack().to_owned(),
-        constraints,
-        ..Default::default()
-    };
-    Ok(lack_on_nodes(&app.api.resolve_image(request).await?))
+    let Some(local) = docker::inspect(&with_tag(image)).await else { return Ok(None) };
+    let (has_run, containers) = current_use(app, image, known).await?;
+    if !has_run {
+        return Ok(lack_on_nodes(&look_up(app, service).await?));
+    }
+    // If this computer is the node, its containers show whether the name has moved.
+    let running = if containers.is_empty() { Vec::new() } else { docker::images_of(&containers).await };
+    let has_moved = local.id.is_some_and(|id| running.iter().any(|other| *other != id));
+    Ok(has_moved.then_some(Unresolved::NeverPulled))
 }
 
-/// Whether a service works with its node's image of this name, from which the local one may differ.
-async fn has_run(app: &App, image: &str, known: &[Service]) -> Result<bool, Failure> {
+async fn look_up(app: &App, service: &ServiceSpec) -> Result<ResolveImageResponse, Failure> {
+    let request = ResolveImageRequest {
+        image: service.container.image.clone(),
+        stack: service.stack().to_owned(),
+        constraints: service.placement.constraints.iter().map(ToString::to_string).collect(),
+        ..Default::default()
+    };
+    app.api.resolve_image(request).await
+}
+
+/// The names of the services that are not built although they are not pinned: they have `pull_policy: always`, and
+/// their image comes from a registry.
+///
+/// # Errors
+/// When no master responds.
+pub async fn always_pulled(
+    app: &App,
+    stack: &Stack,
+    deployed: &DeployedSpecs,
+    resolve: ResolveWhen,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut names = BTreeSet::new();
+    for service in
+        stack.services.iter().filter(|one| one.build.as_ref().is_some_and(|build| !build.is_unnamed))
+    {
+        let (spec, image) = (&service.spec, &service.spec.container.image);
+        if spec.container.pull != PullPolicy::Always || is_pushed(image) || image.contains('@') {
+            continue;
+        }
+        let lookup = if resolve == ResolveWhen::Never {
+            ResolveImageResponse::default()
+        } else {
+            look_up(app, spec).await?
+        };
+        if comes_from_registry(
+            &lookup,
+            deployed.get(&spec.name).is_some_and(|old| old.container.image == *image),
+        ) {
+            names.insert(spec.name.clone());
+        }
+    }
+    Ok(names)
+}
+
+/// A service that already runs the registry's tag keeps it during an outage.
+fn comes_from_registry(lookup: &ResolveImageResponse, runs_tag: bool) -> bool {
+    lookup.reference.contains('@') || (runs_tag && lookup.reference.is_empty())
+}
+
+/// Whether Docker's times for an image all precede a push. Unknown times do not.
+fn predates(times: &[&str], pushed_at: Option<Timestamp>) -> bool {
+    let latest =
+        times.iter().filter_map(|time| time.parse::<Timestamp>().ok()).map(|time| time.seconds).max();
+    latest.zip(pushed_at).is_some_and(|(latest, pushed)| latest < pushed.seconds)
+}
+
+/// Whether a service works with its node's image of this name, from which the local one may differ, and the IDs
+/// of the current containers.
+async fn current_use(app: &App, image: &str, known: &[Service]) -> Result<(bool, Vec<String>), Failure> {
     let uses_image = |one: &&Service| spec_of(one).is_some_and(|spec| spec.container.image == image);
     let had_container = |one: &Instance| {
         one.image == image && one.observed.as_ref().is_some_and(|observed| !observed.container_id.is_empty())
     };
+    let (mut has_run, mut containers) = (false, Vec::new());
     for service in known.iter().filter(uses_image).filter(|one| !is_run(one)) {
-        let works = match state(service) {
+        let mut instances = app.api.instances(&service.id, "").await?;
+        instances.retain(had_container);
+        has_run |= match state(service) {
             RunState::Failing => false,
             RunState::Ready | RunState::Completed | RunState::Scheduled => true,
-            _ => app.api.instances(&service.id, "").await?.iter().any(had_container),
+            _ => !instances.is_empty(),
         };
-        if works {
-            return Ok(true);
-        }
+        containers.extend(
+            instances.into_iter().filter(is_wanted).filter_map(|one| Some(one.observed?.container_id)),
+        );
     }
-    Ok(false)
+    Ok((has_run, containers))
 }
 
 fn lack_on_nodes(lookup: &ResolveImageResponse) -> Option<Unresolved> {
@@ -154,15 +220,19 @@ pub async fn offer(
     }
     let mut platforms = platform::of_eligible(&app.api.nodes().await?, &service.placement.constraints);
     // In a cluster with several platforms, the service's data may be on a node of the current one.
-    if let Some(current) =
-        push::current(app, stack, name).await.filter(|one| platforms.contains(&one.platform))
-    {
-        platforms = [current.platform].into();
+    let current = push::current(app, stack, name).await;
+    if let Some(current) = current.as_ref().filter(|one| platforms.contains(&one.platform)) {
+        platforms = [current.platform.clone()].into();
     }
+    let newer = current.filter(|one| !one.nodes.is_empty() && predates(&local.times(), one.pushed_at));
     // Only the export shows which variants the containerd image store has.
     let saved = docker::open(app, name, Some(local), &platforms).await?;
     if !platforms.contains(&saved.manifest.platform) {
         decline(&format!("the nodes of {} do not run {}", service.name, saved.manifest.platform));
+        return Ok(None);
+    }
+    if newer.is_some_and(|one| one.id != saved.manifest.config.digest.to_string()) {
+        decline("another one was pushed to the cluster after it was built");
         return Ok(None);
     }
     Ok(Some(push::push_saved(app, stack, name, saved).await?.reference))
@@ -227,6 +297,32 @@ mod tests {
             let is_sent = Unresolved::of(image, &lookup, &DeployedSpecs::new())
                 .is_some_and(|cause| cause.allows_push(image, local));
             assert_eq!(is_sent, expected, "{image}, {error}, {local:?}");
+        }
+    }
+
+    #[test]
+    fn a_local_image_is_outdated_unless_it_was_built_or_tagged_after_the_push() {
+        let (before, after) = ("2026-01-31T13:00:00.5+02:00", "2026-01-31T11:30:00-01:00");
+        for (times, expected) in [
+            (&[before, "0001-01-01T00:00:00Z"][..], true),
+            (&[before, after], false),
+            (&[after], false),
+            (&[], false),
+        ] {
+            assert_eq!(predates(times, "2026-01-31T12:00:00Z".parse().ok()), expected, "{times:?}");
+        }
+    }
+
+    #[test]
+    fn an_image_that_is_always_pulled_is_built_only_if_no_registry_provides_it() {
+        for (reference, runs_tag, expected) in [
+            ("app:1@sha256:0", false, true),
+            ("", true, true),
+            ("", false, false),
+            ("skein.internal/shop/app:0", true, false),
+        ] {
+            let lookup = ResolveImageResponse { reference: reference.into(), ..Default::default() };
+            assert_eq!(comes_from_registry(&lookup, runs_tag), expected, "{reference}");
         }
     }
 }

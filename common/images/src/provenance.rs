@@ -13,6 +13,9 @@ pub struct ImageProvenance {
     /// Reported by the containerd image store since API 1.53.
     identity: Option<Identity>,
     graph_driver: Option<serde_json::Value>,
+    /// A list of images has a number here.
+    created: Option<serde_json::Value>,
+    metadata: Option<serde_json::Value>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -32,6 +35,13 @@ impl ImageProvenance {
     /// Docker's data directory, if it uses the classic image store. An image's files are in `overlay2/ID/diff`.
     pub(crate) fn engine_directory(&self) -> Option<&Path> {
         Path::new(self.graph_driver.as_ref()?.pointer("/Data/UpperDir")?.as_str()?).ancestors().nth(3)
+    }
+
+    /// When the image was built, and when it was last tagged on this computer, in the format of RFC 3339.
+    #[must_use]
+    pub fn times(&self) -> Vec<&str> {
+        let tagged = self.metadata.as_ref().and_then(|metadata| metadata.get("LastTagTime"));
+        self.created.iter().chain(tagged).filter_map(serde_json::Value::as_str).collect()
     }
 
     /// Whether the image was pulled from or pushed to the repository of this `NAME:TAG`; `None` = unknown.

@@ -25,6 +25,7 @@ pub use input::{ComposeInput, ComposeSource};
 pub use names::service_name;
 pub use pool::{DEFAULT_HOLD, pools};
 pub use service::build::ImageBuild;
+pub use service::build_secrets::{BuildSecret, BuildSecrets};
 pub use service::configs_and_secrets::StackFile;
 pub use service::extension::autoscale::policy;
 pub use service::stack_service::{StackDependency, StackService, StartCondition};

@@ -3,6 +3,7 @@
 //! Invariant: if no error was reported, the returned spec passes [`ServiceSpec::violations`].
 
 pub(crate) mod build;
+pub(crate) mod build_secrets;
 mod command_line;
 pub(crate) mod configs_and_secrets;
 mod container_options;

@@ -32,6 +32,7 @@ use crate::{
     document::{local_files, profiles},
     input::variable_values::VariableResolver,
     service::{
+        build_secrets::BuildSecrets,
         configs_and_secrets::{ConfigsAndSecrets, StackFile},
         depends_on, environment, networks,
         stack_service::StackService,
@@ -52,6 +53,7 @@ pub struct Stack {
     pub configs: Vec<StackFile>,
     /// Secrets that the stack defines, ordered by name.
     pub secrets: Vec<StackFile>,
+    pub build_secrets: BuildSecrets,
     /// The names in the file of the services whose profiles are not active.
     pub inactive: BTreeSet<String>,
     /// The names in the cluster of the external configs and secrets.
@@ -186,7 +188,8 @@ fn read_into(
     let files = file_context(input, variables);
     let volumes =
         section.get("volumes").map(|field| volumes::declared(&field, &name, report)).unwrap_or_default();
-    let configs = ConfigsAndSecrets::read(&section, &name, &files, report);
+    let build_secrets = BuildSecrets::read(&document, inactive, &files);
+    let configs = ConfigsAndSecrets::read(&section, &build_secrets.exclusive, &name, &files, report);
     let networks =
         section.get("networks").map(|field| networks::declared(&field, &name, report)).unwrap_or_default();
     let Some(services) = section.get("services") else {
@@ -234,6 +237,7 @@ fn read_into(
             .collect(),
         configs,
         secrets,
+        build_secrets,
         external,
         paths,
         volumes: volumes::node_names(&volumes, false),

@@ -57,6 +57,33 @@ async fn independent_images_are_built_concurrently() -> Result<()> {
     cluster.stop().await
 }
 
+/// Has one old image under every name, and cannot build.
+const DOCKER_WITH_IMAGE: &str = r#"#!/bin/sh
+case "$1" in
+image) echo '[{"Id": "sha256:1", "Created": "2001-01-01T00:00:00Z"}]' ;;
+save) tar -c manifest.json config ;;
+*) exit 1 ;;
+esac
+"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_local_image_is_not_built_again_and_does_not_replace_a_later_push() -> Result<()> {
+    let (cluster, directory) = (InProcessCluster::start(1, 1).await?, tempfile::tempdir()?);
+    let write = |name: &str, content: &str| fs::write(directory.path().join(name), content);
+    write("docker", DOCKER_WITH_IMAGE)?;
+    fs::set_permissions(directory.path().join("docker"), fs::Permissions::from_mode(0o755))?;
+    write("manifest.json", r#"[{"Config": "config", "Layers": []}]"#)?;
+    for (author, build, expected) in
+        [("ann", "build: .", "using the local app:1"), ("bob", "", "not sending the local app:1")]
+    {
+        write("config", &format!(r#"{{"os": "linux", "architecture": "amd64", "author": "{author}"}}"#))?;
+        write("compose.yaml", &format!("services: {{ web: {{ image: 'app:1', {build} }} }}"))?;
+        let output = compose(&cluster, directory.path(), "create").await?;
+        ensure!(output.contains(expected), "{output}");
+    }
+    cluster.stop().await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cached_files_are_sent_to_a_cluster_that_lacks_them() -> Result<()> {
     let (directory, created) = (tempfile::tempdir()?, Instant::now());

@@ -205,8 +205,10 @@ async fn preview_images(
     resolve: ResolveWhen,
 ) -> Result<(), Failure> {
     images::report(app, images::pin(app, stack, known, resolve).await?.0);
+    let deployed = images::deployed_specs(known);
+    let always_pulled = Box::pin(images::local::always_pulled(app, stack, &deployed, resolve)).await?;
     let is_due = |one: &StackService| {
-        let is_missing = pinned_name(&one.spec).is_none();
+        let is_missing = pinned_name(&one.spec).is_none() && !always_pulled.contains(&one.spec.name);
         let is_forced = one.build.as_ref().is_some_and(|build| build.on_every_deployment);
         build == BuildWhen::Always || (build == BuildWhen::Missing && (is_missing || is_forced))
     };

@@ -8,7 +8,7 @@ mod selection;
 
 use std::time::Duration;
 
-use skein_common::service::RestartCondition;
+use skein_common::{image::with_tag, service::RestartCondition};
 use skein_compose::{Stack, StackService};
 use skein_output::service::name;
 use skein_proto::{
@@ -29,7 +29,7 @@ use crate::{
     app::App,
     command::stack,
     failure::Failure,
-    images::spec_of,
+    images::{docker, spec_of},
     progress::{self, WaitArgs, WaitGoal},
     stop_timeout::StopTimeout,
     transfer,
@@ -173,6 +173,7 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         timeout: args.timeout.duration().map(duration_to_wire),
         ..Default::default()
     };
+    let mut built = Vec::new();
     if args.volumes || args.rmi.is_some() {
         let stack = project.read(app, &args.names, false)?;
         let loses_image = |service: &&StackService| match args.rmi {
@@ -181,6 +182,9 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         };
         request.images =
             stack.services.iter().filter(loses_image).map(|one| one.spec.container.image.clone()).collect();
+        let named =
+            stack.services.iter().filter(|one| one.build.as_ref().is_some_and(|build| !build.is_unnamed));
+        built.extend(named.filter(loses_image).map(|one| with_tag(&one.spec.container.image)));
         let active: Vec<_> = stack.services.iter().map(|one| &one.spec).collect();
         let inactive = services
             .iter()
@@ -194,7 +198,14 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
             }
         }
     }
-    stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await
+    stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await?;
+    // The next `up` would send these instead of building them.
+    for image in built {
+        if let Err(error) = docker::remove(app, &image).await {
+            app.terminal.print_stderr(&format!("warning: cannot remove the local {image}: {error}"));
+        }
+    }
+    Ok(())
 }
 
 pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failure> {

@@ -60,7 +60,8 @@ fn request(service: &StackService) -> Option<ResolveImageRequest> {
 /// `None` = the service does not follow a tag with `pull_policy: always`, or each of its scheduled runs does.
 fn request_for_followed_tag(StackService { spec, build, .. }: &StackService) -> Option<ResolveImageRequest> {
     let image = &spec.container.image;
-    let follows = spec.container.pull == PullPolicy::Always && build.is_none() && spec.schedule.is_none();
+    let is_named = build.as_ref().is_none_or(|build| !build.is_unnamed);
+    let follows = spec.container.pull == PullPolicy::Always && is_named && spec.schedule.is_none();
     (follows && !image.contains('@') && !is_pushed(image)).then(|| ResolveImageRequest {
         image: image.clone(),
         stack: spec.stack().to_owned(),
@@ -150,6 +151,9 @@ pub async fn pull_over_pushed(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let mut requests = without_registry(stack, builds);
+    let buildable = stack.services.iter().filter(|one| !builds && one.build.is_some());
+    let followed = buildable.filter_map(request_for_followed_tag);
+    requests.extend(followed.map(|one| ResolveImageRequest { pushed_only: true, ..one }));
     let current = resolve(app, requests.clone()).await?;
     requests
         .retain(|one| current.iter().any(|(image, now)| *image == one.image && is_pushed(&now.reference)));

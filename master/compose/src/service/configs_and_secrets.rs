@@ -7,7 +7,7 @@
 //!
 //! See `apply/deployment/files.rs` in `master/state` for how configs and secrets are created and removed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     config::{ConfigMount, ConfigSpec, MAX_NAME, SECRETS},
@@ -95,15 +95,16 @@ impl ConfigOrSecret {
 }
 
 impl ConfigsAndSecrets {
-    /// Reads both sections of the file.
+    /// Reads both sections of the file, except for the secrets in `skipped`.
     pub fn read(
         top: &Section<'_>,
+        skipped: &BTreeSet<String>,
         stack: &str,
         files: &FileContext<'_>,
         report: &mut DiagnosticReport,
     ) -> Self {
         let mut read = |kind, key| match top.get(key) {
-            Some(field) => declared(kind, &field, stack, files, report),
+            Some(field) => declared(kind, &field, skipped, stack, files, report),
             None => BTreeMap::new(),
         };
         Self {
@@ -153,6 +154,7 @@ impl ConfigsAndSecrets {
 fn declared(
     kind: ConfigOrSecret,
     field: &Field<'_>,
+    skipped: &BTreeSet<String>,
     stack: &str,
     files: &FileContext<'_>,
     report: &mut DiagnosticReport,
@@ -160,6 +162,9 @@ fn declared(
     let Some(section) = field.free_section(report) else { return BTreeMap::new() };
     let mut found = BTreeMap::new();
     for (key, field) in section.all().filter(|(key, _)| !key.starts_with("x-")) {
+        if kind == ConfigOrSecret::Secret && skipped.contains(key) {
+            continue;
+        }
         // The error of this object was already reported. It still counts as declared, to avoid a second error where it
         // is mounted.
         let declared = declaration(kind, key, &field, stack, files, report);

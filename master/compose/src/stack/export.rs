@@ -22,6 +22,9 @@ impl Stack {
         let Some(top) = document.as_object_mut() else { return String::new() };
         top.retain(|key, _| !key.starts_with("x-"));
         top.insert("name".to_owned(), json!(self.name));
+        if let Some(secrets) = top.get_mut("secrets").and_then(Json::as_object_mut) {
+            secrets.retain(|key, _| !self.build_secrets.exclusive.contains(key));
+        }
         for (path, name) in &self.defined {
             let declared = path.split_once('.').and_then(|(kind, key)| top.get_mut(kind)?.get_mut(key));
             if let Some(declared) = declared.and_then(Json::as_object_mut) {

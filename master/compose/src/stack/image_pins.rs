@@ -41,6 +41,7 @@ pub struct ResolvedImage {
     pub reference: String,
     pub error: String,
     pub on_nodes: bool,
+    pub missing_on_nodes: bool,
 }
 
 /// What the user should know about a service's image.
@@ -91,9 +92,10 @@ pub fn apply(
     deployed: Option<&ServiceSpec>,
     result: &ResolvedImage,
 ) -> Option<PinNotice> {
-    let ResolvedImage { reference, error, on_nodes } = result;
+    let ResolvedImage { reference, error, on_nodes, missing_on_nodes } = result;
     let (image, current) = (spec.container.image.clone(), current_pin(spec, deployed));
     let is_local = *on_nodes && error.is_empty();
+    let is_mixed = is_local && *missing_on_nodes && reference.is_empty();
     if !reference.is_empty() {
         pin(spec, reference);
     } else if let Some(current) = current.filter(|_| !is_local) {
@@ -107,10 +109,15 @@ pub fn apply(
         let effect =
             if current.is_some() { "the service keeps its image" } else { "each node pulls the tag" };
         format!("cannot resolve {image} to a digest, so {effect}: {error}")
+    } else if is_mixed {
+        format!(
+            "only some nodes have their own {image}, so replicas may run different versions: remove it there \
+             with docker image rm, or send it to all with skein image push"
+        )
     } else {
         return None;
     };
-    Some(PinNotice { service: spec.name.clone(), message, is_warning: !error.is_empty() })
+    Some(PinNotice { service: spec.name.clone(), message, is_warning: is_mixed || !error.is_empty() })
 }
 
 /// Whether the service wants whatever the tag means on the node, or at the time of each run.

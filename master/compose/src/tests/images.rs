@@ -3,7 +3,10 @@
 use skein_common::service::{ContainerSpec, PullPolicy, ServiceSpec};
 
 use super::{lines, stack, web};
-use crate::stack::image_pins::{ResolveWhen, ResolvedImage, apply, pin, pinned_name, query};
+use crate::{
+    BuildSecret,
+    stack::image_pins::{ResolveWhen, ResolvedImage, apply, pin, pinned_name, query},
+};
 
 #[test]
 fn a_build_section_becomes_docker_options() {
@@ -26,6 +29,25 @@ fn a_build_section_becomes_docker_options() {
         ]
     );
     assert_eq!(build.secrets, [("rc".to_owned(), "npm".to_owned())]);
+}
+
+#[test]
+fn a_secret_that_only_builds_use_is_neither_read_nor_deployed() {
+    let read = stack(
+        "services: { web: { build: { secrets: [absent, unset, token, both] }, secrets: [both] } }\n\
+         secrets: { absent: { file: absent }, unset: { environment: UNSET }, token: { environment: TAG }, \
+         both: { file: db_password.txt } }",
+    );
+    assert_eq!(Vec::from_iter(read.secrets.iter().map(|secret| secret.path.as_str())), ["secrets.both"]);
+    assert_eq!(
+        Vec::from_iter(read.build_secrets.sources.values().cloned()),
+        [
+            BuildSecret::File("/srv/shop/absent".into()),
+            BuildSecret::File("/srv/shop/db_password.txt".into()),
+            BuildSecret::Value("1.27".to_owned())
+        ]
+    );
+    assert!(stack(&read.export()).secrets.is_empty());
 }
 
 #[test]
@@ -52,6 +74,15 @@ fn one_build_yields_one_image_for_all_that_name_it() {
 
 fn spec(image: &str, pull: PullPolicy) -> ServiceSpec {
     ServiceSpec::new("web", ContainerSpec { pull, ..ContainerSpec::new(image) })
+}
+
+#[test]
+fn a_local_image_that_only_some_nodes_have_is_reported() {
+    for missing_on_nodes in [false, true] {
+        let result = ResolvedImage { on_nodes: true, missing_on_nodes, ..ResolvedImage::default() };
+        let notice = apply(&mut spec("web:1", PullPolicy::ByTag), None, &result);
+        assert_eq!(notice.is_some_and(|notice| notice.is_warning), missing_on_nodes);
+    }
 }
 
 #[test]

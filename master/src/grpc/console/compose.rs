@@ -140,13 +140,13 @@ async fn resolve(api: &Api, query: ImageQuery) -> Result<(ImageQuery, ResolvedIm
     let ImageQuery { image, stack, pushed_only, reuse_removed, constraints } = query.clone();
     let request =
         v1::ResolveImageRequest { image, stack, pushed_only, reuse_removed, constraints, remember: false };
-    let v1::ResolveImageResponse { reference, error, on_nodes, .. } =
+    let v1::ResolveImageResponse { reference, error, on_nodes, missing_on_nodes, .. } =
         match api.resolve_image(Request::new(request)).await {
             // The leader has not been upgraded yet.
             Err(status) if status.code() == Code::Unimplemented => v1::ResolveImageResponse::default(),
             response => response?.into_inner(),
         };
-    Ok((query, ResolvedImage { reference, error, on_nodes }))
+    Ok((query, ResolvedImage { reference, error, on_nodes, missing_on_nodes }))
 }
 
 pub(super) fn prepare(stack: &Stack, state: &ClusterState) -> Result<ReadComposeResponse, Vec<Diagnostic>> {

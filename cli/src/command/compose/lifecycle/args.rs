@@ -85,7 +85,7 @@ pub struct DownArgs {
     /// Also delete the named volumes that only the active services use
     #[arg(long, short, conflicts_with = "names")]
     pub volumes: bool,
-    /// Also remove images from the cluster, so that the next up builds or resolves them again
+    /// Also remove images from the cluster, and named builds from the local Docker, so that the next up builds or resolves them again
     #[arg(long, value_name = "WHICH")]
     pub rmi: Option<RemovedImages>,
     /// Include the services that are not in the files
