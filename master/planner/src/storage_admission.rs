@@ -269,7 +269,7 @@ impl<'a> StorageAdmission<'a> {
             empty_paths::empty_elsewhere(self.after, one, survey, &admitted.adopted)
         }));
         let (taken_over, others): (Vec<_>, Vec<_>) =
-            self.open_uses().into_iter().partition(|one| first_use::may_be_taken_over(one, survey));
+            self.open_uses().into_iter().partition(|one| first_use::may_be_taken_over(self, one, survey));
         admitted.warnings.extend(findings(&taken_over, |one| first_use::unused_copy(self, one, survey)));
         // Other stacks follow Swarm, where each node has its own volume of a name, so a warning must do.
         let (changes, doubts) = admitted.warnings.split_at(changed);
@@ -281,7 +281,7 @@ impl<'a> StorageAdmission<'a> {
         if !(problems.is_empty() || self.intent.accepts_change) {
             return Err(unconfirmed(&problems.join(";\n")));
         }
-        // A rejection would block a host path that all nodes have, or an unrelated project.
+        // A rejection would block a host path that all nodes have, an old leftover, or an unrelated project.
         admitted.warnings.extend(findings(&others, |one| first_use::unused_copy(self, one, survey)));
         admitted.warnings.extend(findings(&all, |one| other_names::renamed_project(self, one, survey)));
         if let Some(((node, _), one)) = survey.iter().find(|(_, reports)| reports.is_empty()).zip(all.first())

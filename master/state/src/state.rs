@@ -148,6 +148,8 @@ pub struct ClusterState {
     pub(crate) retained_owners: OwnerTable,
     /// All masters support it.
     pub(crate) level: FeatureLevel,
+    /// When an upgrade reached [`FeatureLevel::FIFTH`]; `None` = the cluster was formed at that level, or is below it.
+    pub(crate) guarded_since: Option<Revision>,
     pub(crate) index: StateIndexes,
 }
 

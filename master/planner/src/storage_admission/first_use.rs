@@ -137,11 +137,17 @@ fn other_holder<'a>(
     })
 }
 
-/// Whether another copy of open storage suggests a takeover. Many host paths have files on every node.
-pub(super) fn may_be_taken_over(one: &StorageUse<'_>, survey: &StorageSurvey) -> bool {
+/// Whether another copy of open storage suggests a takeover. Many host paths have files on every node, and version
+/// 0.4 has deployed next to leftover volumes.
+pub(super) fn may_be_taken_over(
+    admission: StorageAdmission<'_>,
+    one: &StorageUse<'_>,
+    survey: &StorageSurvey,
+) -> bool {
+    let may_be_trial = one.mount.kind == MountKind::Volume && !admission.after.predates_guards(one.service);
     let mut reports = survey.values().filter_map(|all| all.get(&one.source));
     one.service.spec.exclusive_mounts().any(|mount| mount == one.mount)
-        && (one.mount.kind == MountKind::Volume || reports.any(|report| !report.foreign_writers.is_empty()))
+        && (may_be_trial || reports.any(|report| !report.foreign_writers.is_empty()))
 }
 
 /// Like [`unknown_copy`], for a replica that is running.

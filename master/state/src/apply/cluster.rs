@@ -58,6 +58,7 @@ pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> A
             super::node_data::record_existing(step);
         }
         if step.state.guards_data() && !guarded_data {
+            step.state.guarded_since = Some(step.state.revision);
             step.state.release_orphaned_volumes();
             super::deployment::files::mark_deployed_configs(step.state);
             super::completions::record_all(step);

@@ -27,6 +27,12 @@ impl ClusterState {
         self.level >= FeatureLevel::FIFTH
     }
 
+    /// Whether the service was created before the cluster began to guard data.
+    #[must_use]
+    pub fn predates_guards(&self, service: &Service) -> bool {
+        self.guarded_since.is_some_and(|since| service.created_revision < since)
+    }
+
     /// The volumes that the leader should delete.
     #[must_use]
     pub fn expired_volumes(&self, now: Timestamp) -> Vec<(NodeId, String)> {

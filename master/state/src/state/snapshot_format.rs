@@ -46,6 +46,8 @@ pub(super) struct Stored {
     time_gap: Option<super::time_reset::TimeGap>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reset_from: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    guarded_since: Option<Revision>,
     services: Vec<Arc<Service>>,
     /// Includes specs that instances still run and their service no longer stores.
     specs: Vec<StoredSpec>,
@@ -134,6 +136,7 @@ impl From<ClusterState> for Stored {
             time: state.time,
             time_gap: state.time_gap,
             reset_from: state.reset_from,
+            guarded_since: state.guarded_since,
             services: state.services.values().cloned().collect(),
             specs: specs.collect(),
             nodes: state.nodes.values().cloned().collect(),
@@ -182,6 +185,7 @@ impl From<Stored> for ClusterState {
             time: stored.time,
             time_gap: stored.time_gap,
             reset_from: stored.reset_from,
+            guarded_since: stored.guarded_since,
             last_event: stored.last_event,
             settings: stored.settings,
             alerts: stored.alerts,

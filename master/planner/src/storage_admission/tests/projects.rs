@@ -75,6 +75,19 @@ fn a_running_service_is_not_redeployed_next_to_an_unknown_volume() {
 }
 
 #[test]
+fn a_leftover_volume_blocks_a_service_from_before_the_upgrade_only_if_it_has_a_writer() {
+    let mut site = SurveyedCluster::with_data(&[("n1", "rows"), ("n2", "rows")]);
+    site.cluster = cluster_at(FeatureLevel::FOURTH);
+    site.runs_on(on("n2", project("db", &["rows"])), "n2");
+    site.cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
+    site.disks.entry(("n1", "rows".to_owned())).or_default().foreign_writers.push("shop-db-1".to_owned());
+    site.rejects(project("db", &["rows"]), "n1 has other data under that name");
+    site.disks.values_mut().for_each(|report| report.foreign_writers.clear());
+    site.deploy(project("db", &["rows"])).unwrap();
+    assert!(site.warnings.contains("n1 has other data under that name"));
+}
+
+#[test]
 fn an_unknown_host_path_blocks_a_running_service_only_if_it_has_a_writer() {
     let mut site = SurveyedCluster::with_data(&[("n2", "/srv")]);
     site.runs_on(project("db", &["/srv"]), "n2");
