@@ -1,14 +1,15 @@
 //! Decides on which node a replica must run to be with its data.
 //!
 //! Invariant: a local volume binds a replica until the user releases it. A bind mount or an anonymous volume binds it
-//! only while the node is available, except that a project's only replica waits for a node that
-//! is down. Replicas with the same number share the volumes that their services have in common.
-//! In a Compose project, all replicas share them, as they do on one machine.
+//! only while the node is available, except that a project's only replica waits for a node that is down. Replicas with
+//! the same number share the volumes that their services have in common. In a Compose project, all replicas share them,
+//! as they do on one machine.
 //!
 //! See `node_data` in `master/state` for where data is.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     time::Duration,
 };
 
@@ -25,6 +26,8 @@ use skein_master_state::{
 };
 
 const FIRST: Slot = Slot::Number(1);
+/// Logs, caches and temporary files are not worth an outage.
+const DISPENSABLE_TREES: [&str; 4] = ["/tmp", "/var/cache", "/var/log", "/var/tmp"];
 /// Replicas that are stopped together report it within their grace period and this time.
 const STOP_REPORTED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -120,6 +123,7 @@ impl<'a> Replica<'a> {
         let is_current = |one: &DataRecord| {
             matches!(one.kind, DataKind::AnonymousVolume | DataKind::BindMount)
                 && (one.node, one.instance) == (node.id, latest.instance)
+                && !DISPENSABLE_TREES.iter().any(|tree| Path::new(&one.source).starts_with(tree))
         };
         node.liveness == Liveness::Down
             && (node.availability != Availability::Drained || node.is_drained_for_reboot())

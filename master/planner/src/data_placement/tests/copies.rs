@@ -246,6 +246,17 @@ fn a_rule_that_gives_replicas_separate_copies_is_reported() {
 }
 
 #[test]
+fn a_project_does_not_wait_indefinitely_for_its_logs() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let web = cluster.create(project("web", &["/var/log/nginx"]));
+    let node = node_of(&mut cluster, web).unwrap();
+    cluster.judge(node, Liveness::Down);
+    cluster.settle();
+    cluster.pass(Duration::from_mins(2));
+    assert!(node_of(&mut cluster, web).is_some_and(|other| other != node));
+}
+
+#[test]
 fn a_project_waits_for_its_only_copy_until_the_node_is_drained() {
     let delay = Some(Duration::from_mins(1));
     for (paths, failover_after) in [(&[][..], None), (&[], delay), (&["/srv"], None), (&["/srv"], delay)] {
