@@ -81,6 +81,14 @@ async fn a_local_image_is_not_built_again_and_does_not_replace_a_later_push() ->
         let output = compose(&cluster, directory.path(), "create").await?;
         ensure!(output.contains(expected), "{output}");
     }
+    // Only the stack's history refers to the image now.
+    write("compose.yaml", "services: { other: { image: 'b:1', pull_policy: never } }")?;
+    compose(&cluster, directory.path(), "create --remove-orphans").await?;
+    let master = cluster.api_address(0);
+    let removal =
+        process::run("skein", &["image", "rm", "app:1"], &[("SKEIN_MASTERS", &master)], directory.path())
+            .await?;
+    ensure!(String::from_utf8(removal.stderr)?.contains("can roll back to"));
     cluster.stop().await
 }
 

@@ -7,7 +7,7 @@ use skein_common::{
     image::{BlobDigest, ImageManifest},
 };
 use skein_master_state::{
-    CommandKind,
+    CommandKind, FeatureLevel,
     authorization::authorize,
     images::{ImageSpec, MAX_IMAGES_PER_STACK},
 };
@@ -97,6 +97,7 @@ fn images_expire_unless_a_rollback_or_the_next_deployment_needs_them() {
 #[test]
 fn only_removable_images_count_towards_the_limit() {
     let mut cluster = Cluster::new(1);
+    cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
     let numbered = |number: usize| {
         let manifest = ImageManifest { config: blob(0), layers: Vec::new(), platform: String::new() };
         let reference = format!("skein.internal/shop/web:{number}");
