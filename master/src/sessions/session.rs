@@ -53,7 +53,7 @@ use crate::{
 
 /// Number of missed heartbeats after which a session is closed.
 const MISSED: u32 = 3;
-/// Average interval between agent reconnections after the cluster key is rotated.
+/// Average interval between agent reconnections after the cluster key or the masters have changed.
 const PER_AGENT: Duration = Duration::from_millis(10);
 /// Maximum length of a string in a report, because reports are written to the Raft log.
 const MAX_TEXT_BYTES: usize = 4096;
@@ -241,7 +241,9 @@ impl<'a> Session<'a> {
         let patience = self.interval * MISSED;
         let silence = sleep_until((self.last_heard + patience).into());
         let key_replaced = self.key_replaced();
-        tokio::pin!(silence, key_replaced);
+        let reconnect = sleep(Duration::ZERO);
+        let mut has_old_masters = false;
+        tokio::pin!(silence, key_replaced, reconnect);
         loop {
             tokio::select! {
                 message = inbound.message() => match message {
@@ -258,6 +260,9 @@ impl<'a> Session<'a> {
                 () = &mut key_replaced => {
                     return self.send(Message::Redirect(redirect(&self.context.store))).await;
                 }
+                () = &mut reconnect, if has_old_masters => {
+                    return self.send(Message::Redirect(redirect(&self.context.store))).await;
+                }
                 // Fires once per `patience`, and is not reset by every message, because there are thousands of
                 // sessions.
                 () = &mut silence => {
@@ -265,8 +270,9 @@ impl<'a> Session<'a> {
                         return Err(SessionError::Silent { silence: patience }.into());
                     }
                     // Only a new session updates the masters that the agent fails over to, and its node's role.
-                    if self.context.store.api_addresses() != self.masters {
-                        return self.send(Message::Redirect(redirect(&self.context.store))).await;
+                    if !has_old_masters && self.context.store.api_addresses() != self.masters {
+                        has_old_masters = true;
+                        reconnect.as_mut().reset((Instant::now() + self.reconnect_jitter()).into());
                     }
                     silence.as_mut().reset((self.last_heard + patience).into());
                 }
@@ -275,15 +281,19 @@ impl<'a> Session<'a> {
     }
 
     /// Resolves when the agent should reconnect, because it learns of the new cluster key only from a new connection.
-    /// Jitter keeps the agents from reconnecting all at the same time.
     fn key_replaced(&self) -> impl Future<Output = ()> + use<> {
         let replaced = self.context.security.key_replaced();
-        let agents = u32::try_from(self.context.dispatch.registry.len()).unwrap_or(u32::MAX);
-        let wait = PER_AGENT.saturating_mul(agents).mul_f64(rand::random());
+        let wait = self.reconnect_jitter();
         async move {
             replaced.cancelled().await;
             sleep(wait).await;
         }
+    }
+
+    /// Keeps the agents from reconnecting all at the same time. Unlike after an election, they get no grace period.
+    fn reconnect_jitter(&self) -> Duration {
+        let agents = u32::try_from(self.context.dispatch.registry.len()).unwrap_or(u32::MAX);
+        PER_AGENT.saturating_mul(agents).mul_f64(rand::random())
     }
 
     async fn receive(&mut self, wire: v1::SessionRequest) -> Result<(), SessionCloseReason> {
