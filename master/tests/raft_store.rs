@@ -339,7 +339,7 @@ async fn one_master_moves_unless_it_was_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_transferred_on_request() {
-    let cluster = StoreTestCluster::start(3).await;
+    let mut cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let (heir, asked) = cluster.two_others(leader);
     cluster.store(asked).transfer_leadership(Some(&cluster.name(heir))).await.unwrap();
@@ -347,6 +347,9 @@ async fn leadership_is_transferred_on_request() {
         .await;
     assert!(cluster.store(asked).transfer_leadership(Some("nobody")).await.is_err());
     cluster.write(0..5).await;
+    cluster.kill(leader).await;
+    let refused = cluster.store(heir).transfer_leadership(Some(&cluster.name(leader))).await;
+    assert!(matches!(refused, Err(MembershipError::Refused(_))), "{refused:?}");
     cluster.stop().await;
 }
 

@@ -398,6 +398,15 @@ impl StoreInner {
         if target == me {
             return Ok(());
         }
+        // The leader accepts no writes during a transfer, so a failed one costs an election.
+        if let Some(name) = to {
+            match self.check_quorum(name, &metrics.membership_config, &BTreeSet::from([target])).await {
+                Err(MembershipError::Refused(_)) => {
+                    return refused(&format!("cannot transfer leadership: {name} is unreachable or lags"));
+                }
+                checked => checked?,
+            }
+        }
         self.raft.trigger().transfer_leader(target).await.map_err(|fatal| {
             self.check(&fatal);
             MembershipError::Unknown(fatal.to_string())
