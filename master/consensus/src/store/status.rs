@@ -80,7 +80,8 @@ impl Store {
                 api_address: node.api_address.clone(),
                 cluster_address: node.cluster_address.clone(),
                 role: if voters.contains(id) { Role::Voter } else { Role::Learner },
-                matched: if *id == metrics.id { metrics.last_log_index } else { matched(*id) },
+                // The leader's own log may be ahead of its disk.
+                matched: matched(*id).or_else(|| metrics.last_log_index.filter(|_| *id == metrics.id)),
                 state_differs: differing.contains(&node.name),
                 round_trip: self.0.peers.round_trip(*id).filter(|_| leadership.is_self),
             })
