@@ -130,7 +130,9 @@ async fn fill_disk(masters: &Deployment, leader: usize) -> Result<()> {
     })
     .await?;
     masters.client.delete(SPARE).await.context("deletions go on")?;
-    machine.run("rm /filler").await.map(drop)
+    machine.run("rm /filler").await?;
+    // The same process would not hand over again for some minutes.
+    restart(masters, &[leader], Duration::ZERO).await
 }
 
 async fn restart(masters: &Deployment, chosen: &[usize], after: Duration) -> Result<()> {

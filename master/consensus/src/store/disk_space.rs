@@ -17,11 +17,13 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{MembershipChange, Store};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Disks can fill up again and again, for example while a large image is pulled, and each transfer reconnects all agents.
+const BETWEEN_TRANSFERS: Duration = Duration::from_mins(10);
 /// Name of the reserve file.
 const FILE: &str = "reserve";
 /// Two segments of the log and a small snapshot.
@@ -118,6 +120,7 @@ impl Store {
         let (disk, stop) = (&self.0.disk, &self.0.stop);
         let mut ticks = interval(CHECK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut next_transfer = Instant::now();
         while stop.run_until_cancelled(ticks.tick()).await.is_some() {
             let was_full = disk.is_full();
             // A few system calls; the reserve is allocated without writing it.
@@ -126,7 +129,12 @@ impl Store {
                 tracing::debug!(folder = %disk.folder.display(), error, "cannot determine free disk space");
             }
             // Another master may have space. Try only once, because its disk may also be full.
-            if !was_full && disk.is_full() && self.0.leadership.borrow().is_self {
+            if !was_full
+                && disk.is_full()
+                && Instant::now() >= next_transfer
+                && self.0.leadership.borrow().is_self
+            {
+                next_transfer = Instant::now() + BETWEEN_TRANSFERS;
                 let _ = stop.run_until_cancelled(self.0.change_here(MembershipChange::Lead(None))).await;
             }
         }
