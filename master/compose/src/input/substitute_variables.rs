@@ -48,22 +48,36 @@ pub fn substitute(
     is_project: bool,
     lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<SubstitutedText, SubstituteError> {
-    let mut reader = SubstitutionParser {
-        rest: template.chars().peekable(),
-        lookup,
-        is_project,
-        done: SubstitutedText::default(),
-        ends_lost: false,
+    let read = |pairs_braces| {
+        let mut reader = SubstitutionParser {
+            rest: template.chars().peekable(),
+            lookup,
+            is_project,
+            pairs_braces,
+            done: SubstitutedText::default(),
+            ends_lost: false,
+        };
+        let text = reader.text(0, true)?;
+        // Docker reports a stray $ only if no variable follows it in the same string.
+        if reader.ends_lost {
+            Err(SubstituteError::Dollar)
+        } else {
+            Ok(SubstitutedText { text, ..reader.done })
+        }
     };
-    let text = reader.text(0, true)?;
-    // Docker reports a stray $ only if no variable follows it in the same string.
-    if reader.ends_lost { Err(SubstituteError::Dollar) } else { Ok(SubstitutedText { text, ..reader.done }) }
+    match read(is_project) {
+        // A default may have a single opening brace, as in a password.
+        Err(SubstituteError::Unclosed) if is_project => read(false),
+        result => result,
+    }
 }
 
 struct SubstitutionParser<'a> {
     rest: Peekable<Chars<'a>>,
     lookup: &'a dyn Fn(&str) -> Option<String>,
     is_project: bool,
+    /// Whether a default may contain pairs of braces, as in JSON.
+    pairs_braces: bool,
     done: SubstitutedText,
     /// Whether no variable has followed the last stray `$` yet.
     ends_lost: bool,
@@ -76,7 +90,6 @@ impl SubstitutionParser<'_> {
         if depth > MAX_NESTING {
             return Err(SubstituteError::Nesting);
         }
-        // In a project, a default may contain pairs of braces, as in JSON.
         let (mut text, mut open) = (String::new(), 0_usize);
         loop {
             match self.rest.peek().copied() {
@@ -90,7 +103,7 @@ impl SubstitutionParser<'_> {
                 Some(other) => {
                     self.rest.next();
                     open = match other {
-                        '{' if self.is_project => open + 1,
+                        '{' if self.pairs_braces => open + 1,
                         '}' => open.saturating_sub(1),
                         _ => open,
                     };
@@ -224,6 +237,15 @@ mod tests {
                 Ok(text),
                 "{template}"
             );
+        }
+    }
+
+    #[test]
+    fn a_default_of_a_project_may_contain_braces() {
+        for (template, text) in
+            [("${SET:-{a}}", "value"), ("${NONE:-a{b}", "a{b"), ("${SET:-{} $SET", "value value")]
+        {
+            assert_eq!(substitute(template, true, &lookup).map(|done| done.text).as_deref(), Ok(text));
         }
     }
 
