@@ -29,7 +29,12 @@ pub async fn select(
     if all.is_empty() && keys.is_empty() {
         app.terminal.note(&format!("project {} has no services in the cluster", project.stack));
     }
-    let own = if with_orphans || !keys.is_empty() || all.is_empty() { None } else { project.own_keys()? };
+    let own = if with_orphans || !keys.is_empty() || all.is_empty() {
+        None
+    } else {
+        let hint = format!("to select all services without reading the files, use only -p {}", project.stack);
+        project.own_keys().inspect_err(|_| app.terminal.note(&hint))?
+    };
     let (deployed, orphans): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| {
         own.as_ref().is_none_or(|own| own.iter().any(|key| project.service_name(key) == name(one)))
     });
