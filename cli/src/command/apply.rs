@@ -99,10 +99,15 @@ pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, 
     }
     let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let deployed = images::deployed_specs(&known);
-    for warning in stack.limit_private_ports(&deployed) {
+    for warning in
+        stack.limit_private_ports(&deployed).into_iter().chain(stack.reinterpreted_values(&deployed))
+    {
         app.terminal.print_stderr(&warning.to_string());
     }
     stack.keep_restarts(&deployed);
+    let running = known.iter().filter(|one| one.status.as_ref().is_some_and(|status| status.running > 0));
+    let running = running.filter_map(images::spec_of).map(|spec| (spec.name.clone(), spec));
+    stack.keep_volume_affinities(&running.collect());
     if !known.is_empty() && stack.services.iter().any(|one| !one.spec.balance.loopback_ports.is_empty()) {
         let has_history = match app.api.deployments(&stack.name).await {
             Err(Failure::Refused(why)) if matches!(why.code, Code::NotFound | Code::Unimplemented) => false,

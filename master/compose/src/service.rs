@@ -141,7 +141,19 @@ pub fn read(
     };
     let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };
     spec.depends_on = depends_on.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
-    Some(StackService { key: key.to_owned(), spec, build, depends_on, roles, private_ports, origins })
+    let (key, inherited_overrides, volumes_from) =
+        (key.to_owned(), environment::inherited_overrides(&section), Vec::new());
+    Some(StackService {
+        key,
+        spec,
+        build,
+        depends_on,
+        roles,
+        private_ports,
+        inherited_overrides,
+        volumes_from,
+        origins,
+    })
 }
 
 /// Reports an invalid image. The message includes any unset variable, because `web:${TAG}` without TAG would otherwise

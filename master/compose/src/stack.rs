@@ -8,6 +8,7 @@ pub mod foreign_labels;
 pub mod image_pins;
 pub(crate) mod print;
 pub(crate) mod project_paths;
+mod reinterpreted;
 mod relations;
 pub(crate) mod roles;
 pub mod stored_file;

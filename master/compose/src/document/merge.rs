@@ -184,7 +184,7 @@ fn merge(base: YamlNode, over: YamlNode, (rule, part): (MergeRule, MergeScope)) 
         MergeRule::Deep => deep(base, over, part),
         MergeRule::Replace => over,
         MergeRule::Pairs(separator) => pairs(base, over, separator),
-        MergeRule::Variables => pairs(base, overriding(as_map(over, '=')), '='),
+        MergeRule::Variables => variables(as_map(base, '='), as_map(over, '=')),
         MergeRule::Labels => pairs(base, with_values(as_map(over, '=')), '='),
         MergeRule::Names => append(as_list(base), as_list(over)),
         MergeRule::Attachments => attachments(base, over, part),
@@ -394,12 +394,14 @@ fn as_map(node: YamlNode, separator: char) -> YamlNode {
     YamlNode { at, value: YamlValue::Map(entries), tag }
 }
 
-/// Lets keys without a value replace earlier ones.
-fn overriding(mut node: YamlNode) -> YamlNode {
-    for entry in node.entries_mut().iter_mut().filter(|entry| is_empty(&entry.value)) {
+/// Lets keys without a value replace earlier values, and marks them with `!override`.
+fn variables(base: YamlNode, mut over: YamlNode) -> YamlNode {
+    let set: HashSet<_> =
+        base.entries().iter().filter(|one| !is_empty(&one.value)).map(|one| &one.key).collect();
+    for entry in over.entries_mut().iter_mut().filter(|one| is_empty(&one.value) && set.contains(&one.key)) {
         entry.value.tag.get_or_insert(MergeTag::Override);
     }
-    node
+    pairs(base, over, '=')
 }
 
 /// Gives keys without a value an empty one.

@@ -14,7 +14,7 @@ use crate::{
     field::{Field, Section},
     input::{dotenv, encoding, paths, variable_values::VariableResolver},
     keys,
-    yaml::YamlValue,
+    yaml::{MergeTag, YamlValue},
 };
 
 /// Access to everything outside the Compose file: its directory, the variables, and other files.
@@ -116,6 +116,14 @@ fn of_project(
         found.insert(name, value.or(earlier));
     }
     split(found)
+}
+
+/// The names that the merge has marked, because they have no value and replace one.
+pub fn inherited_overrides(section: &Section<'_>) -> Vec<String> {
+    let Some(variables) = section.get("environment").and_then(|field| field.map()) else { return Vec::new() };
+    let marked =
+        variables.all().filter(|(_, field)| field.is_null() && field.node.tag == Some(MergeTag::Override));
+    marked.map(|(name, _)| name.to_owned()).collect()
 }
 
 fn split(found: EnvironmentLayer) -> ContainerEnvironment {

@@ -19,6 +19,10 @@ pub struct StackService {
     pub roles: Vec<usize>,
     /// The ports that the file binds to the address of a private network.
     pub private_ports: Vec<(PortSpec, IpAddr)>,
+    /// The variables without a value that replace the value of an earlier file or an extended service.
+    pub inherited_overrides: Vec<String>,
+    /// The full names of the services whose volumes it mounts.
+    pub volumes_from: Vec<String>,
     pub origins: FieldOrigins,
 }
 

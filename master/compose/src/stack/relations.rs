@@ -61,15 +61,17 @@ impl<'a> Relations<'a> {
     pub fn connect(&self, services: &mut [StackService], report: &mut DiagnosticReport) {
         let mut aliases: BTreeMap<String, &str> =
             self.sections.keys().map(|key| ((*key).to_owned(), *key)).collect();
-        let per_node: Vec<_> =
-            services.iter().filter(|one| one.spec.mode.is_per_node()).map(|one| one.key.clone()).collect();
+        // Disposable and shared mounts bind nothing.
+        let unbound = services.iter().filter(|one| one.spec.mode.is_per_node() || one.spec.data.is_some());
+        let unbound: Vec<_> = unbound.map(|one| one.key.clone()).collect();
         for service in services.iter_mut() {
             let Some((&key, _)) = self.sections.get_key_value(service.key.as_str()) else { continue };
             for item in self.items(key, "volumes_from") {
                 if let Some((other, _)) = self.target(&item, report) {
                     // A project's data already binds its users to one node. An affinity would need a running container.
-                    let is_bound = self.is_project && per_node.iter().all(|one| one != key && one != other);
+                    let is_bound = self.is_project && unbound.iter().all(|one| one != key && one != other);
                     self.follow(service, other, !is_bound);
+                    service.volumes_from.push(service_name(self.stack, other));
                 }
             }
             if !self.is_project {

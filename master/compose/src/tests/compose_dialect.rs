@@ -155,6 +155,32 @@ fn volumes_from_does_not_need_a_running_container() {
 }
 
 #[test]
+fn volumes_from_keeps_its_affinity_for_a_disposable_or_running_service() {
+    let text = "services: { data: { <<: *a, volumes: [/v] }, app: { <<: *a, volumes_from: [data] } }";
+    let before = project(&text.replace("[/v]", "[/v], x-skein: { data: { disposable: [/v] } }"));
+    let (mut stack, running) = (project(text), spec(&before, "app"));
+    assert_eq!(running.placement.affinities.len(), 1);
+    stack.keep_volume_affinities(&[(running.name.clone(), running.clone())].into());
+    assert!(spec(&stack, "app").can_reuse_instances(running));
+}
+
+#[test]
+fn a_value_that_changes_for_an_unchanged_file_is_reported_once() {
+    let stack = project(
+        "services:
+  a: { <<: *a, environment: [TAG=dev, B=x] }
+  b: { extends: a, environment: [TAG], entrypoint: [], command: 'c #d' }",
+    );
+    let mut old = spec(&stack, "b").clone();
+    assert_eq!(stack.reinterpreted_values(&[(old.name.clone(), old.clone())].into()), []);
+    old.container
+        .environment
+        .extend([("TAG", "dev"), ("B", "x}")].map(|(a, b)| (a.to_owned(), b.to_owned())));
+    (old.container.entrypoint, old.container.command) = (Vec::new(), vec!["c".to_owned()]);
+    assert_eq!(stack.reinterpreted_values(&[(old.name.clone(), old)].into()).len(), 4);
+}
+
+#[test]
 fn an_empty_entrypoint_removes_that_of_the_image() {
     for empty in ["[]", "''"] {
         let stack =

@@ -1,0 +1,68 @@
+//! Handles deployed services whose unchanged files version 0.4 read differently.
+//!
+//! Invariant: a warning never contains a value, which may be a password.
+
+use skein_common::{
+    placement::Affinity,
+    service::{ContainerSpec, ServiceSpec},
+};
+
+use super::{Stack, image_pins::DeployedSpecs};
+use crate::{
+    StackService,
+    diagnostic::{Diagnostic, Severity},
+};
+
+impl Stack {
+    /// Keeps the affinity that `volumes_from` used to add, because its removal would replace the running containers.
+    pub fn keep_volume_affinities(&mut self, running: &DeployedSpecs) {
+        for StackService { spec, volumes_from, .. } in &mut self.services {
+            let Some(before) = running.get(&spec.name).map(|old| &old.placement.affinities) else { continue };
+            let own = &mut spec.placement.affinities;
+            let remains = |rule: &&Affinity| own.contains(rule) || !volumes_from.contains(&rule.service);
+            if before.iter().filter(remains).eq(own.iter()) {
+                own.clone_from(before);
+            }
+        }
+    }
+
+    /// Warns about each variable or command that may change although its file has not.
+    pub fn reinterpreted_values(&self, deployed: &DeployedSpecs) -> Vec<Diagnostic> {
+        let mut warnings = Vec::new();
+        for service in self.services.iter().filter(|one| one.spec.is_in_project()) {
+            let Some(ServiceSpec { container, .. }) = deployed.get(&service.spec.name) else { continue };
+            for (field, message) in changes(container, service) {
+                let found = self.diagnostic_for_field(service, &format!("spec.container.{field}"), message);
+                warnings.push(Diagnostic { severity: Severity::Warning, ..found });
+            }
+        }
+        warnings
+    }
+}
+
+fn changes(old: &ContainerSpec, service: &StackService) -> Vec<(&'static str, String)> {
+    let (new, mut found) = (&service.spec.container, Vec::new());
+    for (name, before) in &old.environment {
+        let after = new.environment.get(name);
+        let cause = if service.inherited_overrides.contains(name) && after != Some(before) {
+            "it takes your value or is unset, whereas version 0.4 kept the value that it overrides"
+        } else if after.is_some_and(|after| before.strip_suffix('}') == Some(after.as_str())) {
+            "it loses the closing brace that version 0.4 took from a default"
+        } else {
+            continue;
+        };
+        found.push(("environment", format!("{name} changes: {cause}")));
+    }
+    for (field, before, after) in
+        [("command", &old.command, &new.command), ("entrypoint", &old.entrypoint, &new.entrypoint)]
+    {
+        let added = after.strip_prefix(before.as_slice()).and_then(<[String]>::first);
+        if added.is_some_and(|word| word.starts_with('#')) {
+            found.push((field, "now includes the words from # on, which version 0.4 dropped".to_owned()));
+        }
+    }
+    if old.entrypoint.is_empty() && new.entrypoint == [""] {
+        found.push(("entrypoint", "now removes the image's entrypoint, which version 0.4 kept".to_owned()));
+    }
+    found
+}
