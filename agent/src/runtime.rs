@@ -441,7 +441,8 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Starts a container. It is not an error if the container is already running.
     async fn start(&self, id: &str) -> Result<(), RuntimeError>;
 
-    /// Gives a container the CPU weight and memory limit of its assignment.
+    /// Gives a container the CPU weight and memory limit of its assignment. Unless that is resizable, this only raises
+    /// a weight that is too low.
     async fn update_resources(&self, id: &str, assignment: &Assignment) -> Result<(), RuntimeError>;
 
     /// Sends the stop signal, then SIGKILL after `grace`. It is not an error if the container is stopped or missing.

@@ -540,6 +540,17 @@ impl ContainerRuntime for DockerRuntime {
         if profile.curves_cpu_shares {
             update.cpu_shares = update.cpu_shares.map(cpu_weight::compensate);
         }
+        if !assignment.resizable {
+            // Its image may have requested a GPU.
+            if profile.has_nvidia_toolkit {
+                return Ok(());
+            }
+            let inspect = |docker: bollard::Docker| async move { docker.inspect_container(id, None).await };
+            let found = self.connection.call(self.connection.limits.read, inspect).await;
+            let host = found.map_err(|error| error.on_change(id))?.host_config.unwrap_or_default();
+            let Some(raise) = body::raised_weight(host.cpu_shares, update.cpu_shares) else { return Ok(()) };
+            update = raise;
+        }
         let call =
             self.connection.call(limit, |docker| async move { docker.update_container(id, update).await });
         call.await.map_err(|error| error.on_change(id))

@@ -1,6 +1,6 @@
 //! Applies changed resources to running containers.
 //!
-//! Invariant: an update is idempotent, so a restarted agent repeats it for each resizable container.
+//! Invariant: an update is idempotent, so a restarted agent repeats it for each container.
 
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ async fn follow(runtime: &dyn ContainerRuntime, mut running: watch::Receiver<Arc
         let containers = Arc::clone(&running.borrow_and_update());
         let (before, mut has_failed) = (std::mem::take(&mut applied), false);
         for RunningContainer { container, assignment, .. } in containers.iter() {
-            let Some(assignment) = assignment.as_ref().filter(|one| one.resizable) else { continue };
+            let Some(assignment) = assignment else { continue };
             if before.get(container) != Some(&assignment.resources)
                 && let Err(error) = runtime.update_resources(container, assignment).await
                 && !matches!(error, RuntimeError::NotFound(_))
