@@ -115,7 +115,11 @@ impl HostSampler {
         let usage = usage(&before, &counters, now.duration_since(before_at));
         let zfs = fs::read_to_string(self.kernel.join("spl/kstat/zfs/arcstats")).unwrap_or_default();
         let usage = HostUsage {
-            memory_bytes: usage.memory_bytes.saturating_sub(reclaimable_zfs_cache(&zfs)),
+            // A system container sees the cache of its host, which is no part of its own usage.
+            memory_bytes: usage
+                .memory_bytes
+                .checked_sub(reclaimable_zfs_cache(&zfs))
+                .unwrap_or(usage.memory_bytes),
             // As in df's percentage, the blocks that are reserved for root are neither used nor available.
             disk_bytes,
             disk_total_bytes: data.map_or(0, |data| disk_bytes.saturating_add(data.available_bytes)),
