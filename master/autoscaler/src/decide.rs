@@ -45,6 +45,7 @@ pub fn decide(question: &DecisionInput<'_>) -> Decision {
         CombinedProposal::For(question.effective_min())
     };
     if let CombinedProposal::For(wish) = &mut asked
+        && measured
         && question.signals.awaited_milli > 0
     {
         let kept = proposal::for_awaited_requests(question);
