@@ -3,6 +3,7 @@
 //!
 //! Invariant: a receiver is notified once, and in order, each time an alert fires or resolves, regardless of leader
 //! failures. Only a change that was logged but not confirmed may be resent, or be replaced by the next change.
+//! A receiver that has missed the start of an alert still hears of it.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +20,8 @@ struct FaultSimulation {
     knows: BTreeSet<String>,
     /// Alerts for which the result of the last notification is unknown.
     doubts: BTreeSet<String>,
+    /// Alerts that have fired, and of which the receiver has not heard since.
+    owed: BTreeSet<String>,
     faults: bool,
 }
 
@@ -26,8 +29,8 @@ impl FaultSimulation {
     fn new(seed: u64) -> Self {
         let mut config = config(vec![rule("High", "figure > 10", 30)]);
         config.route.group_by = Some(vec!["...".to_owned()]);
-        let (knows, doubts) = (BTreeSet::new(), BTreeSet::new());
-        Self { town: AlertingFixture::new(config), dice: seed << 32, knows, doubts, faults: true }
+        let (knows, doubts, owed) = Default::default();
+        Self { town: AlertingFixture::new(config), dice: seed << 32, knows, doubts, owed, faults: true }
     }
 
     fn one_in(&mut self, sides: u64) -> bool {
@@ -62,6 +65,8 @@ impl FaultSimulation {
         let logged = intents.sent.iter().map(|entry| entry.group.labels["node"].clone());
         self.doubts.extend(logged.filter(|node| !begun.contains(node)));
         self.town.propose(intents);
+        let firing = self.town.cluster.state.alerts().firing().map(|alert| alert.labels["node"].clone());
+        self.owed.extend(firing.filter(|node| !self.knows.contains(node)));
         if self.dies() {
             return self.doubts.extend(begun);
         }
@@ -82,6 +87,7 @@ impl FaultSimulation {
             let is_news =
                 if sign == "+" { self.knows.insert(node.to_owned()) } else { self.knows.remove(node) };
             assert!(is_news || self.doubts.contains(node), "{message} is told twice");
+            self.owed.remove(node);
         }
     }
 }
@@ -103,6 +109,7 @@ fn run(seed: u64) {
         (0..10).for_each(|_| chaos.pass());
         let firing = if value > 10.0 { NODES.len() } else { 0 };
         assert_eq!(chaos.knows.len(), firing, "seed {seed}: {:?} are known to fire", chaos.knows);
+        assert!(chaos.owed.is_empty(), "seed {seed}: {:?} were never sent", chaos.owed);
     }
 }
 
