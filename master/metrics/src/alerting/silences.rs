@@ -34,7 +34,9 @@ pub fn joined_matchers(text: &str) -> Option<String> {
             '\\' => _ = letters.next(),
             '"' => is_quoted = !is_quoted,
             ',' if !is_quoted && matcher(letters.as_str()).is_ok() => {
-                return Some(format!("{text:?} contains several matchers: specify each one separately"));
+                return Some(format!(
+                    "{text:?} contains several matchers: specify each one separately, or quote a value with a comma"
+                ));
             }
             _ => {}
         }
