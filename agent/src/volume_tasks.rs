@@ -244,10 +244,7 @@ async fn perform(
     };
     let permit = node.queues.wait(&task).await;
     let work = match task {
-        Task::Open(v1::OpenVolumeRepository {}) => {
-            open::open(node, repository, progress).await?;
-            return Ok(v1::VolumeTaskResult::default());
-        }
+        Task::Open(v1::OpenVolumeRepository {}) => return Ok(open::open(node, repository, progress).await?),
         Task::Verify(v1::VerifyVolumeBackups { scope, sample_bytes }) => {
             RepositoryOperation::Verify { scope: node.scope(scope)?, sample_bytes }
         }

@@ -6,6 +6,7 @@
 use std::fs;
 
 use skein_os::durable_file;
+use skein_proto::v1;
 use skein_volumes_protocol::{RepositoryConfig, RepositoryOperation, TransferProgress};
 use tokio::sync::watch;
 
@@ -18,7 +19,7 @@ pub(super) async fn open(
     node: &VolumeTaskContext,
     repository: RepositoryConfig,
     progress: &watch::Sender<TransferProgress>,
-) -> Result<(), String> {
+) -> Result<v1::VolumeTaskResult, String> {
     let endpoint = repository.s3.as_ref().map_or("", |s3| s3.endpoint.as_str());
     let identity = format!("{} {} {endpoint}\n", node.owner()?.cluster, repository.location);
     let is_known = match node.data_dir.as_ref().map(|directory| directory.join(FILE)) {
@@ -35,5 +36,5 @@ pub(super) async fn open(
         // A full disk must not prevent a backup.
         tracing::warn!(error = &error as &dyn std::error::Error, "failed to record the backup repository");
     }
-    Ok(())
+    Ok(v1::VolumeTaskResult::default())
 }
