@@ -75,13 +75,7 @@ pub fn read(
 ) -> Option<StackService> {
     let errors_before = report.errors();
     let section = field.section(keys::SERVICE, report)?;
-    let mut origins = FieldOrigins::default();
-    origins.add("spec", &field.path, field.at);
-    for (name, spec_field) in CONTAINER {
-        if let Some(found) = section.get(name) {
-            origins.add(format!("spec.container.{spec_field}"), &found.path, found.node.at);
-        }
-    }
+    let mut origins = container_origins(field, &section);
     let build = build::read(&section, around.files, report);
     let mut container = container(&section, around, &mut origins, report);
     match section.get("image").filter(|_| build.as_ref().is_none_or(|build| !build.is_unnamed)) {
@@ -131,29 +125,35 @@ pub fn read(
     if report.errors() == errors_before {
         report_violations(&spec, &origins, report);
     }
-    let depends_on = match section.get("depends_on") {
-        Some(field) => {
-            origins.add("depends_on", &field.path, field.node.at);
-            origins.add("spec.depends_on", &field.path, field.node.at);
-            depends_on::read(&field, around.services, report)
-        }
-        None => Vec::new(),
-    };
+    let depends_on = section.get("depends_on").map_or_else(Vec::new, |field| {
+        origins.add("depends_on", &field.path, field.node.at);
+        origins.add("spec.depends_on", &field.path, field.node.at);
+        depends_on::read(&field, around.services, report)
+    });
     let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };
     spec.depends_on = depends_on.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
-    let (key, inherited_overrides, volumes_from) =
-        (key.to_owned(), environment::inherited_overrides(&section), Vec::new());
     Some(StackService {
-        key,
+        key: key.to_owned(),
         spec,
         build,
         depends_on,
         roles,
         private_ports,
-        inherited_overrides,
-        volumes_from,
+        inherited_overrides: environment::inherited_overrides(&section),
+        volumes_from: Vec::new(),
         origins,
     })
+}
+
+fn container_origins(field: &Field<'_>, section: &Section<'_>) -> FieldOrigins {
+    let mut origins = FieldOrigins::default();
+    origins.add("spec", &field.path, field.at);
+    for (name, spec_field) in CONTAINER {
+        if let Some(found) = section.get(name) {
+            origins.add(format!("spec.container.{spec_field}"), &found.path, found.node.at);
+        }
+    }
+    origins
 }
 
 /// Reports an invalid image. The message includes any unset variable, because `web:${TAG}` without TAG would otherwise
