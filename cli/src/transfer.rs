@@ -16,7 +16,7 @@ use skein_common::{
 };
 use skein_compose::{
     ProjectPath, STACK_LABEL, Stack, StackService,
-    stack::image_pins::{ResolveWhen, pinned_name},
+    stack::image_pins::{DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage, pinned_name},
 };
 use skein_images::{PackCache, PackedFiles, WritableMount, pack_files};
 use skein_output::text::{bytes, printable};
@@ -67,12 +67,7 @@ pub async fn images(
     .await?;
     let (mut notices, results) = images::pin(app, stack, known, resolve).await?;
     let deployed = images::deployed_specs(known);
-    let unresolved = |service: &StackService| {
-        let image = &service.spec.container.image;
-        let written = pinned_name(&service.spec).unwrap_or(image);
-        let mut lookups = results.iter().filter(|(query, _)| query.image == written);
-        lookups.find_map(|(_, lookup)| Some((Unresolved::of(image, lookup, &deployed)?, &lookup.error)))
-    };
+    let unresolved = |service: &StackService| find_unresolved(service, &results, &deployed);
     let always_pulled = Box::pin(local::always_pulled(app, stack, &deployed, resolve)).await?;
     let is_missing = |service: &StackService| {
         let image = &service.spec.container.image;
@@ -89,6 +84,36 @@ pub async fn images(
     let existing = Box::pin(send_existing(app, stack, cause)).await?;
     stack.pin_built(&existing);
     images::build(app, stack, |service| build != BuildWhen::Never && is_missing(service), false).await?;
+    let pushed = Box::pin(send_unbuilt(app, stack, known, &results, &deployed)).await?;
+    stack.pin_built(&pushed);
+    let is_sent = |name: &str| {
+        stack.services.iter().any(|one| one.spec.name == name && is_pushed(&one.spec.container.image))
+    };
+    notices.retain(|notice| !is_sent(&notice.service));
+    images::report(app, notices);
+    Ok(())
+}
+
+/// Why the service has no registry digest, and the error of the lookup.
+fn find_unresolved<'a>(
+    service: &StackService,
+    results: &'a BTreeMap<ImageQuery, ResolvedImage>,
+    deployed: &DeployedSpecs,
+) -> Option<(Unresolved, &'a str)> {
+    let image = &service.spec.container.image;
+    let written = pinned_name(&service.spec).unwrap_or(image);
+    let mut lookups = results.iter().filter(|(query, _)| query.image == written);
+    lookups.find_map(|(_, lookup)| Some((Unresolved::of(image, lookup, deployed)?, lookup.error.as_str())))
+}
+
+/// Offers the local images of the services without `build`. Returns the references by name.
+async fn send_unbuilt(
+    app: &App,
+    stack: &Stack,
+    known: &[Service],
+    results: &BTreeMap<ImageQuery, ResolvedImage>,
+    deployed: &DeployedSpecs,
+) -> Result<BTreeMap<String, String>, Failure> {
     let mut handled: BTreeSet<_> = stack
         .services
         .iter()
@@ -100,9 +125,9 @@ pub async fn images(
     for service in stack.services.iter().filter(|service| service.build.is_none()) {
         let image = &service.spec.container.image;
         let name = with_tag(pinned_name(&service.spec).unwrap_or(image));
-        let (cause, error) = match unresolved(service) {
+        let (cause, error) = match find_unresolved(service, results, deployed) {
             _ if handled.contains(&name) => continue,
-            Some((cause, error)) => (cause, error.as_str()),
+            Some((cause, error)) => (cause, error),
             None if !checked.insert(format!(
                 "{image} {:?} {:?}",
                 service.spec.container.pull, service.spec.placement.constraints
@@ -129,13 +154,7 @@ pub async fn images(
     if !errors.is_empty() {
         return Err(Failure::File(errors));
     }
-    stack.pin_built(&pushed);
-    let is_sent = |name: &str| {
-        stack.services.iter().any(|one| one.spec.name == name && is_pushed(&one.spec.container.image))
-    };
-    notices.retain(|notice| !is_sent(&notice.service));
-    images::report(app, notices);
-    Ok(())
+    Ok(pushed)
 }
 
 /// As in Docker Compose, a named image is not built if the local Docker has it. Returns the references by name.
