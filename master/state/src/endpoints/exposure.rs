@@ -129,7 +129,7 @@ impl ClusterState {
         match &old.auth {
             // The balancer cannot authenticate what it does not decrypt.
             Some(_) if rules.tls_passthrough => {
-                rules.allow_from = RANGE_WITHOUT_CLIENTS.parse().into_iter().collect()
+                rules.allow_from = RANGE_WITHOUT_CLIENTS.parse().into_iter().collect();
             }
             Some(auth) if rules.auth.is_none() => rules.auth = Some(self.with_current_users(auth.clone())),
             _ => {}
