@@ -156,9 +156,11 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
 
 /// Splits like the key `entrypoint`. One empty word removes the image's entrypoint.
 fn split(line: &str) -> Result<Vec<String>, Failure> {
-    let words = shlex::split(line)
+    // A `#` starts no comment, so it is hidden as a NUL, which no argument can contain.
+    let words = shlex::split(&line.replace('#', "\0"))
         .ok_or_else(|| Failure::Usage(format!("--entrypoint {line:?} has an unclosed quote")))?;
-    Ok(if words.is_empty() { vec![String::new()] } else { words })
+    let restored = words.iter().map(|word| word.replace('\0', "#"));
+    Ok(if words.is_empty() { vec![String::new()] } else { restored.collect() })
 }
 
 /// Whether `run` deploys a dependency. One that has completed is not repeated.
@@ -333,6 +335,7 @@ mod tests {
     #[test]
     fn an_entrypoint_is_split_like_a_command_line() {
         assert_eq!(split("  echo 'a  b' && c").unwrap(), ["echo", "a  b", "&&", "c"]);
+        assert_eq!(split("notify #ops '#a b' -n").unwrap(), ["notify", "#ops", "#a b", "-n"]);
         assert_eq!(split("").unwrap(), [""]);
         assert!(split("echo 'a").is_err());
     }
