@@ -79,7 +79,7 @@ pub async fn images(
     let cause = |service: &StackService| match build {
         _ if !is_missing(service) => None,
         BuildWhen::Never => unresolved(service).map(|(cause, _)| cause),
-        BuildWhen::Always | BuildWhen::Missing => Some(Unresolved::Buildable),
+        BuildWhen::Always | BuildWhen::Missing => Unresolved::before_build(&service.spec.container.image),
     };
     let existing = Box::pin(send_existing(app, stack, cause)).await?;
     stack.pin_built(&existing);
@@ -157,7 +157,7 @@ async fn send_unbuilt(
     Ok(pushed)
 }
 
-/// As in Docker Compose, a named image is not built if the local Docker has it. Returns the references by name.
+/// As in Docker Compose, a release is not built if the local Docker has it. Returns the references by name.
 async fn send_existing(
     app: &App,
     stack: &Stack,

@@ -68,6 +68,12 @@ impl Unresolved {
         }
     }
 
+    /// `None` = the image is built even if the local Docker has it, because `latest` there is often a development
+    /// build, which Docker Compose would not use on a server either.
+    pub fn before_build(image: &str) -> Option<Self> {
+        (!with_tag(image).ends_with(":latest")).then_some(Self::Buildable)
+    }
+
     /// `is_published` tells whether the local image came from the registry, if Docker knows.
     fn allows_push(self, name: &str, is_published: Option<bool>) -> bool {
         match self {
@@ -297,6 +303,15 @@ mod tests {
             let is_sent = Unresolved::of(image, &lookup, &DeployedSpecs::new())
                 .is_some_and(|cause| cause.allows_push(image, local));
             assert_eq!(is_sent, expected, "{image}, {error}, {local:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_release_replaces_a_build() {
+        for (image, expected) in
+            [("app:1", true), ("app", false), ("host:5000/app", false), ("app:latest", false)]
+        {
+            assert_eq!(Unresolved::before_build(image).is_some(), expected, "{image}");
         }
     }
 
