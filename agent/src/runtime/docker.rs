@@ -46,7 +46,7 @@ use std::{
 
 use async_trait::async_trait;
 use bollard::{
-    models::{ContainerCreateBody, ContainerInspectResponse},
+    models::ContainerInspectResponse,
     query_parameters::{
         CreateContainerOptions, ListContainersOptions, RemoveContainerOptions, ResizeContainerTTYOptions,
         StartContainerOptions, StopContainerOptions,
@@ -58,8 +58,7 @@ use futures_util::{
 };
 use skein_agent_network::NetworkHandle;
 use skein_common::{
-    InstanceId, cause::EngineCause, instance::assignment::Assignment, routed::InstanceNetwork,
-    service::DEFAULT_STOP_GRACE,
+    InstanceId, cause::EngineCause, instance::assignment::Assignment, service::DEFAULT_STOP_GRACE,
 };
 use tokio::{
     sync::{Mutex, watch},
@@ -71,11 +70,14 @@ pub use self::body::devices::DevicePaths;
 pub use self::connection::{EngineTimeouts, InvalidHost};
 pub use self::image::login::DockerCredentialStore;
 use self::{
-    bind_addresses::{BindAddresses, address_of, is_local_address},
+    bind_addresses::{address_of, is_local_address},
     call_error::CallError,
     connection::EngineConnection,
     exit_cause::ExitCauseCache,
-    image::{login::PullCredentials, pull::LastPullProgress},
+    image::{
+        login::PullCredentials,
+        pull::{self, LastPullProgress},
+    },
     log_config::DefaultLogCache,
     network::RoutedNetwork,
     pause::PausedContainerIds,
@@ -89,7 +91,6 @@ use super::{
     ImageStore, LogLine, LogQuery, MainProcess, Owner, RegistryLogin, RunningExec, RuntimeError,
     RuntimeEvent, StreamTarget, TerminalSize, container_name,
 };
-use crate::runtime::docker::{image::pull, network::resolv_conf};
 
 /// Concurrent calls to the engine while listing.
 const INSPECTS_AT_ONCE: usize = 8;
@@ -226,62 +227,6 @@ impl DockerRuntime {
     fn is_bound_to_hostname_alias(&self, container: &ContainerInspectResponse) -> bool {
         let is_name = self.address.parse::<Ipv4Addr>().is_err();
         is_name && view::bound_addresses(container).any(|address| is_local_address(&address))
-    }
-
-    /// Returns the request body with the container's network and ports. `exposed` are the image's ports.
-    async fn connected_body(
-        &self,
-        owner: Owner,
-        config: &ContainerConfig,
-        exposed: &[String],
-    ) -> Result<ContainerCreateBody, RuntimeError> {
-        let has_services = *self.resolver.borrow() != ContainerResolver::Engine;
-        let mut body;
-        let options = config.container.options();
-        match config.network {
-            _ if options.no_network => {
-                body = body::body(owner, config, &self.devices, None);
-                body.host_config.get_or_insert_default().network_mode = Some("none".to_owned());
-            }
-            InstanceNetwork::HostPorts => {
-                let name_server = self.name_server().await?;
-                let addresses = BindAddresses::of(&self.address, has_services).await.beside(name_server);
-                body = body::body(owner, config, &self.devices, name_server);
-                if config.container.dns_options.is_empty() {
-                    resolv_conf::keep_engine_options(&mut body).await;
-                }
-                addresses.open(config.ports.iter().chain(&exposed::ports(config, exposed)), &mut body);
-            }
-            InstanceNetwork::Routed(address) => {
-                let endpoint = self.routed.prepare(&self.connection, &self.address, config, address).await?;
-                body = body::body(owner, config, &self.devices, has_services.then_some(endpoint.gateway));
-                network::join_routed(&mut body, &config.stack, &endpoint);
-                if let Some(directory) = self.resolver_files.as_ref().filter(|_| has_services) {
-                    let file = network::resolv_conf::mount(
-                        directory,
-                        config,
-                        endpoint.gateway,
-                        self.profile().await?.selinux,
-                    )
-                    .await;
-                    let file = file.map_err(|error| {
-                        RuntimeError::MissingFile(format!(
-                            "failed to write to {}: {error}",
-                            directory.display()
-                        ))
-                    })?;
-                    file.iter().for_each(|file| resolv_conf::replace_engine_file(&mut body, file));
-                }
-            }
-            InstanceNetwork::Host => {
-                body = body::body(owner, config, &self.devices, None);
-                network::join_host(&mut body, config);
-            }
-        }
-        if !options.network_of.is_empty() {
-            sidecars::join(&mut body, &options.network_of);
-        }
-        Ok(body)
     }
 
     /// Marks a sidecar whose network is gone.
@@ -697,10 +642,4 @@ impl ContainerRuntime for DockerRuntime {
     async fn end_exec(&self, exec: &str) -> Result<(), RuntimeError> {
         exec::end(&self.connection, exec).await
     }
-}
-
-/// The generation is ignored, because an in-place update does not change the container's label.
-fn is_same_step(container: &ContainerView, config: &ContainerConfig) -> bool {
-    (container.identity.instance, container.identity.attempt)
-        == (config.identity.instance, config.identity.attempt)
 }

@@ -37,6 +37,7 @@ mod node_data;
 mod observe;
 mod plan;
 mod pool;
+mod pool_nodes;
 mod pool_verification;
 mod rebalance;
 mod recovery;

@@ -4,12 +4,76 @@ use bollard::{
     models::{ContainerCreateBody, ContainerCreateResponse},
     query_parameters::CreateContainerOptions,
 };
-use skein_common::service::LoggingConfig;
+use skein_common::{routed::InstanceNetwork, service::LoggingConfig};
 
-use super::{DockerRuntime, call_error::CallError, cpu_weight, is_same_step, log_config, view};
-use crate::runtime::{ContainerConfig, Owner, RuntimeError};
+use super::{
+    DockerRuntime,
+    bind_addresses::BindAddresses,
+    body,
+    call_error::CallError,
+    cpu_weight, exposed, log_config,
+    network::{self, resolv_conf},
+    sidecars, view,
+};
+use crate::runtime::{ContainerConfig, ContainerResolver, ContainerView, Owner, RuntimeError};
 
 impl DockerRuntime {
+    /// Returns the request body with the container's network and ports. `exposed` are the image's ports.
+    pub(super) async fn connected_body(
+        &self,
+        owner: Owner,
+        config: &ContainerConfig,
+        exposed: &[String],
+    ) -> Result<ContainerCreateBody, RuntimeError> {
+        let has_services = *self.resolver.borrow() != ContainerResolver::Engine;
+        let mut body;
+        let options = config.container.options();
+        match config.network {
+            _ if options.no_network => {
+                body = body::body(owner, config, &self.devices, None);
+                body.host_config.get_or_insert_default().network_mode = Some("none".to_owned());
+            }
+            InstanceNetwork::HostPorts => {
+                let name_server = self.name_server().await?;
+                let addresses = BindAddresses::of(&self.address, has_services).await.beside(name_server);
+                body = body::body(owner, config, &self.devices, name_server);
+                if config.container.dns_options.is_empty() {
+                    resolv_conf::keep_engine_options(&mut body).await;
+                }
+                addresses.open(config.ports.iter().chain(&exposed::ports(config, exposed)), &mut body);
+            }
+            InstanceNetwork::Routed(address) => {
+                let endpoint = self.routed.prepare(&self.connection, &self.address, config, address).await?;
+                body = body::body(owner, config, &self.devices, has_services.then_some(endpoint.gateway));
+                network::join_routed(&mut body, &config.stack, &endpoint);
+                if let Some(directory) = self.resolver_files.as_ref().filter(|_| has_services) {
+                    let file = network::resolv_conf::mount(
+                        directory,
+                        config,
+                        endpoint.gateway,
+                        self.profile().await?.selinux,
+                    )
+                    .await;
+                    let file = file.map_err(|error| {
+                        RuntimeError::MissingFile(format!(
+                            "failed to write to {}: {error}",
+                            directory.display()
+                        ))
+                    })?;
+                    file.iter().for_each(|file| resolv_conf::replace_engine_file(&mut body, file));
+                }
+            }
+            InstanceNetwork::Host => {
+                body = body::body(owner, config, &self.devices, None);
+                network::join_host(&mut body, config);
+            }
+        }
+        if !options.network_of.is_empty() {
+            sidecars::join(&mut body, &options.network_of);
+        }
+        Ok(body)
+    }
+
     pub(super) async fn create_with_defaults(
         &self,
         options: &CreateContainerOptions,
@@ -50,4 +114,10 @@ impl DockerRuntime {
             ))),
         }
     }
+}
+
+/// The generation is ignored, because an in-place update does not change the container's label.
+fn is_same_step(container: &ContainerView, config: &ContainerConfig) -> bool {
+    (container.identity.instance, container.identity.attempt)
+        == (config.identity.instance, config.identity.attempt)
 }

@@ -18,7 +18,7 @@ use skein_proto::v1::{DeployStackRequest, Deployment, JobPhase, JobRun, RunState
 
 use super::{
     lifecycle::{has_exited, now},
-    project::Project,
+    project::{Project, is_scaled_to_zero},
     pull,
 };
 use crate::{
@@ -143,10 +143,6 @@ pub fn not_selected(key: &str) -> Failure {
 
 pub fn find<'a>(deployed: &'a [Service], wanted: &str) -> Option<&'a Service> {
     deployed.iter().find(|service| name(service) == wanted)
-}
-
-pub fn is_scaled_to_zero(spec: &ServiceSpec) -> bool {
-    spec.replicas() == Some(0) && spec.autoscale.is_none()
 }
 
 /// Whether the cluster runs the service or keeps trying to, even if no container is running at this moment.

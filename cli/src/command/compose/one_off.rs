@@ -17,7 +17,7 @@ use self::overrides::ServiceOverrides;
 use super::{
     containers::TerminalArgs,
     deploy::{self, DeployArgs, find, is_active},
-    project::Project,
+    project::{Project, is_scaled_to_zero},
     pull,
 };
 use crate::{
@@ -102,8 +102,7 @@ impl OneOffArgs {
     fn needed(&self, stack: &Stack, deployed: &[Service]) -> Vec<String> {
         let is_needed = |one: &&StackService| match find(deployed, &one.spec.name) {
             Some(known) if self.keys().contains(&one.key) => {
-                self.overrides.publishes()
-                    && spec_of(known).is_some_and(|spec| deploy::is_scaled_to_zero(&spec))
+                self.overrides.publishes() && spec_of(known).is_some_and(|spec| is_scaled_to_zero(&spec))
             }
             // Only a job can satisfy a wait for its completion, and a service is none while its dependents are inactive.
             Some(known) if one.spec.mode.is_job() && known.job.is_none() && known.schedule.is_none() => {

@@ -20,8 +20,7 @@ use super::{
     access::node_keys,
     check_etag, job, lost_data, maintenance, networks, node_available,
     observe::progress::{self, ProgressEvent, ProgressOutcome},
-    pool::node_changes,
-    pool_verification, precondition,
+    pool_nodes, pool_verification, precondition,
 };
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
@@ -83,7 +82,7 @@ fn join(step: &mut ApplyContext<'_>, id: NodeId, description: &NodeDescription, 
         id,
         description: description.clone(),
         labels: BTreeMap::new(),
-        availability: node_changes::initial_availability(step.state, description),
+        availability: pool_nodes::initial_availability(step.state, description),
         drain_by: None,
         network: NodeNetwork::default(),
         maintenance: Box::default(),
@@ -171,7 +170,7 @@ pub(super) fn update(
     let mut node = Node::clone(&before);
     if let Some(availability) = availability {
         if availability == Availability::Active {
-            node_changes::check_activation(step.state, id)?;
+            pool_nodes::check_activation(step.state, id)?;
         }
         node.availability = availability;
         let within = drain_within.filter(|_| availability == Availability::Drained);
@@ -217,7 +216,7 @@ pub(super) fn delete(
         check_idle(step.state, &node)?;
     }
     pool_verification::on_node_removed(step, &node);
-    node_changes::on_node_removed(step, &node);
+    pool_nodes::on_node_removed(step, &node);
     lost_data::on_node_removed(step, &node);
     forget_instances(step, id);
     let volumes = step.state.volumes_on(id);

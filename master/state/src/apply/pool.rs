@@ -6,7 +6,6 @@
 //!
 //! See `master/planner` for when a pool scales up or down.
 
-pub(super) mod node_changes;
 pub(super) mod upkeep;
 
 use std::{collections::BTreeMap, sync::Arc};

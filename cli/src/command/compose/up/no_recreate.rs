@@ -11,9 +11,9 @@ use skein_proto::v1::Service;
 use crate::{
     app::App,
     command::compose::{
-        deploy::{DeployArgs, find, is_active, is_scaled_to_zero},
+        deploy::{DeployArgs, find, is_active},
         lifecycle,
-        project::Project,
+        project::{Project, is_scaled_to_zero},
     },
     failure::Failure,
     images::spec_of,

@@ -250,11 +250,14 @@ fn a_rollback_waits_for_a_dependency_only_while_that_is_rolling_back() {
 
 #[test]
 fn a_service_that_became_global_is_rolled_back_in_that_mode() {
-    let mut test = Test::deployed(stack([service("web", "v1")]));
+    let mut test = Test::deployed(stack([service("db", "v1"), service("web", "v1")]));
     test.cluster.accept(CommandKind::DeleteService { id: test.service("web").id, expected: None });
     test.run(10);
-    test.finish(stack([ServiceSpec { mode: ServiceMode::Global, ..service("web", "v2") }]));
+    test.finish(stack([
+        service("db", "v1"),
+        ServiceSpec { mode: ServiceMode::Global, ..service("web", "v2") },
+    ]));
     assert_eq!(test.roll_back(), Succeeded);
-    assert_eq!(test.running(), ["web=v1", "web=v1"]);
+    assert_eq!(test.running(), ["db=v1", "web=v1", "web=v1"]);
     assert!(test.latest().info.warnings.concat().contains("web keeps its current mode"));
 }

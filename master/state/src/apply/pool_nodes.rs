@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// A machine of `skein pool check` starts paused, because an instance with data would keep it.
-pub(in crate::apply) fn initial_availability(state: &ClusterState, node: &NodeDescription) -> Availability {
+pub(super) fn initial_availability(state: &ClusterState, node: &NodeDescription) -> Availability {
     let provider_id = node.labels.get(PROVIDER_ID_LABEL).map(String::as_str);
     let mut records = state.pools().flat_map(|pool| pool.nodes.values());
     let is_checked = state.guards_data()
@@ -23,7 +23,7 @@ pub(in crate::apply) fn initial_availability(state: &ClusterState, node: &NodeDe
 }
 
 /// A deletion cannot be canceled, because the provider may already have received the call.
-pub(in crate::apply) fn check_activation(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
+pub(super) fn check_activation(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
     if !state.guards_data() || state.pool_record(node).is_none_or(|one| one.phase != PoolPhase::Deleting) {
         return Ok(());
     }
@@ -35,7 +35,7 @@ pub(in crate::apply) fn check_activation(state: &ClusterState, node: NodeId) -> 
 }
 
 /// Starts the time that a machine gets to join again. That of a dead node is needed for its replacement.
-pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) -> Option<()> {
+pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) -> Option<()> {
     let record = step.state.pool_record(node.id)?;
     if !step.state.guards_data() || node.liveness == Liveness::Down || record.phase != PoolPhase::Joined {
         return None;
