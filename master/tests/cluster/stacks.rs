@@ -235,3 +235,16 @@ async fn a_deployment_warns_of_the_host_access_that_it_drops() {
     assert!(warnings.iter().any(|text| text.contains("ignored (privileged)")), "{warnings:?}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_does_not_prune_what_the_request_keeps() {
+    let cluster = SecuredCluster::start().await;
+    let admin = log_in(&cluster, v1::Role::Admin).await;
+    let project = |file| in_dialect(v1::ComposeDialect::Project, file);
+    deploy(&admin, project("services: { db: *a, web: *a }")).await.unwrap();
+    let keep = vec!["shop_db".to_owned()];
+    let request = v1::DeployStackRequest { prune: true, keep, ..project("services: { web: *a }") };
+    let found = changes(&deploy(&admin, request).await.unwrap());
+    assert!(!found.contains(&v1::DeployedChange::Removed), "{found:?}");
+    cluster.stop().await;
+}

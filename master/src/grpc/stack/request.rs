@@ -106,9 +106,9 @@ impl Api {
         let write = if let Some(upload) = upload.filter(|_| state.guards_data()) {
             let files =
                 key.as_ref().map_or(upload, |key| sealing::fingerprint(key, &deploy.stack, &upload.0));
-            let DeployStack { stack, prune, stopped, stop_timeout, info, .. } = &deploy;
+            let DeployStack { stack, prune, keep, stopped, stop_timeout, info, .. } = &deploy;
             let options =
-                (prune, stopped, stop_timeout, &info.message, info.rollback_on_failure, info.monitor);
+                (prune, keep, stopped, stop_timeout, &info.message, info.rollback_on_failure, info.monitor);
             checks.write(request_id, validate_only, &("deploy_upload", stack, files, options))?
         } else {
             checks.write(request_id, validate_only, &("deploy_stack", &deploy, hashed))?
@@ -174,7 +174,8 @@ impl Api {
         request.services = stack.services.iter().map(|service| (&service.spec).into()).collect();
         (request.configs, request.secrets) = (files(&stack.configs), files(&stack.secrets));
         request.external_volumes.extend_from_slice(&stack.external_volumes);
-        (request.keep, request.compose_file) = (stack.kept_names(), stack.export());
+        request.keep.extend(stack.kept_names());
+        request.compose_file = stack.export();
         Ok(stack)
     }
 }
