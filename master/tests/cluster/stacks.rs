@@ -248,3 +248,15 @@ async fn an_upload_does_not_prune_what_the_request_keeps() {
     assert!(!found.contains(&v1::DeployedChange::Removed), "{found:?}");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unknown_stack_is_neither_stopped_nor_settled() {
+    let cluster = SecuredCluster::start().await;
+    let mut client = StackServiceClient::new(log_in(&cluster, v1::Role::Admin).await);
+    let stop = v1::StopStackRequest { stack: "shop".to_owned(), ..Default::default() };
+    client.stop_stack(v1::StopStackRequest { validate_only: true, ..stop.clone() }).await.unwrap();
+    assert_eq!(client.stop_stack(stop).await.unwrap_err().code(), Code::NotFound);
+    let progress = v1::GetStackProgressRequest { stack: "shop".to_owned(), wait: None };
+    assert_eq!(client.get_stack_progress(progress).await.unwrap_err().code(), Code::NotFound);
+    cluster.stop().await;
+}

@@ -8,7 +8,8 @@ use skein_master_planner::{
     storage_admission::StorageIntent,
 };
 use skein_master_state::{
-    ClusterState, CommandKind,
+    ClusterState, CommandKind, Rejection,
+    command::ObjectKind,
     lifecycle::{RemovalPhase, RemoveOptions, StackAction, StackCommand, StartOptions},
 };
 use skein_proto::{convert::duration_from_wire, v1};
@@ -117,6 +118,10 @@ impl Api {
         let kind = CommandKind::ControlStack(command.clone());
         let written = self.run_with_storage(&write, kind, StorageIntent::default()).await?;
         let mut services = written.state.selected_by(&command);
+        // Before a stack's first deployment, the CLI uses a dry run to find out whether the masters can stop services.
+        if matches!(command.action, StackAction::Stop) && services.is_empty() && !validate_only {
+            return Err(no_services(&command.stack));
+        }
         services.retain(|service| match command.action {
             StackAction::Stop => !service.deleting,
             StackAction::Start(_) | StackAction::Restart(_) => service.user_revision >= written.revision,
@@ -135,6 +140,9 @@ impl Api {
         checks.into_violations().into_result(())?;
         let (deadline, mut changed) = (deadline(request.wait)?, self.store.changed());
         let mut state = self.linearizable_state().await?;
+        if !is_known(&state, &stack) {
+            return Err(no_services(&stack));
+        }
         loop {
             let (stack, began) = (stack.clone(), Instant::now());
             let response = blocking::run(move || progress(&state, &stack)).await;
@@ -148,6 +156,16 @@ impl Api {
             state = read::snapshot(&self.store);
         }
     }
+}
+
+fn no_services(stack: &str) -> CallError {
+    Rejection::NotFound { kind: ObjectKind::Service, id: format!("of stack {stack}") }.into()
+}
+
+fn is_known(state: &ClusterState, stack: &str) -> bool {
+    state.removal(stack).is_some()
+        || !state.deployments(stack).is_empty()
+        || state.services().any(|one| one.spec.stack() == stack)
 }
 
 fn progress(state: &ClusterState, stack: &str) -> v1::GetStackProgressResponse {
