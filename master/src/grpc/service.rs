@@ -23,6 +23,7 @@ use super::{
     Api, RpcResult,
     request::{
         decode, read, reserved,
+        update::check_rules_are_kept,
         write::{MAX_TURNS, WriteOptions, WriteResult},
     },
     response::{page::PageRequest, view},
@@ -100,10 +101,19 @@ impl ServiceService for Api {
         request: Request<v1::ApplyServiceRequest>,
     ) -> RpcResult<v1::ApplyServiceResponse> {
         let (spec, expected, write) = decode::apply_service(request.into_inner()).map_err(CallError::from)?;
+        let before = self.linearizable_state().await?;
+        let is_retry = write.original_outcome(&self.store.snapshot()).is_some();
+        let present = before.service_by_name(&spec.name).filter(|_| !is_retry);
+        let removal = match present.and_then(|one| check_rules_are_kept(&one.spec, &spec).err()) {
+            // Only a client that has read the spec can have lost a part of it.
+            Some(rejection) if expected.is_some() => return Err(CallError::from(rejection).into()),
+            Some(_) => Some("spec.routes: this removes auth and allow_from from all routes".to_owned()),
+            None => None,
+        };
         let written = apply(self, &spec, expected, &write).await?;
         let service = shown(&written)?;
         let result = apply_result(&service, written.revision).into();
-        let warnings = write_warnings(&self.store, &written, &spec);
+        let warnings = removal.into_iter().chain(write_warnings(&self.store, &written, &spec)).collect();
         Ok(Response::new(v1::ApplyServiceResponse { service: Some(service), result, warnings }))
     }
 

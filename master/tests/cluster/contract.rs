@@ -1,6 +1,6 @@
 //! The contract that API clients rely on: errors that identify their cause, partial updates, and consistent responses.
 
-use skein_common::service::PortPublishing;
+use skein_common::service::{PortPublishing, Route};
 use skein_master_planner::testing::{publishing, replicated, spec};
 use skein_proto::v1::{self, watch_events_response};
 use tonic::{Code, Request};
@@ -189,5 +189,19 @@ async fn remove_master_reports_whether_it_was_a_member() {
     assert!(removed.removed && removed.members.len() == 2, "{removed:?}");
     let again = client.remove_master(request).await.unwrap().into_inner();
     assert!(!again.removed && again.members.len() == 2, "{again:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_spec_that_is_written_back_does_not_silently_lose_its_access_rules() {
+    let cluster = MasterTestCluster::start(1).await;
+    let mut open = publishing(spec("web"), 80, PortPublishing::Ingress { port: None });
+    open.routes.push(Route::new("shop.example".to_owned(), "/", 80));
+    let mut protected = open.clone();
+    protected.routes[0].rules.allow_from.push("10.0.0.0/8".parse().unwrap());
+    let etag = cluster.apply(0, &protected).await.service.unwrap().etag;
+    let request = v1::ApplyServiceRequest { etag, ..apply_request(&open) };
+    assert_eq!(fields(&cluster.services(0).apply_service(request).await.unwrap_err()), ["spec.routes"]);
+    assert!(cluster.apply(0, &open).await.warnings.concat().contains("removes auth and allow_from"));
     cluster.stop().await;
 }

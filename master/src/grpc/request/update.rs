@@ -19,7 +19,10 @@ use super::{
 use crate::{grpc::Api, status::CallError};
 
 /// A client with older protos writes a spec back without the rules of its routes, which would make them public.
-fn check_rules_are_kept(present: &ServiceSpec, new: &ServiceSpec) -> Result<(), Rejection> {
+pub(in crate::grpc) fn check_rules_are_kept(
+    present: &ServiceSpec,
+    new: &ServiceSpec,
+) -> Result<(), Rejection> {
     let is_protected = present.routes.iter().any(|route| route.rules.restricts_access());
     if !is_protected || new.routes.is_empty() || new.routes.iter().any(|route| !route.rules.is_empty()) {
         return Ok(());
