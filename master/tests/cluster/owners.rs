@@ -167,3 +167,25 @@ async fn deferred_secrets_change_in_one_generation() {
     assert_eq!([versions("shop_web"), versions("shop_other")], [[2, 2, 2]; 2]);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_a_rollback_is_not_denied_because_of_its_own_effect() {
+    let cluster = SecuredCluster::start().await;
+    let operator = log_in(&cluster, v1::Role::Operator).await;
+    for mut spec in [in_shop("shop_web"), mounting(MountKind::Bind, "/srv")] {
+        spec.mode = skein_common::service::ServiceMode::Replicated { replicas: 0 };
+        apply(&operator, spec).await.unwrap();
+    }
+    let mut client = ServiceServiceClient::new(log_in(&cluster, v1::Role::Deployer).await);
+    let undo = v1::ControlRolloutRequest {
+        service: "shop_web".to_owned(),
+        control: v1::RolloutControl::Undo.into(),
+        request_id: "once".to_owned(),
+        ..Default::default()
+    };
+    for _ in 0..2 {
+        let response = client.control_rollout(undo.clone()).await.unwrap().into_inner();
+        assert_eq!(response.service.unwrap().generation, 3);
+    }
+    cluster.stop().await;
+}

@@ -322,7 +322,15 @@ impl WriteOptions {
     async fn commit(&self, store: &Store, kind: CommandKind) -> Result<WriteResult, CallError> {
         let mut attempt = 1;
         let committed = loop {
-            let actor = authorize(store, &kind).await?;
+            let actor = match authorize(store, &kind).await {
+                Ok(actor) => actor,
+                // The original write may be what makes its retry unacceptable.
+                Err(error) => {
+                    let original = self.original_result(store.snapshot()).ok_or(error)?;
+                    current_call::record(|details| details.denied.clear());
+                    return Ok(original);
+                }
+            };
             let committed = store.propose(self.command(store, actor, kind.clone())).await?;
             match committed.outcome {
                 Err(Rejection::FailedPrecondition {
