@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use skein_common::{
     ConfigId,
+    access::Role,
     config::{Config, ConfigSpec},
+    service::STACK_LABEL,
 };
 use skein_master_state::{ClusterState, CommandKind, CommandOutcome, Rejection, command::ObjectKind};
 use skein_proto::{
@@ -15,10 +17,11 @@ use tonic::{Request, Response};
 
 use super::{
     Api, RpcResult,
+    access::secret::granted_stack,
     request::{decode, read, write::RequestValidator},
     response::page::PageRequest,
 };
-use crate::status::CallError;
+use crate::{current_call, status::CallError};
 
 #[tonic::async_trait]
 impl ConfigService for Api {
@@ -26,7 +29,12 @@ impl ConfigService for Api {
         &self,
         request: Request<v1::CreateConfigRequest>,
     ) -> RpcResult<v1::CreateConfigResponse> {
-        let request = request.into_inner();
+        let (mut request, caller) = (request.into_inner(), current_call::caller());
+        if let Some(spec) = request.spec.as_mut().filter(|_| !caller.is(Role::Operator))
+            && let Some(stack) = granted_stack(&caller, &spec.name)
+        {
+            spec.labels.entry(STACK_LABEL.to_owned()).or_insert(stack);
+        }
         let mut checks = RequestValidator::default();
         let spec = checks.required("spec", request.spec).map(ConfigSpec::from).map(Arc::new);
         for violation in spec.iter().flat_map(|spec| spec.violations().0) {

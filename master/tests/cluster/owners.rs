@@ -189,3 +189,15 @@ async fn the_retry_of_a_rollback_is_not_denied_because_of_its_own_effect() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deployers_config_belongs_to_the_stack_in_its_name() {
+    let cluster = SecuredCluster::start().await;
+    let deployer = log_in(&cluster, v1::Role::Deployer).await;
+    let mut client = v1::config_service_client::ConfigServiceClient::new(deployer);
+    let spec = v1::ConfigSpec { name: "shop_site".to_owned(), content: "x".into(), ..Default::default() };
+    let request = v1::CreateConfigRequest { spec: Some(spec), ..Default::default() };
+    let config = client.create_config(request).await.unwrap().into_inner().config.unwrap();
+    assert_eq!(config.spec.unwrap().labels[STACK_LABEL], "shop");
+    cluster.stop().await;
+}

@@ -88,8 +88,8 @@ impl SecretService for Api {
     }
 }
 
-/// The default stack of a deployer's new secret.
-fn granted_stack(caller: &Caller, name: &str) -> Option<String> {
+/// The default stack of a deployer's new secret or config.
+pub(in crate::grpc) fn granted_stack(caller: &Caller, name: &str) -> Option<String> {
     let Caller::User(user) = caller else { return None };
     let fits = |stack: &&String| name.strip_prefix(stack.as_str()).is_some_and(|rest| rest.starts_with('_'));
     let granted = user.stacks.iter().filter(fits).max_by_key(|stack| stack.len()).cloned();
