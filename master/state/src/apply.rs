@@ -66,6 +66,7 @@ pub use self::observe::progress;
 use crate::{
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
+    visibility::STACK_CHANGED,
 };
 
 /// Maximum number of events. The oldest are removed first.
@@ -189,6 +190,14 @@ impl ApplyContext<'_> {
         service.modified_revision = self.state.revision;
         if self.actor.is_user() {
             service.user_revision = self.state.revision;
+        }
+        let moved =
+            self.state.service(service.id).filter(|before| before.spec.stack() != service.spec.stack());
+        if let Some(before) = moved.filter(|_| self.state.guards_data()).cloned() {
+            for (one, direction) in [(&*before, "to"), (&service, "from")] {
+                let message = format!("service {} moved {direction} another stack", one.spec.name);
+                self.service_event(EventSeverity::Info, STACK_CHANGED, one, message);
+            }
         }
         generation::record_origin(self, &mut service);
         completions::follow_change(self.state, &mut service);

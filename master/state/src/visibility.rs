@@ -21,6 +21,8 @@ use crate::{ClusterState, StateChange};
 
 /// Replaces the name of a service that the reader may not see.
 pub const HIDDEN: &str = "<hidden>";
+/// The reason of the event that both stacks get when a service moves between them.
+pub(crate) const STACK_CHANGED: &str = "ServiceStackChanged";
 /// The node events that explain what happens to instances, and that never name a service.
 const NODE_EVENTS: [&str; 7] = [
     "NodeJoined",
@@ -77,6 +79,13 @@ impl ClusterState {
             StateChange::Settings(_) => false,
         };
         is_visible.then(|| change.clone())
+    }
+
+    /// Whether existing objects may have entered or left the scope, which no visible change would tell a watcher.
+    #[must_use]
+    pub fn invalidates_view(&self, scope: &ReadScope, change: &StateChange) -> bool {
+        let StateChange::Event(event) = change else { return false };
+        event.reason == STACK_CHANGED && self.shows_event(scope, event)
     }
 
     /// The name of `other` in a message that is stored with `service`, and so is the same for all of its readers.

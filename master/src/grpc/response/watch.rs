@@ -201,6 +201,7 @@ impl<T: Topic> Watch<T> {
                 biased;
                 () = self.outbox.gone() => return Err(NotQueued::Gone),
                 batches = feed.next() => match batches {
+                    Ok(batches) if self.needs_snapshot(&batches) => return Ok(FeedEnd::Replaced),
                     Ok(batches) => self.send_batches(&batches).await?,
                     Err(end) => return Ok(end),
                 },
@@ -209,6 +210,11 @@ impl<T: Topic> Watch<T> {
             }
             self.bookmark(feed.position(), BOOKMARK_AFTER).await?;
         }
+    }
+
+    fn needs_snapshot(&self, batches: &[Arc<ChangeBatch>]) -> bool {
+        let mut changes = batches.iter().flat_map(|batch| &batch.changes);
+        self.scope.is_restricted() && changes.any(|one| self.state.load().invalidates_view(&self.scope, one))
     }
 
     async fn send_batches(&mut self, batches: &[Arc<ChangeBatch>]) -> Result<(), NotQueued> {

@@ -72,3 +72,18 @@ fn messages_hide_the_services_of_other_stacks() {
     assert_eq!(cluster.state.name_for_readers_of(shop, &other), HIDDEN);
     assert_eq!(cluster.state.name_for_readers_of(bank, &other), "bank_web");
 }
+
+#[test]
+fn a_service_that_changes_its_stack_invalidates_the_views_of_both_stacks() {
+    let (mut cluster, [shop, _], scope) = two_stacks(FeatureLevel::FIFTH);
+    for (stack, expected) in [("shop", false), ("bank", true), ("blog", false), ("shop", true)] {
+        let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
+        let spec = Arc::new(ServiceSpec { labels, ..spec("shop_web") });
+        let changes = cluster.accept(CommandKind::UpdateService { id: shop, expected: None, spec }).changes;
+        assert_eq!(
+            changes.iter().any(|one| cluster.state.invalidates_view(&scope, one)),
+            expected,
+            "{stack}"
+        );
+    }
+}
