@@ -5,7 +5,8 @@
 MASTERS are the API addresses of all masters: 10.0.0.1:7070,10.0.0.2:7070,10.0.0.3:7070.
 A secured cluster requires two variables: SKEIN_CA is a file that contains the output of `skein cluster ca`, and
 SKEIN_TOKEN comes from `skein token create`. Without SKEIN_CA, the client connects in plain text.
-Exit codes: 0 if the image is deployed; 1 if it is not, and the service is as before; 2 if the change was rejected.
+Exit codes: 0 if the image is deployed; 1 if it is not, and an update is rolled back; 2 if the change was rejected.
+A service that does not exist is created.
 """
 
 import os
@@ -138,7 +139,7 @@ def main(masters, name, image, seconds="300"):
     print(f"{name} does not run {image}: {readiness.message}", file=sys.stderr)
     # There is nothing to undo if the masters already rolled back, if someone else has changed the service since, or if
     # the service is new or already had this image.
-    if replaced and now.generation == changed.generation:
+    if replaced and now.generation == changed.generation and not now.deleting:
         undo = api.ControlRolloutRequest(service=now.id, control=api.ROLLOUT_CONTROL_UNDO)
         back = once(services.ControlRollout, undo)
         print(f"{name} goes back to {back.spec.container.image}", file=sys.stderr)
