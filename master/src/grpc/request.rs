@@ -8,5 +8,5 @@ pub mod forward_to_leader;
 pub mod read;
 pub(super) mod reserved;
 mod storage;
-mod update;
+pub(super) mod update;
 pub mod write;

@@ -101,7 +101,8 @@ impl ServiceService for Api {
         request: Request<v1::ApplyServiceRequest>,
     ) -> RpcResult<v1::ApplyServiceResponse> {
         let (spec, expected, write) = decode::apply_service(request.into_inner()).map_err(CallError::from)?;
-        let before = self.linearizable_state().await?;
+        let before =
+            if expected.is_some() { self.linearizable_state().await? } else { read::snapshot(&self.store) };
         let is_retry = write.original_outcome(&self.store.snapshot()).is_some();
         let present = before.service_by_name(&spec.name).filter(|_| !is_retry);
         let removal = match present.and_then(|one| check_rules_are_kept(&one.spec, &spec).err()) {
