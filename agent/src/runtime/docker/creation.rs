@@ -15,7 +15,9 @@ use super::{
     network::{self, resolv_conf},
     sidecars, view,
 };
-use crate::runtime::{ContainerConfig, ContainerResolver, ContainerView, Owner, RuntimeError};
+use crate::runtime::{
+    ContainerConfig, ContainerResolver, ContainerRuntime as _, ContainerView, Owner, RuntimeError,
+};
 
 impl DockerRuntime {
     /// Returns the request body with the container's network and ports. `exposed` are the image's ports.
