@@ -29,7 +29,7 @@ use skein_common::{
 };
 use tokio::{sync::Semaphore, time};
 
-use super::{attach_gate::AttachGate, hooks};
+use super::{attach_gate::AttachGate, disk_guard, hooks};
 use crate::{
     configs_and_secrets::MountedFiles,
     images::puller::ImagePuller,
@@ -248,6 +248,9 @@ impl Executor {
                 }
                 self.check_no_twin(assignment).await?;
                 let engine = with_timeout(LOOK_LIMIT, self.runtime.profile()).await?;
+                if let Ok(directory) = self.puller.data_dir() {
+                    disk_guard::check(directory, &engine.data_directory, assignment).await?;
+                }
                 let files = self
                     .files
                     .prepare_mounts(assignment.instance, &assignment.container.configs, &engine)
