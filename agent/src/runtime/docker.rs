@@ -336,7 +336,11 @@ impl ContainerRuntime for DockerRuntime {
         let stop_signal = container.config.as_ref().and_then(|config| config.stop_signal.clone());
         let (stop_signal, routed_at) = (stop_signal.unwrap_or_default(), network::routed_address(&container));
         let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
+        let name = container.name.clone().unwrap_or_default();
         let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
+        if image::is_copy(&self.connection, &name, &view).await? {
+            return Ok(None);
+        }
         self.check_sidecar(&mut view, network_owner).await?;
         self.check_interface(&mut view, routed_at).await?;
         let stop_grace = stop_grace.unwrap_or(DEFAULT_STOP_GRACE);

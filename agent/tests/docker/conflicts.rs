@@ -46,6 +46,25 @@ async fn foreign_container_with_the_same_name_is_left_untouched() {
 
 #[tokio::test]
 #[ignore = "needs Docker"]
+async fn a_container_of_a_committed_image_is_foreign_but_a_renamed_one_is_not() {
+    let docker = |arguments: &[&str]| {
+        let output = std::process::Command::new("docker").args(arguments).output().expect("docker");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    };
+    let sandbox = Sandbox::new().await;
+    let id = sandbox.create(&sample()).await;
+    let image = docker(&["commit", &id]);
+    let copy = docker(&["create", &image]);
+    docker(&["rename", &id, &format!("renamed-{id}")]);
+    let listed = sandbox.runtime.list(sandbox.owner, None).await;
+    docker(&["rm", "--volumes", &copy]);
+    docker(&["rmi", "--no-prune", &image]);
+    assert_eq!(Vec::from_iter(listed.expect("a list").into_iter().map(|view| view.id)), [id]);
+}
+
+#[tokio::test]
+#[ignore = "needs Docker"]
 async fn another_nodes_container_is_foreign() {
     let sandbox = Sandbox::new().await;
     let config = sample();

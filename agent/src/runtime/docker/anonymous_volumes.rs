@@ -91,7 +91,9 @@ async fn earlier_volumes(
     connection: &EngineConnection,
     labels: Vec<String>,
 ) -> Result<BTreeMap<PathBuf, String>, RuntimeError> {
-    let filters = HashMap::from([("label".to_owned(), labels)]);
+    // A user's container can inherit the labels through `docker commit`.
+    let filters =
+        HashMap::from([("label".to_owned(), labels), ("name".to_owned(), vec!["skein-".to_owned()])]);
     let options = ListContainersOptions { all: true, limit: Some(1), filters: Some(filters), size: false };
     let listed = connection
         .call(connection.limits.read, |docker| async move { docker.list_containers(Some(options)).await });

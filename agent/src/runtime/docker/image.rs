@@ -22,9 +22,10 @@ use skein_common::{
 use skein_images::ImageProvenance;
 
 use super::{
-    super::{ContainerConfig, ImageOrigin, RuntimeError, StoredImage},
+    super::{ContainerConfig, ContainerView, ImageOrigin, RuntimeError, StoredImage, container_name},
     call_error::CallError,
     connection::EngineConnection,
+    labels,
 };
 
 /// The name that engines before API 1.43 report for an untagged image.
@@ -53,6 +54,7 @@ impl ImageInspect {
 struct ImageConfig {
     exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
     volumes: Option<BTreeMap<String, IgnoredAny>>,
+    labels: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -98,6 +100,20 @@ fn chosen(reference: &str, found: Option<ImageInspect>) -> SelectedImage {
     let lists = config.map(|config| [config.exposed_ports, config.volumes]).unwrap_or_default();
     let [exposed, volumes] = lists.map(|list| list.unwrap_or_default().into_keys().collect());
     SelectedImage { reference: reference.to_owned(), exposed, volumes }
+}
+
+/// Whether the container has only inherited our labels, from an image that `docker commit` has created. Its `name` alone
+/// does not show that, because a container can be renamed.
+pub(super) async fn is_copy(
+    connection: &EngineConnection,
+    name: &str,
+    view: &ContainerView,
+) -> Result<bool, RuntimeError> {
+    if name.is_empty() || name.trim_start_matches('/') == container_name(&view.identity) {
+        return Ok(false);
+    }
+    let inherited = inspect(connection, &view.image).await?.and_then(|image| image.config?.labels);
+    Ok(inherited.is_some_and(|all| all.get(labels::INSTANCE) == Some(&view.identity.instance.to_string())))
 }
 
 /// Returns `None` if the image is not on this node.
