@@ -102,8 +102,12 @@ pub(super) fn routed_address(container: &ContainerInspectResponse) -> Option<Ipv
 pub(super) fn join_routed(body: &mut ContainerCreateBody, stack: &str, endpoint: &EndpointOptions) {
     let name = stack_networks::name(stack);
     body.host_config.get_or_insert_default().network_mode = Some(name.clone());
-    let settings =
-        EndpointSettings { driver_opts: Some(endpoint.to_driver_options()), ..EndpointSettings::default() };
+    let settings = EndpointSettings {
+        driver_opts: Some(endpoint.to_driver_options()),
+        // Keeps the default route after `docker network connect`. Docker ignores this before version 28.
+        gw_priority: Some(1),
+        ..EndpointSettings::default()
+    };
     body.networking_config = Some(NetworkingConfig { endpoints_config: Some([(name, settings)].into()) });
 }
 
