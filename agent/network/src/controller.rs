@@ -17,6 +17,7 @@ use std::{
 
 use skein_common::{
     InstanceId, NodeId,
+    network::Ipv4Network,
     routed::{NetworkChange, NetworkEntry, NetworkStatus, NetworkUpdate, NetworkView, TUNNEL_PORT},
 };
 
@@ -29,7 +30,7 @@ use crate::{
     keys::TunnelKeys,
     plan::{LocalFacts, NodePlan, literal},
     routes,
-    saved::SavedNetwork,
+    saved::{self, SavedNetwork},
     tunnel::Tunnel,
 };
 
@@ -57,6 +58,8 @@ pub struct NetworkController {
     config: NetworkConfig,
     pub(crate) node: NodeId,
     saved: SavedNetwork,
+    /// The instance ranges that this node has last routed.
+    claimed: Vec<Ipv4Network>,
     /// When the checkpoint must be written; `None` = it is current.
     save_at: Option<Instant>,
     is_save_failing: bool,
@@ -90,6 +93,7 @@ impl NetworkController {
         };
         let facts = LocalFacts { hosts: saved.hosts.clone(), ..LocalFacts::default() };
         Ok(Self {
+            claimed: saved::load_claimed(&config.data_dir),
             config,
             node,
             save_at,
@@ -225,9 +229,15 @@ impl NetworkController {
                 check_installation()?;
                 let (lock, address) = (lock()?, plan.address);
                 evict()?;
-                self.running = Some((DataPath::start(plan)?, lock));
+                self.running = Some((DataPath::resume(plan, &self.claimed)?, lock));
                 tracing::info!(%address, "routed network started");
             }
+        }
+        let ranges = self.running.as_ref().map(|(path, _)| &path.plan.settings.instance_addresses);
+        if let Some(ranges) = ranges.filter(|ranges| **ranges != self.claimed)
+            && saved::save_claimed(&self.config.data_dir, ranges).is_ok()
+        {
+            self.claimed.clone_from(ranges);
         }
         self.reassigned.clear();
         self.is_stale = false;

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use skein_common::InstanceId;
+use skein_common::{InstanceId, network::Ipv4Network};
 
 use crate::{
     command::failed_to,
@@ -55,7 +55,15 @@ impl DataPath {
     /// # Errors
     /// An instance range overlaps a route of this machine, or the kernel rejects a change.
     pub fn start(plan: NodePlan) -> io::Result<Self> {
-        routes::check_overlap(&plan.settings)?;
+        Self::resume(plan, &[])
+    }
+
+    /// Like [`Self::start`], on a node that has used the `claimed` instance ranges before.
+    pub(crate) fn resume(plan: NodePlan, claimed: &[Ipv4Network]) -> io::Result<Self> {
+        // Agents of 0.4 did not record their ranges, but their address is still there.
+        if !(claimed.is_empty() && links::on_loopback()?.contains(&plan.address)) {
+            routes::check_overlap(&plan.settings, claimed)?;
+        }
         remove_previous_addresses(&plan).map_err(failed_to("remove the node's previous address"))?;
         add_rules_and_addresses(&plan)?;
         routes::remove_rules_around(&plan.settings.instance_addresses)?;
@@ -84,7 +92,7 @@ impl DataPath {
     /// As [`Self::start`]. The previous plan stays in effect.
     pub fn update(&mut self, mut plan: NodePlan) -> io::Result<()> {
         if plan.settings.instance_addresses != self.plan.settings.instance_addresses {
-            routes::check_overlap(&plan.settings)?;
+            routes::check_overlap(&plan.settings, &self.plan.settings.instance_addresses)?;
             add_rules_and_addresses(&plan)?;
         }
         plan.keep_backend_order(&self.plan);

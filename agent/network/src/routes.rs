@@ -79,14 +79,15 @@ pub(crate) fn restore_sample(routes: &BTreeSet<Route>) -> io::Result<bool> {
     Ok(was_missing)
 }
 
-/// Fails if an instance range would hide a network that this machine uses.
-pub(crate) fn check_overlap(settings: &NetworkSettings) -> io::Result<()> {
+/// Fails if an instance range would hide a network that this machine uses. A route into the `claimed` ranges came after
+/// the instances, and must not keep them from restarting.
+pub(crate) fn check_overlap(settings: &NetworkSettings, claimed: &[Ipv4Network]) -> io::Result<()> {
     for range in &settings.instance_addresses {
         let is_hidden = |header: &RouteHeader, route: &Route| {
             let is_foreign = header.protocol != PROTOCOL && route.source != Some(settings.gateway);
             // A wider route in a VPN's table may be how its clients reach this very cluster.
             let is_inside = header.kind == RouteType::Unicast && route.to.prefix() > range.prefix();
-            is_foreign && route.overlaps(*range) && (is_main(header) || is_inside)
+            is_foreign && route.conflicts(*range, claimed) && (is_main(header) || is_inside)
         };
         if let Some(route) = list(is_hidden)?.first() {
             return Err(io::Error::other(format!(
@@ -139,6 +140,10 @@ impl Route {
     /// Catch-all routes, such as the default route or a VPN's 10.0.0.0/8, do not show which addresses are in use.
     fn overlaps(&self, range: Ipv4Network) -> bool {
         self.to.prefix() > 8 && (range.contains(self.to.base()) || self.to.contains(range.base()))
+    }
+
+    fn conflicts(&self, range: Ipv4Network, claimed: &[Ipv4Network]) -> bool {
+        self.overlaps(range) && !claimed.iter().any(|own| self.overlaps(*own))
     }
 
     fn read(message: &RouteMessage) -> Self {
@@ -224,6 +229,19 @@ fn rules(range: Ipv4Network) -> impl Iterator<Item = RuleMessage> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_later_route_into_a_claimed_range_is_no_conflict() {
+        let (range, claimed) = ("10.248.0.0/19".parse().unwrap(), ["10.248.0.0/20".parse().unwrap()]);
+        for (to, expected) in [("10.248.15.0/24", false), ("10.248.16.0/24", true)] {
+            let route = Route { to: to.parse().unwrap(), metric: 0, link: Some(2), via: None, source: None };
+            assert_eq!(
+                (route.conflicts(range, &[]), route.conflicts(range, &claimed)),
+                (true, expected),
+                "{to}"
+            );
+        }
+    }
 
     #[test]
     fn only_specific_routes_overlap_a_range() {

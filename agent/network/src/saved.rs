@@ -8,7 +8,10 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use skein_common::routed::{MemberState, NetworkView};
+use skein_common::{
+    network::Ipv4Network,
+    routed::{MemberState, NetworkView},
+};
 use skein_os::durable_file::{self, FileFormat};
 
 use crate::{
@@ -17,6 +20,7 @@ use crate::{
 };
 
 const FILE: &str = "network";
+const CLAIMED_FILE: &str = "claimed-ranges";
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINNET", version: 1 };
 
 #[derive(Debug)]
@@ -39,6 +43,17 @@ struct Stored<Keys> {
     /// Identifies the journal's records that follow this checkpoint.
     #[serde(default)]
     id: u64,
+}
+
+/// Returns the instance ranges that the node has routed before.
+pub(crate) fn load_claimed(directory: &Path) -> Vec<Ipv4Network> {
+    let text = fs::read_to_string(directory.join(CLAIMED_FILE)).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+pub(crate) fn save_claimed(directory: &Path, ranges: &[Ipv4Network]) -> io::Result<()> {
+    let lines = Vec::from_iter(ranges.iter().map(ToString::to_string));
+    durable_file::replace(directory, CLAIMED_FILE, lines.join("\n").as_bytes())
 }
 
 fn with_state(mut view: NetworkView, addresses: &[Ipv4Addr], state: MemberState) -> NetworkView {
