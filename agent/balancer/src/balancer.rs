@@ -378,6 +378,7 @@ impl Balancer {
                 addresses.publish_names(self.feed.newest().table.services());
             }
         }
+        self.holders = PortHolders::load(memory.directory());
         self.memory = Some(memory);
         self
     }

@@ -83,6 +83,10 @@ impl SavedEndpoints {
         Self { certificates: folder.map(|folder| folder.join(CERTIFICATES).into()), ..self }
     }
 
+    pub(super) fn directory(&self) -> &Path {
+        &self.folder
+    }
+
     /// Returns the endpoints of the agent's last run. Blocks.
     #[must_use]
     pub fn load(&self) -> Option<EndpointsUpdate> {

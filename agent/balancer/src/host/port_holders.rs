@@ -8,21 +8,25 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::File,
+    fs::{self, File},
     io::{self, BufRead, BufReader},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsFd,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use skein_common::service::Protocol;
+use skein_os::durable_file;
 use tokio::{task, time::Instant};
 
 /// A process that has kept a wanted port for this long is not just shutting down.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(60);
 /// How long such a process keeps its port after it was last seen there, so that it can restart.
 const RESTART_GRACE: Duration = Duration::from_secs(14);
+/// Lists the ports of such processes, because they may start after the agent at the next boot.
+const FILE: &str = "port-holders";
 /// The states in the kernel's tables: `TCP_LISTEN`, and `TCP_CLOSE` for a UDP socket without a peer.
 const LISTENING: &str = "0A";
 const UNCONNECTED: &str = "07";
@@ -40,9 +44,24 @@ pub(crate) struct PortHolders {
     listeners: BTreeMap<Protocol, BTreeSet<SocketAddr>>,
     /// When another process was first and last seen at a wanted address.
     contested: BTreeMap<(Protocol, SocketAddr), (Instant, Instant)>,
+    /// The directory of [`FILE`], and the file's content.
+    saved: Option<(PathBuf, String)>,
 }
 
 impl PortHolders {
+    /// Gives the holders that the previous run knew a minute to return.
+    pub(crate) fn load(directory: &Path) -> Self {
+        let (text, now) = (fs::read_to_string(directory.join(FILE)).unwrap_or_default(), Instant::now());
+        let ports = text.lines().filter_map(|line| {
+            let (protocol, address) = line.split_once(' ')?;
+            let protocol =
+                [Protocol::Tcp, Protocol::Udp].into_iter().find(|one| one.to_string() == protocol)?;
+            Some(((protocol, address.parse().ok()?), (now, now + ESTABLISHED_AFTER)))
+        });
+        let contested = ports.collect();
+        Self { listeners: BTreeMap::new(), contested, saved: Some((directory.to_owned(), text)) }
+    }
+
     /// # Errors
     /// Another process has the port, or may be restarting.
     pub(crate) async fn check(&mut self, protocol: Protocol, address: SocketAddr) -> io::Result<()> {
@@ -63,6 +82,15 @@ impl PortHolders {
     pub(crate) fn end_pass(&mut self) {
         self.listeners.clear();
         self.contested.retain(|_, (_, last)| last.elapsed() < RESTART_GRACE);
+        let Some((directory, saved)) = &mut self.saved else { return };
+        let established =
+            self.contested.iter().filter(|(_, (first, last))| *last - *first >= ESTABLISHED_AFTER);
+        let text =
+            Vec::from_iter(established.map(|((protocol, at), _)| format!("{protocol} {at}"))).join("\n");
+        // This blocks, but it happens only when another process gains or loses a port.
+        if text != *saved && durable_file::replace(directory, FILE, text.as_bytes()).is_ok() {
+            *saved = text;
+        }
     }
 
     fn must_wait(&mut self, key: (Protocol, SocketAddr), is_held: bool, now: Instant) -> bool {
@@ -131,6 +159,21 @@ mod tests {
             assert!((0..10).any(|_| foreign_listeners(protocol).contains(&address)), "{protocol}");
             record_own(&socket);
             assert!(!foreign_listeners(protocol).contains(&address), "{protocol}");
+        }
+    }
+
+    #[test]
+    fn an_established_holder_keeps_its_port_during_a_boot() {
+        let directory = tempfile::tempdir().unwrap();
+        let key = |port: u16| (Protocol::Tcp, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)));
+        let (mut holders, start) = (PortHolders::load(directory.path()), Instant::now());
+        for (port, at) in [(80, start), (80, start + ESTABLISHED_AFTER), (81, start)] {
+            holders.must_wait(key(port), true, at);
+        }
+        holders.end_pass();
+        let (mut holders, boot) = (PortHolders::load(directory.path()), Instant::now());
+        for (port, seconds, waits) in [(80, 50, true), (80, 80, false), (81, 0, false)] {
+            assert_eq!(holders.must_wait(key(port), false, boot + Duration::from_secs(seconds)), waits);
         }
     }
 
