@@ -27,6 +27,7 @@ mod history;
 mod idempotent_requests;
 mod images;
 mod job;
+mod job_updates;
 mod lost_data;
 mod lost_instances;
 mod maintenance;

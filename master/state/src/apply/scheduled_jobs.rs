@@ -3,7 +3,7 @@
 //!
 //! Invariant: a single command records the schedule's last handled due time and creates the run, and due times that
 //! were already handled are skipped. A due time therefore never runs twice. A run is a separate service, with the spec
-//! that its owner had at that time, and executes as a job.
+//! that its owner had when the run's dependencies were met, and executes as a job.
 //!
 //! See `master/planner` for when a schedule is due.
 
@@ -19,7 +19,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, generation, precondition,
+    ApplyCommandResult, ApplyContext, config, generation, precondition,
     service::{changeable, check_no_run, delete},
     stops,
 };
@@ -102,6 +102,19 @@ fn begin(step: &mut ApplyContext<'_>, owner: &Service, id: ServiceId, at: Timest
     let run = new_run(step, owner, id, spec, at);
     step.put_service(run.clone());
     run
+}
+
+/// Gives the owner's new spec to the runs that still wait for their dependencies. Otherwise, the runs of a release whose
+/// migration has failed would start once another release, or a rollback, has completed that job.
+pub(super) fn update_waiting_runs(step: &mut ApplyContext<'_>, owner: &Service) {
+    let waiting = step.state.active_runs(owner.id).filter(|run| run.waits && step.state.guards_data());
+    let unplaced = waiting.filter(|run| step.state.instances_of(run.id).all(|one| one.node.is_none()));
+    for run in unplaced.cloned().collect::<Vec<_>>() {
+        let name = run.spec.name.clone();
+        let spec = Arc::new(ServiceSpec { name, schedule: None, ..ServiceSpec::clone(&owner.spec) });
+        let deleting = owner.spec.schedule.is_none();
+        step.put_service(Service { spec, deleting, ..Service::clone(&run) });
+    }
 }
 
 pub(super) fn new_run(
@@ -204,7 +217,9 @@ fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResu
             format!("job {name} is still running: wait for it to finish, or remove it"),
         ));
     }
-    let again = generation::begin(step, service, service.spec.clone(), false);
+    // A secret may have changed during the previous run.
+    let latest = config::resolve(step.state, &service.spec).ok().filter(|_| step.state.guards_data());
+    let again = generation::begin(step, service, latest.unwrap_or_else(|| service.spec.clone()), false);
     let message = format!("job {name} restarted by a user");
     step.put_service(again.clone());
     step.service_event(EventSeverity::Info, "RunStarted", &again, message);

@@ -12,18 +12,18 @@ use skein_common::{
     event::EventSeverity,
     service::{
         Generation, JobPhase, JobRun, PortPublishing, Protocol, RESTARTED_LABEL, ScheduleState, ServiceMode,
-        ServiceSpec,
+        ServiceSpec, rollout::Rollout,
     },
 };
 
 use super::{
     ApplyCommandResult, ApplyContext, autoscale, check_etag, completions, config, early_success, generation,
-    networks, precondition, sizing, stops,
+    job_updates, networks, precondition, scheduled_jobs, sizing, stops,
 };
 use crate::{
     command::{Actor, CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     command_runs::PendingSteps,
-    state::{ClusterState, Service, completions::keeps_results},
+    state::{ClusterState, Service, completions::is_same_work},
 };
 
 /// Why a service gets a spec.
@@ -141,9 +141,12 @@ pub(super) fn replace(
     origin: SpecOrigin,
 ) -> bool {
     let (spec, autoscale) = autoscale::updated_spec(step, &service, spec);
-    let spec = &spec;
+    let continued =
+        job_updates::continued(step.state, &service, &spec).filter(|_| origin == SpecOrigin::User);
+    let spec = continued.as_ref().unwrap_or(&spec);
     let retries = retry_failed_step(step, &service) || service.blocked_by.is_some();
-    if service.spec == *spec && service.autoscale == autoscale && !retries {
+    let discards_failure = job_updates::discards_failure(step.state, &service, spec, origin);
+    if service.spec == *spec && service.autoscale == autoscale && !retries && !discards_failure {
         return false;
     }
     early_success::accept(step, service.id);
@@ -152,19 +155,19 @@ pub(super) fn replace(
     }
     let service = Service { autoscale, blocked_by: None, ..service };
     let at = step.state.time;
-    let runs_again =
-        step.state.guards_data() && origin == SpecOrigin::User && gets_another_try(&service, spec);
-    let (updated, message) = if service.spec.can_reuse_instances(spec) && !runs_again {
+    let is_in_place = continued.is_some() || service.spec.can_reuse_instances(spec);
+    let (updated, message) = if is_in_place && !discards_failure {
         let message = format!("service {} updated in place: {}", spec.name, wanted(spec));
         let waits = service.waits && !(spec.depends_on.is_empty() && spec.pre_start.is_empty());
         (Service { spec: spec.clone(), waits, updated_at: at, ..service.clone() }, message)
     } else {
-        let next = generation::begin(step, &service, spec.clone(), origin == SpecOrigin::Rollback);
+        let mut next = generation::begin(step, &service, spec.clone(), origin == SpecOrigin::Rollback);
+        if step.state.guards_data() && origin == SpecOrigin::User {
+            keep_pause(&service, &mut next);
+        }
         let generation = next.generation;
-        let result = service.job.clone().filter(|run| {
-            run.phase == JobPhase::Completed && step.state.guards_data() && keeps_results(&service.spec, spec)
-        });
-        let result = result.map(|run| JobRun { generation, ..run });
+        let result =
+            job_updates::kept_result(step.state, &service, spec).map(|run| JobRun { generation, ..run });
         let job = next.job.as_ref().map(|_| result.unwrap_or_else(|| job_run(generation, at, origin)));
         let updated = autoscale::wake_for_rollout(step, Service { job, ..next });
         let message = format!("service {} updated to generation {generation}: {}", spec.name, wanted(spec));
@@ -177,16 +180,18 @@ pub(super) fn replace(
     }
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, "ServiceUpdated", &service, message);
+    scheduled_jobs::update_waiting_runs(step, &service);
     true
 }
 
-/// Whether the spec raises a limit of a job that has failed.
-fn gets_another_try(service: &Service, spec: &ServiceSpec) -> bool {
-    let (old, new) = (service.spec.job, spec.job);
-    let has_more_time =
-        old.active_deadline.is_some_and(|old| new.active_deadline.is_none_or(|new| new > old));
-    service.job.as_ref().is_some_and(|run| run.phase == JobPhase::Failed)
-        && (has_more_time || new.backoff_limit > old.backoff_limit)
+/// A new version of a secret does not continue a rollout that a user has paused.
+fn keep_pause(before: &Service, after: &mut Service) {
+    let paused = before.rollout.as_ref().filter(|one| one.is_waiting_for_user() && one.is_paused_by_user());
+    let is_rotation = before.spec.container.configs != after.spec.container.configs;
+    if let Some(paused) = paused.filter(|_| is_rotation && is_same_work(&before.spec, &after.spec)) {
+        let pause = |next| Rollout { phase: paused.phase, reason: paused.reason.clone(), ..next };
+        after.rollout = after.rollout.take().map(pause);
+    }
 }
 
 /// Deletes the run of a failed `pre_start` step, so that the planner starts another. Returns whether there was one.
