@@ -20,6 +20,7 @@ use skein_master_state::{
         DeployStack, Deployment, DeploymentOutcome, DeploymentResult, DeploymentVerdict, ServiceChange,
         ServiceFailure, definition,
     },
+    state::{Service, completions::may_be_one_shot},
 };
 
 use self::crash_loops::{ExitCounts, fail_crash_loops};
@@ -152,7 +153,7 @@ fn automatic_rollback(
     Ok(command)
 }
 
-/// A job or a `pre_start` step that the rollback would stop halfway, such as a migration without a transaction.
+/// A job, a one-shot service or a `pre_start` step that the rollback would stop halfway, such as a migration without a transaction.
 fn interrupted_job(state: &ClusterState, rollback: &DeployStack) -> Option<String> {
     let replaced = rollback.services.iter().filter_map(|spec| {
         let service = state.service_by_name(&spec.name)?;
@@ -161,7 +162,18 @@ fn interrupted_job(state: &ClusterState, rollback: &DeployStack) -> Option<Strin
     let ended = replaced.chain(state.pruned_by(rollback));
     let runs = ended.flat_map(|service| state.step_run(service).into_iter().chain([service]));
     let is_placed = |id| state.instances_of(id).any(|one| one.is_live() && one.node.is_some());
-    runs.filter(|run| run.runs_now()).find(|run| is_placed(run.id)).map(|run| run.spec.name.clone())
+    // Only the completion of its earlier version tells a one-shot service from a server.
+    let is_busy_one_shot = |service: &Service| {
+        let mut live = state.instances_of(service.id).filter(|one| one.is_live() && one.node.is_some());
+        may_be_one_shot(&service.spec)
+            && live.any(|one| one.failures == 0 && one.observed.failed_attempts() == 0)
+            && rollback
+                .services
+                .iter()
+                .any(|spec| spec.name == service.spec.name && state.had_completed(spec))
+    };
+    let mut busy = runs.filter(|run| (run.runs_now() && is_placed(run.id)) || is_busy_one_shot(run));
+    busy.next().map(|run| run.spec.name.clone())
 }
 
 #[cfg(test)]

@@ -34,7 +34,9 @@ pub(super) fn after_failure(
     failed: &Deployment,
     id_seed: u64,
 ) -> Result<DeployStack, Rejection> {
-    let target = target(state, &failed.stack, None)?;
+    // A deployment that changes nothing is no reason to leave the release.
+    let good = state.last_good_deployment(&failed.stack).map(|one| one.number);
+    let target = target(state, &failed.stack, good)?;
     Ok(build(state, target, undone_services(state, target, failed).as_ref(), id_seed))
 }
 

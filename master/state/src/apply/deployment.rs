@@ -66,7 +66,7 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, verdict: &DeploymentVerdict)
 fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStack) -> Result<u64, Rejection> {
     let mut ids = SplitMix64::new(deploy.id_seed);
     end_removal(step.state, &deploy.stack)?;
-    history::adopt(step, &deploy.stack);
+    history::adopt(step, deploy);
     let mut changed_files = files::store(step, deploy, &mut ids)?;
     let pruned = before.pruned_by(deploy);
     for service in &pruned {

@@ -84,7 +84,7 @@ fn is_ready(state: &ClusterState, deployment: &Deployment) -> bool {
     is_monitored
 }
 
-fn is_settled(state: &ClusterState, service: &Service) -> bool {
+pub(super) fn is_settled(state: &ClusterState, service: &Service) -> bool {
     if service.waits || service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
         return false;
     }

@@ -65,7 +65,13 @@ pub(super) fn begin(
         && !is_rollback
         && service.pending_steps.is_some_and(|steps| steps.fallback.is_none())
         && step.state.instances_of(service.id).all(|one| one.node.is_none());
+    // The instances that were never replaced would pass for canaries, and keep the abandoned ones running.
+    let is_revert = step.state.guards_data()
+        && !is_rollback
+        && unfinished.is_some()
+        && step.state.spec(service.id, from).is_some_and(|old| old.can_reuse_instances(&spec));
     let rollout = Rollout {
+        promoted: is_revert && spec.update.canary > 0,
         unfinished_since: unfinished.map(Rollout::disrupts_since),
         ..Rollout::begin(generation, from, is_rollback, at, step.state.revision)
     };

@@ -12,7 +12,7 @@ use skein_common::{
 };
 
 use crate::{
-    apply::ApplyContext,
+    apply::{ApplyContext, early_success},
     deployments::{
         DeployStack, DeployedService, Deployment, DeploymentInfo, DeploymentOutcome, DeploymentResult,
         KEPT_DEPLOYMENTS, ServiceChange,
@@ -23,14 +23,18 @@ use crate::{
 /// How long the history of a stack outlives its last service, if that was a job that expired.
 const EMPTY_STACK_KEPT_FOR: Duration = Duration::from_hours(24);
 
-/// Records the services from before a stack's first deployment, so that it can be rolled back.
-pub(super) fn adopt(step: &mut ApplyContext<'_>, stack: &str) {
-    if !step.state.deployments(stack).is_empty() {
-        return;
-    }
+/// Records running services that no successful deployment describes, so that a rollback can return to them.
+pub(super) fn adopt(step: &mut ApplyContext<'_>, deploy: &DeployStack) {
+    let stack = &deploy.stack;
+    let message = match step.state.deployments(stack).last() {
+        None => "the services before the first recorded deployment".to_owned(),
+        Some(latest) if !deploy.is_rollback() && was_repaired(step.state, latest) => {
+            format!("the services as other commands left them after deployment {}", latest.number)
+        }
+        Some(_) => return,
+    };
     let services = omitted(step.state, stack, &BTreeSet::new());
     if !services.is_empty() {
-        let message = "the services before the first recorded deployment".to_owned();
         let adopted = Deployment {
             user: String::new(),
             result: DeploymentResult { outcome: DeploymentOutcome::Succeeded, ..DeploymentResult::default() },
@@ -39,6 +43,16 @@ pub(super) fn adopt(step: &mut ApplyContext<'_>, stack: &str) {
         };
         store(step.state, adopted);
     }
+}
+
+/// Whether the stack works although its latest deployment has not succeeded, because a user has changed it since.
+fn was_repaired(state: &ClusterState, latest: &Deployment) -> bool {
+    state.guards_data()
+        && matches!(latest.result.outcome, DeploymentOutcome::Failed | DeploymentOutcome::Superseded)
+        && !state.changed_by_hand(&latest.stack).is_empty()
+        && state
+            .services_of_stack(&latest.stack)
+            .all(|one| early_success::is_settled(state, one) && state.handovers_to(one.id).next().is_none())
 }
 
 /// Adds a deployment to the history, and marks the earlier ones that it supersedes or undoes.

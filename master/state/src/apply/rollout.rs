@@ -6,25 +6,25 @@
 use std::sync::Arc;
 
 use skein_common::{
-    Revision, ServiceId,
+    ConfigId, Revision, ServiceId,
     cause::recorded::PAUSED_BY_USER,
     cluster::NetworkMode,
     event::EventSeverity,
     service::{
-        Generation, ServiceSpec, lost_access_rules,
+        Generation, RouteAuth, ServiceSpec, lost_access_rules,
         rollout::{Rollout, RolloutControl, RolloutPhase},
     },
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, early_success, generation, precondition,
+    ApplyCommandResult, ApplyContext, early_success, generation, precondition, scheduled_jobs,
     service::{SpecOrigin, changeable, check_no_run, check_republished, job_run, retry_failed_step},
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
     command_runs::PendingSteps,
     feature_level::FeatureLevel,
-    state::Service,
+    state::{ClusterState, Service, completions::is_same_work},
 };
 
 pub(super) fn control(
@@ -115,6 +115,15 @@ fn roll_back_to(
     if step.state.network_mode() != NetworkMode::Shared {
         spec.networking.routed = step.state.routes_new_specs();
     }
+    if step.state.guards_data() {
+        if let Some((schedule, current)) = spec.schedule.as_mut().zip(service.spec.schedule.as_ref()) {
+            schedule.suspend = current.suspend;
+        }
+        // The rotation itself may be what has failed, or what the user undoes.
+        if failure.is_none() && !is_same_work(&spec, &service.spec) {
+            keep_rotated_secrets(step.state, &mut spec);
+        }
+    }
     let spec = Arc::new(spec);
     check_republished(step, service, &spec)?;
     let mut back =
@@ -137,7 +146,29 @@ fn roll_back_to(
     }
     step.put_service(back.clone());
     step.service_event(EventSeverity::Warning, "RolloutRolledBack", &back, message);
+    scheduled_jobs::update_waiting_runs(step, &back);
     Ok(CommandOutcome::Service(service.id))
+}
+
+/// Replaces the secrets that a user has set since the spec was accepted, because their old content may be revoked.
+fn keep_rotated_secrets(state: &ClusterState, spec: &mut ServiceSpec) {
+    let renew = |name: &str, id: &mut Option<ConfigId>| {
+        let versions = state.access.secrets.get(name).into_iter().flat_map(|one| &one.versions);
+        let later =
+            versions.skip_while(|version| Some(version.id) != *id).filter(|version| !version.deployed);
+        *id = later.last().map(|version| version.id).or(*id);
+    };
+    for mount in &mut spec.container.configs {
+        renew(&mount.config, &mut mount.id);
+    }
+    for route in &mut spec.routes {
+        if let Some(RouteAuth::Basic(users)) = &mut route.rules.auth {
+            renew(&users.config, &mut users.id);
+        }
+        for part in route.tls.iter_mut().flat_map(|tls| tls.key.iter_mut().chain([&mut tls.certificate])) {
+            renew(&part.config, &mut part.id);
+        }
+    }
 }
 
 /// A generation that has failed may never have passed its `pre_start` steps, so it does not start without them.

@@ -30,7 +30,13 @@ impl ClusterState {
     #[must_use]
     pub fn stack_rollback_target(&self, stack: &str) -> Option<&Arc<Deployment>> {
         let good = self.last_good_deployment(stack)?;
-        if self.is_latest(good) { self.good_deployment_before(good) } else { Some(good) }
+        if self.is_latest(good) {
+            return self.good_deployment_before(good);
+        }
+        // A user whose release has begun to fail often deploys it again before rolling it back.
+        let mut later = self.deployments(stack).iter().filter(|one| one.number > good.number);
+        let is_repeated = self.guards_data() && later.all(|one| self.is_same_release(one, good));
+        self.good_deployment_before(good).filter(|_| is_repeated).or(Some(good))
     }
 
     /// The last good deployment with other services, or from before a failure that `current` has left alone. After a
