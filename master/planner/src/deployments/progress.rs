@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use skein_common::{
     ServiceId, Timestamp,
     instance::{DesiredState, Instance, InstanceCause, InstancePhase},
-    service::{JobPhase, Protocol, rollout::Rollout},
+    service::{FailureAction, JobPhase, Protocol, rollout::Rollout},
 };
 use skein_master_state::{
     ClusterState,
@@ -219,7 +219,14 @@ fn of_obstacle(
         }
         Cause::JobRunning
             if has_missed_deadline(state, deployment, service, now)
-                && let Some(message) = wait_for_lost_node(state, service) =>
+                && let Some(message) =
+                    wait_for_lost_node(state, service).or_else(|| unplaced_job(state, service, now)) =>
+        {
+            return done.because(ProgressState::Failed, "InstancesFailed", message);
+        }
+        Cause::RollingOut
+            if has_missed_deadline(state, deployment, service, now)
+                && let Some(message) = tolerated_failure(state, service) =>
         {
             return done.because(ProgressState::Failed, "InstancesFailed", message);
         }
@@ -254,6 +261,32 @@ fn wait_for_lost_node(state: &ClusterState, service: &Service) -> Option<String>
     let waiting =
         state.instances_of(service.id).find_map(|lost| disruption::waiting_replacement(state, lost))?;
     Some(format!("{}: {}", state.instance_name(waiting), waiting.explanation))
+}
+
+/// Describes a job that has had no node for a whole progress deadline.
+fn unplaced_job(state: &ClusterState, service: &Service, now: Timestamp) -> Option<String> {
+    let instances = || state.instances_of(service.id);
+    let since = instances().map(|one| one.created_at).fold(service.job.as_ref()?.started_at, Ord::max);
+    if now.since(since) < service.spec.update.progress_deadline
+        || instances().any(|one| one.occupies().is_some())
+    {
+        return None;
+    }
+    match instances().find(|one| one.is_live()) {
+        Some(pending) => Some(format!("{}: {}", state.instance_name(pending), pending.explanation)),
+        None => (service.spec.mode.is_per_node()
+            && instances().all(|one| one.generation != service.generation))
+        .then(|| "no node is eligible for the job".to_owned()),
+    }
+}
+
+/// Describes the failure at which a rollout with `failure_action: continue` is stuck.
+fn tolerated_failure(state: &ClusterState, service: &Service) -> Option<String> {
+    let rollout = service.rollout.as_ref().filter(|rollout| !rollout.reason.is_empty())?;
+    let is_stuck = !rollout.pull.is_empty()
+        || state.instances_of(service.id).any(|one| one.is_live() && !one.is_ready());
+    (is_stuck && service.spec.update.failure_action == FailureAction::Continue)
+        .then(|| format!("the rollout makes no progress: {}", rollout.reason))
 }
 
 /// A missing path or image that enough nodes have reported. Further attempts would not find it.

@@ -1,11 +1,14 @@
 //! Tests deployments from the command to their outcome, with the planner and agents that run every instance.
 
 mod completions;
+mod deadlines;
 mod detached;
 mod jobs;
 mod lifecycle;
 mod partial;
+mod reverts;
 mod rollbacks;
+mod rotations;
 mod traffic;
 
 use std::time::Duration;

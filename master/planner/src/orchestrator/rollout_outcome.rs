@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
-    instance::{Instance, InstancePhase},
+    instance::{DesiredState, Instance, InstancePhase},
     service::{
         FailureAction, HealthTest, RestartCondition, UpdatePolicy,
         rollout::{Rollout, RolloutPhase},
@@ -110,6 +110,11 @@ fn verdict(
         return Some(verdict);
     }
     let canaries = rollout.has_canaries(policy);
+    // Canaries that a stop or a lost node has ended were replaced by the previous generation.
+    let is_settled = survey.total > 0 && survey.unsettled + survey.away + survey.stranded == 0;
+    if canaries && rollout.phase == RolloutPhase::AwaitingPromotion && survey.updated == 0 && is_settled {
+        return Some((RolloutVerdict::Continue, "its canaries are gone, and start again".to_owned()));
+    }
     let goal = if canaries { usize::try_from(policy.canary).unwrap_or(usize::MAX) } else { survey.total };
     if survey.updated < goal.min(survey.total) || survey.unsettled > 0 {
         return missed_deadline(draft, slots, policy, rollout)
@@ -262,6 +267,31 @@ fn newest_ready(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> Option<Times
     slots.live().filter(|instance| draft.state.is_current(instance)).filter_map(|i| i.ready_since).max()
 }
 
+/// When the last of the instances that the rollout replaces has stopped, or reaches the end of its grace period.
+fn predecessors_stop_at(
+    draft: &PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    rollout: &Rollout,
+) -> Option<Timestamp> {
+    let records = slots.all().flat_map(|(_, records)| records);
+    let old = records.filter(|one| one.generation != rollout.generation && one.node.is_some() && !one.lost);
+    old.filter_map(|one| {
+        if let Some(end) = one
+            .history
+            .iter()
+            .find(|step| step.progress.phase.is_terminal() && step.desired > DesiredState::Run)
+        {
+            return Some(end.at);
+        }
+        let requested = one.history.iter().find(|step| step.desired > DesiredState::Run)?.at;
+        Some(
+            requested
+                + draft.state.stop_timeout(one).unwrap_or(draft.state.spec_of(one)?.container.stop_grace),
+        )
+    })
+    .max()
+}
+
 /// Why the rollout makes no progress, once the deadline has passed.
 fn missed_deadline(
     draft: &mut PlanDraft<'_>,
@@ -275,7 +305,9 @@ fn missed_deadline(
     }
     // The release in this plan restarts the deadline, however long the dependencies and steps have taken.
     let since = if slots.service.waits { draft.now } else { rollout.changed_at };
-    let last = newest_ready(draft, slots).unwrap_or_default().max(since);
+    // The waits that the user has configured are no lack of progress.
+    let next_batch = newest_ready(draft, slots).map(|ready| ready + policy.delay.max(policy.monitor));
+    let last = next_batch.max(predecessors_stop_at(draft, slots, rollout)).unwrap_or_default().max(since);
     let due = last + policy.progress_deadline;
     if due > draft.now {
         draft.wake(due);

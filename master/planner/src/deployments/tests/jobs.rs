@@ -11,7 +11,7 @@ use super::*;
 
 const TTL: Option<Duration> = Some(Duration::from_secs(2));
 
-fn job(image: &str) -> ServiceSpec {
+pub(super) fn job(image: &str) -> ServiceSpec {
     let mut spec = service("job", image);
     spec.mode = ServiceMode::Job { completions: 1, parallelism: 0 };
     (spec.restart.condition, spec.job.backoff_limit) = (RestartCondition::OnFailure, 0);
@@ -27,7 +27,7 @@ impl Test {
         self.cluster.live(self.service("web").id)[0].node.unwrap()
     }
 
-    fn fail_job(&mut self) {
+    pub(super) fn fail_job(&mut self) {
         self.cluster.settle();
         let instance = self.cluster.live(self.service("job").id)[0].id;
         self.cluster.report_exit(instance, InstancePhase::Failed, Some(1), "exit code 1");
@@ -151,4 +151,32 @@ fn a_deployment_does_not_wait_forever_for_the_lost_node_of_a_job() {
     test.cluster.pass(Duration::from_hours(1));
     test.run(1);
     assert!(test.latest().result.reason.contains("drain or remove the node"), "{:?}", test.latest().result);
+}
+
+#[test]
+fn tuning_a_job_repeats_no_work() {
+    let tuned = |parallelism| {
+        stack([ServiceSpec { mode: ServiceMode::Job { completions: 3, parallelism }, ..job("v1") }])
+    };
+    let mut test = Test::new();
+    test.deploy(tuned(1)).unwrap();
+    test.run(1);
+    assert_eq!([2, 3].map(|parallelism| test.finish(tuned(parallelism))), [Succeeded; 2]);
+    assert_eq!(test.runs.len(), 3);
+}
+
+#[test]
+fn an_automatic_rollback_lets_a_one_shot_finish() {
+    let version = |migration, web| {
+        let one_shot = ServiceSpec { mode: ServiceMode::Replicated { replicas: 1 }, ..job(migration) };
+        super::rollbacks::with_rollback(stack([one_shot, service("web", web)]))
+    };
+    let mut test = Test::new();
+    for (deploy, outcome) in [(version("v1", "v1"), Succeeded), (version("v2", BROKEN), InProgress)] {
+        assert_eq!(test.finish(deploy), outcome);
+        let instance = test.cluster.live(test.service("job").id)[0].id;
+        test.cluster.report_exit(instance, InstancePhase::Stopped, Some(0), "");
+        test.run(60);
+    }
+    assert_eq!(test.outcomes(), [Succeeded, Failed, Succeeded]);
 }

@@ -15,7 +15,7 @@ impl Test {
         self.finish(rollback::command(&self.cluster.state, STACK, None, 0).unwrap())
     }
 
-    fn roll_back_service(&mut self, name: &str) {
+    pub(super) fn roll_back_service(&mut self, name: &str) {
         let (id, control) = (self.service(name).id, RolloutControl::Undo { to: None });
         self.cluster.accept(CommandKind::ControlRollout { id, expected: None, control });
         self.run(60);
@@ -151,7 +151,7 @@ fn job_of(image: &str) -> ServiceSpec {
     spec
 }
 
-fn yearly(suspend: bool) -> ServiceSpec {
+pub(super) fn yearly(suspend: bool) -> ServiceSpec {
     ServiceSpec { schedule: Some(Schedule { suspend, ..Schedule::new("0 3 1 6 *") }), ..job_of("v1") }
 }
 

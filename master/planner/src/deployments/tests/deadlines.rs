@@ -1,0 +1,53 @@
+//! What counts as a lack of progress.
+
+use skein_common::service::FailureAction;
+
+use super::{jobs::job, *};
+
+fn impatient(mut spec: ServiceSpec) -> ServiceSpec {
+    spec.update.progress_deadline = Duration::from_secs(10);
+    spec
+}
+
+#[test]
+fn a_delay_may_exceed_the_progress_deadline() {
+    let version = |image| {
+        let mut spec = impatient(service("web", image));
+        (spec.mode, spec.update.delay) = (ServiceMode::Replicated { replicas: 2 }, Duration::from_secs(30));
+        stack([spec])
+    };
+    assert_eq!(Test::deployed(version("v1")).finish(version("v2")), Succeeded);
+}
+
+#[test]
+fn a_grace_period_may_exceed_the_progress_deadline() {
+    let version = |image| {
+        let mut spec = impatient(service("web", image));
+        spec.container.stop_grace = Duration::from_mins(5);
+        stack([spec])
+    };
+    let mut test = Test::deployed(version("v1"));
+    test.deploy(version("v2")).unwrap();
+    test.cluster.plan_out();
+    test.cluster.pass(Duration::from_mins(4));
+    test.run(60);
+    assert_eq!(test.outcomes(), [Succeeded; 2]);
+}
+
+#[test]
+fn a_rollout_that_continues_without_progress_fails_its_deployment() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    let mut spec = impatient(service("web", "v2"));
+    spec.update.failure_action = FailureAction::Continue;
+    spec.placement.constraints = vec!["node.labels.gpu == yes".parse().unwrap()];
+    assert_eq!(test.finish(stack([spec])), Failed);
+}
+
+#[test]
+fn a_job_without_a_node_fails_its_deployment() {
+    for mode in [job("v1").mode, ServiceMode::GlobalJob] {
+        let mut spec = ServiceSpec { mode, ..impatient(job("v1")) };
+        spec.placement.constraints = vec!["node.labels.gpu == yes".parse().unwrap()];
+        assert_eq!(Test::new().finish(stack([spec])), Failed, "{mode:?}");
+    }
+}
