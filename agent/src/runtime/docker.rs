@@ -315,12 +315,16 @@ impl ContainerRuntime for DockerRuntime {
             self.ends.keep(found.iter().filter_map(|container| container.id.as_deref()));
             self.reached_at.send_replace(address_of(&self.address).await);
         }
-        stream::iter(found.into_iter().filter_map(|container| container.id))
+        let views: Vec<_> = stream::iter(found.into_iter().filter_map(|container| container.id))
             .map(|id| async move { self.inspect(owner, &id).await })
             .buffer_unordered(INSPECTS_AT_ONCE)
             .try_filter_map(|view| async { Ok(view) })
             .try_collect()
-            .await
+            .await?;
+        if let Some(directory) = self.resolver_files.as_ref().filter(|_| only.is_none()) {
+            network::resolv_conf::remove_unused(directory, owner.node, &views).await;
+        }
+        Ok(views)
     }
 
     async fn inspect(&self, owner: Owner, id: &str) -> Result<Option<ContainerView>, RuntimeError> {

@@ -51,6 +51,7 @@ impl DockerRuntime {
                 if let Some(directory) = self.resolver_files.as_ref().filter(|_| has_services) {
                     let file = network::resolv_conf::mount(
                         directory,
+                        owner.node,
                         config,
                         endpoint.gateway,
                         self.profile().await?.selinux,

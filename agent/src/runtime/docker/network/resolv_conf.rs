@@ -3,19 +3,20 @@
 //! On a user-defined network, Docker puts its own resolver into that file. It would answer the hostnames of all
 //! of the stack's containers on the node, including those in other networks.
 //!
-//! Invariant: a file is named after its content and never changes, so containers with equal settings share it.
+//! Invariant: each container has a file of its own, because VPN clients and name servers rewrite it.
 
 use std::{
-    fs::{self, Permissions},
-    hash::{DefaultHasher, Hash as _, Hasher as _},
+    collections::BTreeSet,
+    fs::{self, DirBuilder, Permissions},
     io,
     net::{IpAddr, Ipv4Addr},
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
     path::{self, Path, PathBuf},
+    time::Duration,
 };
 
-use bollard::models::ContainerCreateBody;
-use skein_common::service::ContainerSpec;
+use bollard::models::{ContainerCreateBody, Mount};
+use skein_common::{NodeId, service::ContainerSpec};
 use tokio::task;
 
 use crate::{
@@ -23,12 +24,18 @@ use crate::{
         resolver_settings::{RESOLV_CONF, ResolverSettings},
         selinux,
     },
-    runtime::{ContainerConfig, FileMount},
+    runtime::{ContainerConfig, ContainerIdentity, ContainerView, FileMount},
 };
+
+/// Containers of earlier versions share the files in the directory above.
+const SUBDIRECTORY: &str = "containers";
+/// A file is written before its container exists.
+const CREATED_WITHIN: Duration = Duration::from_hours(1);
 
 /// Writes the file for a container; `None` = the container mounts its own.
 pub(crate) async fn mount(
     directory: &Path,
+    node: NodeId,
     config: &ContainerConfig,
     gateway: Ipv4Addr,
     has_selinux: bool,
@@ -37,10 +44,11 @@ pub(crate) async fn mount(
     if mounts.chain(config.files.iter().map(|file| &file.target)).any(|target| target == RESOLV_CONF) {
         return Ok(None);
     }
+    let name = file_name(node, &config.identity);
     let node = ResolverSettings::of_docker().await.or(ResolverSettings::of_machine().await);
     let (text, directory) =
         (settings(&config.container, gateway, node).to_text(), path::absolute(directory)?);
-    let source = task::spawn_blocking(move || write(&directory, &text, has_selinux)).await??;
+    let source = task::spawn_blocking(move || write(&directory, &name, &text, has_selinux)).await??;
     Ok(Some(FileMount { source, target: RESOLV_CONF.to_owned() }))
 }
 
@@ -48,7 +56,8 @@ pub(crate) async fn mount(
 /// a dot only if it has not been given `ndots`, and takes that from the node's file unless it has other options.
 pub(crate) fn replace_engine_file(body: &mut ContainerCreateBody, file: &FileMount) {
     let host = body.host_config.get_or_insert_default();
-    host.mounts.get_or_insert_default().push(crate::runtime::docker::body::file(file));
+    let mount = Mount { read_only: host.readonly_rootfs, ..crate::runtime::docker::body::file(file) };
+    host.mounts.get_or_insert_default().push(mount);
     host.dns_options = Some(vec!["timeout:5".to_owned()]);
 }
 
@@ -75,22 +84,41 @@ fn settings(spec: &ContainerSpec, gateway: Ipv4Addr, mut node: ResolverSettings)
     settings
 }
 
-fn write(directory: &Path, text: &str, has_selinux: bool) -> io::Result<PathBuf> {
-    let mut hash = DefaultHasher::new();
-    text.hash(&mut hash);
-    let file = directory.join(format!("{:016x}.conf", hash.finish()));
-    // The content is compared, because a power loss can leave the file empty.
-    if !fs::read_to_string(&file).is_ok_and(|found| found == text) {
-        let staged = file.with_extension(rand::random::<u64>().to_string());
-        fs::create_dir_all(directory)?;
-        fs::write(&staged, text)?;
-        fs::set_permissions(&staged, Permissions::from_mode(0o644))?;
-        fs::rename(staged, &file)?;
-    }
+fn file_name(node: NodeId, identity: &ContainerIdentity) -> String {
+    format!("{node}-{}-{}.conf", identity.instance, identity.attempt)
+}
+
+fn write(directory: &Path, name: &str, text: &str, has_selinux: bool) -> io::Result<PathBuf> {
+    // A container controls the mode of its file, so other users of the node must not reach it.
+    let directory = directory.join(SUBDIRECTORY);
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+    let file = directory.join(name);
+    fs::write(&file, text)?;
+    fs::set_permissions(&file, Permissions::from_mode(0o644))?;
     if has_selinux {
         selinux::label_for_containers(&file)?;
     }
     Ok(file)
+}
+
+/// Deletes the files of this node whose containers are gone. The next call retries after a failure.
+pub(crate) async fn remove_unused(directory: &Path, node: NodeId, containers: &[ContainerView]) {
+    let used = containers.iter().map(|one| file_name(node, &one.identity)).collect();
+    let (directory, prefix) = (directory.to_owned(), format!("{node}-"));
+    let _retried =
+        task::spawn_blocking(move || remove_others(&directory, &prefix, &used, CREATED_WITHIN)).await;
+}
+
+fn remove_others(directory: &Path, prefix: &str, used: &BTreeSet<String>, age: Duration) -> io::Result<()> {
+    for entry in fs::read_dir(directory.join(SUBDIRECTORY))? {
+        let entry = entry?;
+        let is_unused =
+            entry.file_name().to_str().is_some_and(|name| name.starts_with(prefix) && !used.contains(name));
+        if is_unused && entry.metadata()?.modified()?.elapsed().unwrap_or_default() >= age {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -104,6 +132,16 @@ mod tests {
             let node = ResolverSettings::parse("nameserver ::1\nsearch corp\noptions ndots:5 edns0");
             let text = settings(&spec, Ipv4Addr::new(10, 248, 0, 1), node).to_text();
             assert_eq!(text, format!("nameserver {server}\nsearch corp\noptions edns0 ndots:0\n"));
+        }
+    }
+
+    #[test]
+    fn a_file_is_removed_only_once_its_container_is_gone() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = ["a-1", "a-2", "b-1"].map(|name| write(directory.path(), name, "", false).unwrap());
+        for (age, expected) in [(CREATED_WITHIN, [true; 3]), (Duration::ZERO, [true, false, true])] {
+            remove_others(directory.path(), "a-", &["a-1".to_owned()].into(), age).unwrap();
+            assert_eq!(files.each_ref().map(|file| file.exists()), expected);
         }
     }
 }
