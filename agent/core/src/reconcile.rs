@@ -492,6 +492,11 @@ impl NodeState {
                 record.forget_closed_route(now);
             }
         }
+        // The start includes the `post_start` hooks, and the container is not ready before they have finished.
+        let has_hooks = assignment.is_some_and(|own| !own.container.options().post_start.is_empty());
+        if has_hooks && record.phase() == InstancePhase::Starting && self.busy.contains(&instance) {
+            return;
+        }
         let goal = InstanceGoal::of(assignment, self.assignments.is_authoritative());
         let probes = assignment.map(|assignment| listening::probes(assignment));
         let probes = probes.as_deref();

@@ -9,7 +9,7 @@ use skein_common::{
         DesiredState, InstancePhase,
         assignment::{Assignment, ReportedFacts},
     },
-    service::{PullPolicy, RestartCondition, RestartPolicy},
+    service::{ProcessOverrides, PullPolicy, RestartCondition, RestartPolicy},
 };
 
 fn policy(condition: RestartCondition) -> RestartPolicy {
@@ -332,4 +332,38 @@ fn a_command_that_only_the_masters_remember_does_not_run_again() {
         world.settle();
         assert_eq!(world.progress(1), (1, expected));
     }
+}
+
+#[test]
+fn only_failures_and_immediate_exits_increase_the_backoff() {
+    for (ran, exit_code, streak) in [(60, 0, 1), (60, 1, 3), (5, 0, 3)] {
+        let mut world = TestNode::running(policy(RestartCondition::Any));
+        for _ in 0..3 {
+            world.pass_time(seconds(ran));
+            world.exit(1, exit_code);
+            world.settle();
+        }
+        assert_eq!(world.observed(1).restarts.streak, streak, "exit code {exit_code} after {ran} s");
+    }
+}
+
+#[test]
+fn a_container_is_not_ready_before_its_hooks_have_finished() {
+    let mut world = TestNode::default();
+    let mut own = assignment(1, DesiredState::Run, RestartPolicy::default());
+    own.container.change_options(|options| options.post_start = vec![ProcessOverrides::default()]);
+    world.set(vec![own]);
+    world.list();
+    world.pass();
+    while world.progress(1).1 < InstancePhase::Starting {
+        world.step(0);
+        world.pass();
+    }
+    let running = ContainerStatus::Running { health: ContainerHealth::Unchecked, started_at: world.now };
+    world.engine.containers.values_mut().for_each(|one| one.status = running.clone());
+    world.list();
+    world.pass();
+    assert_eq!(world.progress(1), (1, InstancePhase::Starting));
+    world.settle();
+    assert_eq!(world.progress(1), (1, InstancePhase::Ready));
 }

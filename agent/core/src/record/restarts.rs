@@ -14,6 +14,8 @@ use crate::{backoff, interruption::Interruption, progress::TransitionCause};
 /// How many restarts are remembered for a policy with a window. A policy that allows more within its window allows only
 /// this many.
 const MAX_REMEMBERED: u32 = 1024;
+/// A process that exits with 0 after this time, such as a worker with a time limit, is not in a crash loop.
+const SHORTEST_WORK: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct RestartCounters {
@@ -96,7 +98,8 @@ impl InstanceRecord {
             .started_at
             .map_or(Duration::ZERO, |started| ending.finished_at.unwrap_or(now).since(started));
         self.restarts.age(ran, now);
-        if ran >= backoff::backoff_reset_after(policy) {
+        let has_finished_work = !ending.failure && ending.interruption.is_none() && ran >= SHORTEST_WORK;
+        if has_finished_work || ran >= backoff::backoff_reset_after(policy) {
             self.restarts.streak = 0;
         }
         self.oom_kills = self.oom_kills.saturating_add(u32::from(ending.out_of_memory));
