@@ -1,14 +1,16 @@
 //! Applies the commands that stop, start, restart and remove the services of a stack.
 
+use std::collections::BTreeSet;
+
 use skein_common::event::EventSeverity;
 
 use super::{
-    ApplyCommandResult, ApplyContext, removals,
+    ApplyCommandResult, ApplyContext, removals, scheduled_jobs,
     service::{self, SpecOrigin},
     stops,
 };
 use crate::{
-    command::{Actor, CommandOutcome, ObjectKind, Rejection},
+    command::{Actor, CommandOutcome, DependencyRelease, ObjectKind, Rejection},
     lifecycle::{StackAction, StackCommand},
     state::ClusterState,
 };
@@ -74,6 +76,7 @@ fn start(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Reje
             service.is_scaled_to_zero() || spec != step.state.declared_spec(&service, service.generation);
         started.push((service, is_changed.then(|| service::resolve(step.state, &spec)).transpose()?));
     }
+    let names: BTreeSet<_> = started.iter().map(|(service, _)| service.spec.name.clone()).collect();
     for (service, spec) in started {
         if let Some(spec) = spec {
             service::replace(step, service.as_ref().clone(), &spec, SpecOrigin::User);
@@ -83,6 +86,14 @@ fn start(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Reje
             stops::stop(step, service.id);
         }
         stops::resume(step, service.id);
+        // A version that has passed its wait is restarted even while a dependency is failing.
+        if matches!(command.action, StackAction::Restart(_))
+            && !(service.waits || service.is_scaled_to_zero())
+            && service.spec.depends_on.iter().all(|one| !names.contains(&one.service))
+            && let Some(generation) = step.state.service(service.id).map(|one| one.generation)
+        {
+            scheduled_jobs::release(step, DependencyRelease { service: service.id, generation });
+        }
         stops::set_timeout(step, service.id, command.timeout);
     }
     Ok(())

@@ -95,6 +95,15 @@ fn a_start_and_a_restart_wait_for_dependencies() {
 }
 
 #[test]
+fn a_restart_does_not_wait_for_a_dependency_that_it_leaves_alone() {
+    let mut test = Test::deployed(chain());
+    let (id, restart) = (test.service("web").id, StackAction::Restart(StartOptions::default()));
+    let command = StackCommand { services: ["web".to_owned()].into(), ..StackCommand::new(STACK, restart) };
+    test.cluster.accept(CommandKind::ControlStack(Arc::new(command)));
+    assert!(!test.cluster.state.service(id).unwrap().waits);
+}
+
+#[test]
 fn a_stop_keeps_the_specs_and_skips_scheduled_runs() {
     let mut test =
         Test::deployed(stack([service("web", "v1"), with_mode("all", ServiceMode::Global), cron()]));
