@@ -99,6 +99,7 @@ pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, 
     }
     let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let deployed = images::deployed_specs(&known);
+    stack.check_volumes_from(&deployed).map_err(Failure::File)?;
     for warning in
         stack.limit_private_ports(&deployed).into_iter().chain(stack.reinterpreted_values(&deployed))
     {

@@ -125,4 +125,11 @@ impl Stack {
         let mounts = || self.services.iter().flat_map(|service| &service.spec.container.mounts);
         self.paths.retain(|path| mounts().any(|mount| mount.source == path.name));
     }
+
+    /// Leaves out the secrets that no selected service uses, because a new version would replace their users' containers.
+    pub fn withhold_unused_secrets(&mut self) {
+        let is_used = |name: &str| self.services.iter().any(|service| service.spec.uses_secret(name));
+        let unused = self.secrets.extract_if(.., |secret| !is_used(&secret.spec.name));
+        self.external.extend(unused.map(|secret| secret.spec.name));
+    }
 }

@@ -57,13 +57,13 @@ pub struct Stack {
     pub build_secrets: BuildSecrets,
     /// The names in the file of the services whose profiles are not active.
     pub inactive: BTreeSet<String>,
-    /// The names in the cluster of the external configs and secrets.
-    external: Vec<String>,
+    /// The names in the cluster of the configs and secrets that are external or withheld.
+    pub(crate) external: Vec<String>,
     /// The paths in the file and the names of `configs` and `secrets`, including those that a deployment withholds.
     defined: Vec<(String, String)>,
     /// The project's files and directories that services mount.
     pub paths: Vec<ProjectPath>,
-    /// The names on the nodes of the declared volumes that are not external.
+    /// The names on the nodes of the declared volumes that are not external, and of the shared anonymous ones.
     pub volumes: Vec<String>,
     /// The external volumes of a project, which must exist. Swarm creates a missing one.
     pub external_volumes: Vec<String>,
@@ -138,7 +138,9 @@ pub(crate) fn read_as(
         variables.is_project |= document.get(project_paths::EXPORTED).is_some();
         let named = project.map(|options| options.services.as_slice()).unwrap_or_default();
         let inactive = profiles::select(&mut document, named, &variables, &mut report);
-        if !variables.is_project {
+        if variables.is_project {
+            local_files::keep_scripts_executable(&mut document, &file_context(input, &variables));
+        } else {
             local_files::send(&mut document, &file_context(input, &variables), &mut report);
         }
         read_into(input, document, &inactive, &variables, &mut report)
@@ -158,6 +160,7 @@ pub(crate) fn read_as(
                 let all: Vec<_> =
                     whole.as_ref().unwrap_or(&stack).services.iter().map(|one| one.spec.clone()).collect();
                 data_groups::label(&mut stack.services, &all);
+                relations::add_inactive_links(&mut stack.services, &all);
             }
             Ok(Stack { warnings, from_dotenv: variables.into_used_from_dotenv(), files, ..stack })
         }
@@ -228,6 +231,9 @@ fn read_into(
     relations.share_volumes(&mut services, report);
     let paths = project_paths::settle(&name, &mut services, inactive, &document, &files, report);
     let (external, (configs, secrets)) = (configs.external_names(), configs.into_defined());
+    let own_volumes =
+        volumes::node_names(&volumes, false).into_iter().chain(relations::shared_volumes(&services));
+    let own_volumes = own_volumes.collect();
     Some(Stack {
         name,
         services,
@@ -241,7 +247,7 @@ fn read_into(
         build_secrets,
         external,
         paths,
-        volumes: volumes::node_names(&volumes, false),
+        volumes: own_volumes,
         external_volumes: if variables.is_project { volumes::node_names(&volumes, true) } else { Vec::new() },
         is_project: variables.is_project,
         document,

@@ -104,6 +104,9 @@ impl DeployArgs {
     /// Reads the selected services, with the replica counts of `--scale`.
     pub fn read(&self, app: &App, project: &Project) -> Result<Stack, Failure> {
         let mut stack = project.read(app, &self.names, !self.no_deps)?;
+        if !self.names.is_empty() {
+            stack.withhold_unused_secrets();
+        }
         for (key, count) in &self.scale {
             match stack.services.iter_mut().find(|one| one.key == *key).map(|one| &mut one.spec.mode) {
                 Some(ServiceMode::Replicated { replicas }) => *replicas = *count,

@@ -27,7 +27,7 @@ use crate::{
         run::{self, RunOptions},
     },
     failure::Failure,
-    images::spec_of,
+    images::{deployed_specs, spec_of},
     transfer,
 };
 
@@ -194,9 +194,13 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     let deployed = project.deployed(app, &[]).await?;
     let overridden = args.overrides.read(app, project, &stack, &args.words[0])?;
     let needed = args.needed(&stack, &deployed);
+    let mut started = stack.clone();
+    started.select(&[&needed, args.keys()].concat(), false);
     // A dependency may build the image that the service uses.
-    if !args.build {
-        stack.select(&[&needed, args.keys()].concat(), false);
+    if args.build {
+        started.check_volumes_from(&deployed_specs(&deployed)).map_err(Failure::File)?;
+    } else {
+        stack = started;
     }
     let mut settings = DeployArgs {
         build: args.build,

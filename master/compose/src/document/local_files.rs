@@ -63,7 +63,7 @@ impl<'a> RelativeMount<'a> {
                     format!("{source} contains a private key: declare it under secrets instead"),
                 );
             }
-            Some(Ok(content)) if content.starts_with(b"#!") || content.starts_with(b"\x7fELF") => {
+            Some(Ok(content)) if is_program(&content) => {
                 return Some("0555");
             }
             Some(Ok(_)) => return Some("0444"),
@@ -73,6 +73,29 @@ impl<'a> RelativeMount<'a> {
             Some(Err(_)) | None => field.warn(report, kept),
         }
         None
+    }
+}
+
+fn is_program(content: &[u8]) -> bool {
+    content.starts_with(b"#!") || content.starts_with(b"\x7fELF")
+}
+
+/// Sets the `mode` of the configs that are scripts or binaries, because Docker Compose mounts the file itself.
+pub fn keep_scripts_executable(root: &mut YamlNode, files: &FileContext<'_>) {
+    let is_script = |entry: &&YamlEntry| {
+        let file = entry.value.get("file").and_then(YamlNode::as_str);
+        file.is_some_and(|file| (files.read)(&files.resolve(file)).is_ok_and(|content| is_program(&content)))
+    };
+    let declared = root.get("configs").into_iter().flat_map(YamlNode::entries);
+    let scripts: Vec<_> = declared.filter(is_script).map(|entry| entry.key.clone()).collect();
+    for item in root.objects_mut("services").flat_map(|service| service.value.items_mut("configs")) {
+        let source = item.get("source").unwrap_or(item).as_str();
+        let Some(source) = scripts.iter().find(|key| Some(key.as_str()) == source) else { continue };
+        let at = item.at;
+        if item.as_str().is_some() {
+            *item = YamlNode::map(at, [("source", YamlNode::string(at, source))]);
+        }
+        item.get_or_insert("mode", YamlNode::string(at, "0555").value);
     }
 }
 

@@ -26,6 +26,8 @@ enum MergeRule {
     Deep,
     /// Uses only the later value.
     Replace,
+    /// Like `Replace`, but a later null restores the default.
+    Nullable,
     /// Merges `KEY=value` lists and maps by key. A key without a value changes nothing.
     Pairs(char),
     /// Like `Pairs`, but a key without a value takes the value of the user's variable instead of the earlier one.
@@ -93,6 +95,8 @@ impl MergeScope {
             (Self::ProjectService, "configs") => (MergeRule::Targets("/"), Self::Other),
             (Self::ProjectService, "secrets") => (MergeRule::Targets(SECRETS), Self::Other),
             (Self::ProjectService, "build") => (MergeRule::Build, Self::ProjectBuild),
+            (Self::ProjectService, "command" | "entrypoint") => (MergeRule::Nullable, Self::Other),
+            (Self::ProjectService, "networks") => (MergeRule::Attachments, Self::Other),
             (Self::ProjectService, _) => Self::Service.key(key),
             (Self::ProjectBuild, _) => Self::Build.key(key),
             (Self::ProjectFile, "volumes" | "networks") => (MergeRule::Deep, Self::Definitions),
@@ -174,7 +178,7 @@ fn merge(base: YamlNode, over: YamlNode, (rule, part): (MergeRule, MergeScope)) 
         return over;
     }
     // An empty `ports:` does not remove earlier values.
-    if is_empty(&over) {
+    if is_empty(&over) && rule != MergeRule::Nullable {
         return base;
     }
     if is_empty(&base) {
@@ -182,7 +186,7 @@ fn merge(base: YamlNode, over: YamlNode, (rule, part): (MergeRule, MergeScope)) 
     }
     match rule {
         MergeRule::Deep => deep(base, over, part),
-        MergeRule::Replace => over,
+        MergeRule::Replace | MergeRule::Nullable => over,
         MergeRule::Pairs(separator) => pairs(base, over, separator),
         MergeRule::Variables => variables(as_map(base, '='), as_map(over, '=')),
         MergeRule::Labels => pairs(base, with_values(as_map(over, '=')), '='),
@@ -327,13 +331,14 @@ fn healthcheck(base: YamlNode, over: YamlNode, part: MergeScope) -> YamlNode {
 
 /// `data:/path:ro` and `target: /path` are mounts of `/path`.
 fn mount_target(item: &YamlNode) -> Option<String> {
-    match &item.value {
+    let target = match &item.value {
         YamlValue::Scalar(scalar) => {
             let parts: Vec<&str> = scalar.text.split(':').collect();
             parts.get(usize::from(parts.len() > 1)).map(|target| (*target).to_owned())
         }
         _ => text_of(item, "target"),
-    }
+    };
+    target.map(|path| path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(&path).to_owned())
 }
 
 /// `/path:size=64m` is a mount of `/path`.
@@ -367,7 +372,7 @@ fn driver(node: &YamlNode) -> Option<String> {
     }
 }
 
-/// Converts a list of `KEY=value` into a map. Anything else stays as it is.
+/// Converts a list of `KEY=value` into a map; `extra_hosts` accepts both separators. Anything else stays as it is.
 fn as_map(node: YamlNode, separator: char) -> YamlNode {
     let YamlNode { at, value, tag } = node;
     let items = match value {
@@ -376,7 +381,7 @@ fn as_map(node: YamlNode, separator: char) -> YamlNode {
     };
     let entry = |item: YamlNode| {
         let text = text_of(&item, "").unwrap_or_default();
-        let (key, value) = match text.split_once(separator) {
+        let (key, value) = match text.split_once(|c| c == separator || (separator, c) == (':', '=')) {
             Some((key, value)) => (key.to_owned(), Scalar { text: value.to_owned(), plain: false }),
             None => (text, Scalar { text: String::new(), plain: true }),
         };

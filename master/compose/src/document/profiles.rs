@@ -30,6 +30,7 @@ pub fn select(
         let service = root.get("services").and_then(|services| services.get(&key));
         if needed.insert(key) {
             open.extend(service.into_iter().flat_map(required_services).map(str::to_owned));
+            open.extend(service.into_iter().flat_map(related_services).map(str::to_owned));
         }
     }
     // The first profile of each.
@@ -68,6 +69,14 @@ fn required_services(service: &YamlNode) -> impl Iterator<Item = &str> {
         let listed = node.field("").one_or_more().into_iter().filter_map(|item| item.node.as_str());
         required.map(|entry| entry.key.as_str()).chain(listed)
     })
+}
+
+/// The services that are dependencies without `depends_on`.
+fn related_services(service: &YamlNode) -> impl Iterator<Item = &str> {
+    let lists = ["links", "volumes_from"].into_iter().filter_map(|key| service.get(key));
+    let listed = lists.flat_map(|node| node.field("").one_or_more()).filter_map(|item| item.node.as_str());
+    let network = service.get("network_mode").and_then(|node| node.as_str()?.strip_prefix("service:"));
+    listed.filter_map(|text| text.trim_start_matches("service:").split(':').next()).chain(network)
 }
 
 fn check_dependencies(

@@ -22,7 +22,7 @@ pub enum BuildSecret {
 pub struct BuildSecrets {
     /// Omits those that are external, or whose variable is not set.
     pub sources: BTreeMap<String, BuildSecret>,
-    /// Those that no container or route uses.
+    /// Those that no container or route uses, and the secrets of a project that only inactive services use.
     pub(crate) exclusive: BTreeSet<String>,
 }
 
@@ -59,6 +59,13 @@ impl BuildSecrets {
             if !others.contains(entry.key.as_str()) {
                 found.exclusive.insert(entry.key.clone());
             }
+        }
+        if files.variables.is_project {
+            let active =
+                section("services").flat_map(|entry| ["secrets", "x-skein"].map(|key| entry.value.get(key)));
+            let needed: BTreeSet<_> = active.flatten().flat_map(texts).collect();
+            let of_inactive = inactive.values().filter_map(|service| service.get("secrets")).flat_map(texts);
+            found.exclusive.extend(of_inactive.filter(|key| !needed.contains(key)).map(str::to_owned));
         }
         found
     }

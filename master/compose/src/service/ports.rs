@@ -72,6 +72,10 @@ pub fn read(
         } else if let Some(address) = address.filter(|address| !address.is_unspecified()) {
             item.warn(report, format!("the address {address} {ADDRESS_IGNORED}"));
         }
+        if address.is_some_and(|address| address.is_unspecified()) {
+            // The same port is often listed for 0.0.0.0 and for ::.
+            ports.retain(|port| found.iter().all(|(known, ..)| known != port));
+        }
         found.extend(ports.into_iter().map(|port| (port, item.path.clone(), item.node.at)));
     }
     for (path, at, is_loopback, numbers) in elsewhere {

@@ -10,9 +10,10 @@ use skein_common::{
     service::{DependencyCondition, MountKind, RestartCondition, ServiceMode, ServiceSpec},
 };
 
+use super::{Stack, image_pins::DeployedSpecs};
 use crate::{
     StackDependency, StackService, StartCondition,
-    diagnostic::DiagnosticReport,
+    diagnostic::{Diagnostic, DiagnosticReport},
     field::{Field, Section},
     keys::USE_COMPOSE,
     names::{self, service_name},
@@ -232,8 +233,7 @@ impl<'a> Relations<'a> {
                 }
                 for mount in container.mounts.iter_mut().filter(|mount| mount.kind != MountKind::Tmpfs) {
                     if mount.source.is_empty() {
-                        let path = name_component(&mount.target);
-                        mount.source = format!("{name}.{path:.64}-{}", names::hash(&mount.target));
+                        mount.source = shared_volume_name(name, &mount.target);
                     }
                     let own = &mut service.spec.container.mounts;
                     if own.iter().all(|own| own.target != mount.target) {
@@ -243,6 +243,56 @@ impl<'a> Relations<'a> {
                 }
             }
         }
+    }
+}
+
+/// The name that a service's anonymous volume gets while another service uses it.
+fn shared_volume_name(service: &str, target: &str) -> String {
+    let path = name_component(target);
+    format!("{service}.{path:.64}-{}", names::hash(target))
+}
+
+/// The anonymous volumes that `volumes_from` has given a name.
+pub fn shared_volumes(services: &[StackService]) -> impl Iterator<Item = String> {
+    services.iter().flat_map(|StackService { spec, .. }| {
+        let mounts = spec.container.mounts.iter();
+        let shared = mounts.filter(|mount| mount.source == shared_volume_name(&spec.name, &mount.target));
+        shared.map(|mount| mount.source.clone())
+    })
+}
+
+impl Stack {
+    /// # Errors
+    /// When `volumes_from` would yield an empty volume, because a service that is not selected has not shared its own.
+    pub fn check_volumes_from(&self, deployed: &DeployedSpecs) -> Result<(), Vec<Diagnostic>> {
+        let is_selected = |name: &str| self.services.iter().any(|one| one.spec.name == name);
+        let mut errors = Vec::new();
+        for owner in deployed.values().filter(|one| !is_selected(&one.name)) {
+            let mounts = owner.container.mounts.iter();
+            for mount in mounts.filter(|mount| mount.kind == MountKind::Volume && mount.source.is_empty()) {
+                let shared = shared_volume_name(&owner.name, &mount.target);
+                let is_user =
+                    |one: &&StackService| one.spec.container.mounts.iter().any(|own| own.source == shared);
+                errors.extend(self.services.iter().filter(is_user).map(|user| {
+                    let message = format!(
+                        "volumes_from would mount an empty {}, because {} was deployed with an anonymous volume there: \
+                         copy the data with skein compose cp, and use a named volume",
+                        mount.target, owner.name
+                    );
+                    self.diagnostic_for_field(user, "spec", message)
+                }));
+            }
+        }
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
+    }
+}
+
+/// Adds the names that the `links` of inactive services define, so that a run of such a service can resolve them.
+pub fn add_inactive_links(services: &mut [StackService], all: &[ServiceSpec]) {
+    for StackService { spec, .. } in services {
+        let aliases = all.iter().filter(|one| one.name == spec.name).flat_map(|one| &one.aliases);
+        let missing: Vec<_> = aliases.filter(|alias| !spec.aliases.contains(alias)).cloned().collect();
+        add_aliases(spec, &missing);
     }
 }
 

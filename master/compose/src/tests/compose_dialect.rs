@@ -8,6 +8,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
         Some("/srv/shop/app.conf/.") => Err(io::ErrorKind::NotADirectory.into()),
         Some("/srv/shop/." | "/srv/shop/site/.") => Err(io::ErrorKind::IsADirectory.into()),
         Some("/srv/shop/app.env") => Ok(b"export A=tulip # note\nB=\"$A $TAG\"\nC=file\n".to_vec()),
+        Some("/srv/shop/run.sh") => Ok(b"#!/bin/sh".to_vec()),
         _ => Err(io::ErrorKind::NotFound.into()),
     }
 }
@@ -162,6 +163,67 @@ fn volumes_from_keeps_its_affinity_for_a_disposable_or_running_service() {
     assert_eq!(running.placement.affinities.len(), 1);
     stack.keep_volume_affinities(&[(running.name.clone(), running.clone())].into());
     assert!(spec(&stack, "app").can_reuse_instances(running));
+}
+
+#[test]
+fn volumes_from_never_yields_an_empty_copy_of_an_anonymous_volume() {
+    let mut stack =
+        project("services: { db: { <<: *a, volumes: [/v] }, tar: { <<: *a, volumes_from: [db] } }");
+    assert_eq!(stack.volumes, [spec(&stack, "db").container.mounts[0].source.as_str()]);
+    let deployed = |stack: &Stack| DeployedSpecs::from([("shop_db".to_owned(), spec(stack, "db").clone())]);
+    let (shared, alone) =
+        (deployed(&stack), deployed(&project("services: { db: { <<: *a, volumes: [/v] } }")));
+    stack.select(&["tar".to_owned()], false);
+    assert_eq!([shared, alone].map(|deployed| stack.check_volumes_from(&deployed).is_ok()), [true, false]);
+}
+
+#[test]
+fn an_inactive_service_defines_its_links_and_needs_no_secret() {
+    let text = "secrets: { token: { environment: NONE } }
+services:
+  db: *a
+  tool: { <<: *a, profiles: [tools], links: ['db:mysql'], network_mode: 'service:vpn' }
+  vpn: { <<: *a, profiles: [tools] }";
+    assert!(spec(&project(&text.replace("NONE", "TAG")), "db").aliases.contains(&"mysql".to_owned()));
+    assert!(project(&text.replace("links:", "secrets: [token], links:")).secrets.is_empty());
+    let options = ProjectOptions { services: vec!["tool".to_owned()], ..ProjectOptions::default() };
+    let named = with_input(&text.replace("NONE", "TAG"), |input| project::read(input, &options));
+    assert_eq!(named.unwrap().services.len(), 3);
+}
+
+#[test]
+fn a_withheld_secret_is_not_pruned() {
+    let mut stack =
+        project("secrets: { s: { environment: TAG } }\nservices: { web: *a, db: { <<: *a, secrets: [s] } }");
+    stack.select(&["web".to_owned()], false);
+    stack.withhold_unused_secrets();
+    assert!(stack.secrets.is_empty() && stack.kept_names().contains(&"shop_s".to_owned()));
+}
+
+#[test]
+fn a_config_that_is_a_script_is_executable() {
+    let stack = project(
+        "configs: { run: { file: run.sh }, text: { file: app.env } }
+services: { a: { <<: *a, configs: [run, text, { source: run, target: /b, mode: 0500 }] } }",
+    );
+    for stack in [&super::stack(&stack.export()), &stack] {
+        let modes: Vec<_> = spec(stack, "a").container.configs.iter().map(|mount| mount.mode).collect();
+        assert_eq!(modes, [Some(0o555), None, Some(0o500)]);
+    }
+}
+
+#[test]
+fn overrides_are_merged_as_by_docker_compose() {
+    let stack = project(
+        "services:
+  a: { <<: *a, command: dev, volumes: ['/a:/v/'], extra_hosts: [g=192.0.2.1], networks: { default: { aliases: [old] } } }
+  b: { extends: a, command: null, volumes: ['/b:/v'], extra_hosts: [h=192.0.2.2], networks: { default: { aliases: [new] } },
+       ports: ['0.0.0.0:80:80', '[::]:80:80'] }",
+    );
+    let b = spec(&stack, "b");
+    assert_eq!(mounts(&stack, "b"), ["Bind /b /v"]);
+    assert_eq!(b.aliases, ["new", "old", "shop-b-1"]);
+    assert_eq!((b.container.command.len(), b.container.extra_hosts.len(), b.ports.len()), (0, 2, 1));
 }
 
 #[test]
