@@ -123,6 +123,8 @@ async fn refuse_second_copy(app: &App, given: &GivenFiles, new: &str) -> Result<
     let Ok((_, project)) = project::name(&given.input(None), &ProjectOptions::default()) else {
         return Ok(());
     };
+    // `skein compose` converts `name:` to lowercase.
+    let project = if project == new { project.to_lowercase() } else { project };
     if project == new || !deployed_specs(app, &project).await?.iter().any(ServiceSpec::is_in_project) {
         return Ok(());
     }

@@ -186,6 +186,33 @@ async fn restart_skips_services_that_are_not_deployed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restart_includes_a_sidecar_that_would_stay_down_and_reports_an_edited_config() -> Result<()> {
+    let shop =
+        Shop::up("vpn: { image: 'a:1' }, app: { image: 'a:1', network_mode: 'service:vpn', restart: 'no' }")
+            .await?;
+    assert!(shop.succeeds("compose restart vpn").await?.contains("shop_app restarting"));
+    let edited = "{ services: { vpn: { configs: [own] } }, configs: { own: { content: new } } }";
+    fs::write(shop.directory.path().join("compose.override.yaml"), edited)?;
+    let errors = String::from_utf8(shop.output("compose start").await?.stderr)?;
+    assert!(errors.contains("differs from the deployed version"), "{errors}");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_with_capitals_is_converted_unless_its_stack_exists() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    fs::remove_file(shop.directory.path().join(".env"))?;
+    let write =
+        |name: &str| fs::write(shop.directory.path().join("compose.override.yaml"), format!("name: {name}"));
+    write("Shop")?;
+    assert_eq!(shop.succeeds("compose ps -q").await?, "shop_db.1\n");
+    write("Blog")?;
+    shop.succeeds("compose -p Blog up -d").await?;
+    assert_eq!(shop.succeeds("compose ps -q").await?, "Blog_db.1\n");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_recreate_scales_a_stopped_service_first_and_lets_it_exit() -> Result<()> {
     let shop = Shop::up("tests: { image: 'a:1', scale: 3 }").await?;
     shop.succeeds("compose stop").await?;

@@ -1,5 +1,5 @@
 //! Finds the stack of a project that version 0.4 named differently than Docker Compose does. That version resolved
-//! symbolic links, and ignored the `.env` that selects the Compose files.
+//! symbolic links, kept the capitals in `name:`, and ignored the `.env` that selects the Compose files.
 //!
 //! Invariant: no new stack is created, with empty volumes, while another one may have the project's data.
 
@@ -63,7 +63,7 @@ pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> R
     let entries = project
         .folder
         .parent()
-        .filter(|_| effect == CommandEffect::Deploys)
+        .filter(|_| effect == CommandEffect::Deploys && !earlier.0.eq_ignore_ascii_case(&project.name))
         .and_then(|parent| fs::read_dir(parent).ok());
     let siblings: Vec<_> =
         entries.into_iter().flatten().flatten().filter_map(|entry| name_of_folder(&entry.path())).collect();

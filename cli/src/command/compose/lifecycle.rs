@@ -9,7 +9,7 @@ mod selection;
 use std::time::Duration;
 
 use skein_common::{image::with_tag, service::RestartCondition};
-use skein_compose::{Stack, StackService};
+use skein_compose::{STACK_LABEL, Stack, StackService};
 use skein_output::service::name;
 use skein_proto::{
     convert::duration_to_wire,
@@ -24,10 +24,13 @@ pub use self::{
     args::{DownArgs, KillArgs, RestartArgs, RmArgs, StartArgs, StopArgs},
     older_masters::{has_exited, now},
 };
-use super::project::Project;
+use super::{deploy::is_active, project::Project};
 use crate::{
     app::App,
-    command::stack,
+    command::{
+        apply::transaction::{self, Submission},
+        stack,
+    },
     failure::Failure,
     images::{docker, spec_of},
     progress::{self, WaitArgs, WaitGoal},
@@ -84,6 +87,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
         )));
     }
     transfer::files(app, &mut stack).await?;
+    Box::pin(warn_of_edited_files(app, &stack)).await;
     let started = request_start(app, &stack, &services).await?;
     let seconds = if args.wait_timeout == 0 { u32::MAX } else { args.wait_timeout };
     let wait = WaitArgs {
@@ -127,8 +131,44 @@ fn warn_of_missing_replicas(app: &App, stack: &Stack, deployed: &[Service], star
     }
 }
 
+/// Only a deployment changes a config or secret, so that a rollback can undo it.
+async fn warn_of_edited_files(app: &App, stack: &Stack) {
+    let mut files = stack.clone();
+    files.withhold_unused_secrets();
+    let mounts = || stack.services.iter().flat_map(|one| &one.spec.container.configs);
+    files.configs.retain(|config| mounts().any(|mount| mount.config == config.spec.name));
+    if files.secrets.is_empty() && files.configs.is_empty() {
+        return;
+    }
+    files.select(&[], false);
+    // A deployment without services must prune. The user may not be allowed to deploy at all.
+    let request = v1::DeployStackRequest { validate_only: true, prune: true, ..Default::default() };
+    let Ok(Submission::Accepted(response)) = transaction::send(app, &files, request).await else { return };
+    for file in response.deployment.iter().flat_map(|one| &one.files).filter(|file| file.version > 0) {
+        app.terminal.print_stderr(&format!(
+            "warning: {} differs from the deployed version, which the containers keep: apply it with skein compose up -d",
+            file.name
+        ));
+    }
+}
+
+/// Adds the running sidecars that would otherwise stay down, because they lose their network and are never restarted.
+async fn with_sidecars(app: &App, project: &Project, keys: &[String]) -> Result<Vec<String>, Failure> {
+    let mut all = keys.to_vec();
+    for spec in project.deployed(app, &[]).await?.iter().filter(|one| is_active(one)).filter_map(spec_of) {
+        let loses_network =
+            keys.iter().any(|key| project.service_name(key) == spec.container.options().network_of);
+        if loses_network && spec.restart.condition == RestartCondition::None && !spec.mode.is_job() {
+            let known = project.all_keys().unwrap_or_default();
+            all.extend(known.into_iter().filter(|key| project.service_name(key) == spec.name));
+        }
+    }
+    Ok(all)
+}
+
 pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result<(), Failure> {
-    let (mut stack, services) = selection(app, project, &args.names, false).await?;
+    let keys = with_sidecars(app, project, &args.names).await?;
+    let (mut stack, services) = selection(app, project, &keys, false).await?;
     // As with Docker Compose, this is no error.
     let absent =
         stack.services.iter().filter(|one| services.iter().all(|known| name(known) != one.spec.name));
@@ -141,6 +181,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
         return Ok(());
     }
     transfer::files(app, &mut stack).await?;
+    Box::pin(warn_of_edited_files(app, &stack)).await;
     let request = v1::RestartStackRequest {
         stack: project.stack.clone(),
         services: names(&services),
@@ -196,6 +237,13 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
             } else {
                 app.terminal.note(&format!("keeping {volume}, which may belong to another profile or file"));
             }
+        }
+    }
+    // Docker Compose would let the commands of `run` finish.
+    for run in app.api.services(&[(STACK_LABEL, &project.stack)]).await? {
+        if !run.deleting && is_active(&run) && services.iter().any(|owner| owner.id == run.owner_id) {
+            app.terminal
+                .print_stderr(&format!("warning: terminating {}, which is still running", name(&run)));
         }
     }
     stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await?;

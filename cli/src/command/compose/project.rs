@@ -165,8 +165,15 @@ impl Project {
         let folder = &logical_directory(app, args, &files)
             .filter(|path| path.canonicalize().is_ok_and(|path| path == project.folder))
             .unwrap_or_else(|| project.folder.clone());
-        let names = project::name(&ComposeInput { folder, ..project.input(given) }, &project.options(&[]))
-            .map_err(Failure::File)?;
+        let name = |given: Option<&str>| {
+            project::name(&ComposeInput { folder, ..project.input(given) }, &project.options(&[]))
+                .map_err(Failure::File)
+        };
+        let mut names = name(given)?;
+        // Docker Compose converts `name:` to lowercase, and names the volumes after the result.
+        if given.is_none() && project.variables().get("COMPOSE_PROJECT_NAME").is_none_or(String::is_empty) {
+            names = name(Some(&names.0.to_lowercase()))?;
+        }
         project.earlier = earlier.filter(|earlier| *earlier != names);
         (project.name, project.stack) = names;
         Ok(project)
