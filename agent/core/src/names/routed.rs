@@ -30,6 +30,8 @@ pub struct RoutedZone {
     names: BTreeMap<String, Vec<NameClaim>>,
     /// The services whose hostname differs between instances.
     templated: Vec<ServiceId>,
+    /// The services that have more than one slot.
+    scaled: BTreeSet<ServiceId>,
     members: BTreeMap<ServiceId, Vec<Ipv4Addr>>,
     by_address: BTreeMap<Ipv4Addr, ServiceId>,
 }
@@ -68,9 +70,8 @@ pub fn default_hostname(service: &str, slot: u32, node: NodeId) -> String {
 impl RoutedZone {
     #[must_use]
     pub fn new(view: &Arc<NetworkView>) -> Self {
-        let mut zone = Self { view: Arc::clone(view), ..Self::default() };
-        let scaled: BTreeSet<_> =
-            view.members.values().filter(|one| one.slot > 1).map(|one| one.service).collect();
+        let scaled = view.members.values().filter(|one| one.slot > 1).map(|one| one.service).collect();
+        let mut zone = Self { view: Arc::clone(view), scaled, ..Self::default() };
         for service in view.services.values() {
             zone.by_address.extend(service.address.map(|address| (address, service.service)));
             let short = short_name(&service.name, &service.stack);
@@ -84,7 +85,7 @@ impl RoutedZone {
                 zone.add(&service.hostname, service, NameKind::Declared, false);
             }
             // A project gives each service the name of its first container as an alias.
-            let first = short.filter(|_| service.in_project && scaled.contains(&service.service));
+            let first = short.filter(|_| service.in_project && zone.scaled.contains(&service.service));
             let first = first.map(|short| format!("{}-{short}-1", service.stack));
             for (network, aliases) in &service.networks {
                 for alias in aliases {
@@ -176,6 +177,7 @@ impl RoutedZone {
         if claims.is_empty() {
             claims = self.claims_in_network(client, asked.rest).unwrap_or_default();
         }
+        self.prefer_literal_names(client, &mut claims);
         if let Some(stack) = self.stack_of(client).filter(|stack| !stack.is_empty()) {
             let is_own = |claim: &NameClaim| self.view.services[&claim.service].stack == stack;
             // The view lacks the services that use their node's network.
@@ -231,6 +233,23 @@ impl RoutedZone {
             }
         }
         select_records(records, asked, kind)
+    }
+
+    /// `db-1` means the service with that name, and not the only replica of `db`. The replicas of a scaled service keep
+    /// their names, because they need them to find each other.
+    fn prefer_literal_names(&self, client: &NetworkMember, claims: &mut Vec<NameClaim>) {
+        let is_literal = |claim: &NameClaim| {
+            let is_own = self.stack_of(client) == Some(&self.view.services[&claim.service].stack);
+            matches!(claim.kind, NameKind::Service | NameKind::Alias { .. })
+                && (is_own || self.rank(client, claim).is_some())
+        };
+        if claims.iter().any(is_literal) {
+            claims.retain(|claim| {
+                !matches!(claim.kind, NameKind::Slot(_))
+                    || claim.is_qualified
+                    || self.scaled.contains(&claim.service)
+            });
+        }
     }
 
     /// Returns all meanings of a name, including those that the client cannot see.

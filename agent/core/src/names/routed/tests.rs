@@ -267,3 +267,18 @@ fn the_first_container_name_of_a_scaled_service_is_its_first_replica() {
     let cases = [(WEB, "shop-db-1", "20"), (24, "shop-db-1", "20"), (DB, "shop-web-1", "1")];
     check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &cases);
 }
+
+#[test]
+fn a_name_with_a_number_is_not_mistaken_for_the_only_replica_of_another_service() {
+    let mut view = view();
+    let aliases = ["web-1", "web-16", "db-1", "web-1.shop"].map(str::to_owned).to_vec();
+    view.services[&ServiceId::from_random(3)].networks.insert("public".to_owned(), aliases);
+    let cases = [
+        (WEB, "web-1", "3"),
+        (WEB, "web-16", "3"),
+        (WEB, "web-1.shop", "10"),
+        (DB, "web-1", "10"),
+        (WEB, "db-1", "20"),
+    ];
+    check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &cases);
+}
