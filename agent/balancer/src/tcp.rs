@@ -59,7 +59,7 @@ enum RelayOutcome {
     Ended,
     /// The endpoint was removed and no request is open: the client's next request goes to another endpoint.
     Released,
-    /// The endpoint's node is down.
+    /// One side has reset its connection, or the endpoint's node is down.
     Lost(io::Error),
 }
 
@@ -113,22 +113,24 @@ async fn forward_connection(
     permit: &ConnectionPermit,
 ) -> Result<(), String> {
     loop {
-        let (mut held, endpoint) =
+        let (mut held, mut endpoint) =
             connect_to_any_endpoint(peer, destination, port, record.as_deref_mut()).await?;
         held.record_result(AttemptResult::Reached);
         let idle = held.policy().timeouts.idle;
         let relay = TcpRelay::new(held, record.as_deref());
-        match relay.run(client, endpoint, (port, permit), idle).await? {
+        match relay.run(client, &mut endpoint, (port, permit), idle).await? {
             RelayOutcome::Ended => return Ok(()),
             RelayOutcome::Released => {}
             RelayOutcome::Lost(error) => {
-                // A reset, so that the client does not mistake a truncated response for a complete one.
-                let _ = SockRef::from(&*client).set_linger(Some(Duration::ZERO));
+                // A reset, so that neither side mistakes a truncated stream for a complete one.
+                for stream in [&*client, &endpoint] {
+                    let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
+                }
                 return Err(error.to_string());
             }
         }
         let is_http = relay.requests.borrow().is_http();
-        drop(relay);
+        drop((relay, endpoint));
         if !is_http {
             // Nothing was sent yet, and the client may wait for the instance to speak first.
             continue;
@@ -181,7 +183,7 @@ impl<'a> TcpRelay<'a> {
     async fn run(
         &self,
         client: &mut TcpStream,
-        mut endpoint: TcpStream,
+        endpoint: &mut TcpStream,
         (port, permit): (&ServicePort, &ConnectionPermit),
         idle: Duration,
     ) -> Result<RelayOutcome, String> {
@@ -214,7 +216,16 @@ impl<'a> TcpRelay<'a> {
                 return Poll::Ready(Ok(RelayOutcome::Released));
             }
             if let Poll::Ready(carried) = both.as_mut().poll(context) {
-                return Poll::Ready(carried.map(|_| RelayOutcome::Ended).map_err(|error| error.to_string()));
+                return Poll::Ready(match carried {
+                    Ok(_) => Ok(RelayOutcome::Ended),
+                    // A reset would discard the unsent part of a complete response.
+                    Err(error)
+                        if error.kind() == io::ErrorKind::ConnectionReset && !self.is_between_requests() =>
+                    {
+                        Ok(RelayOutcome::Lost(error))
+                    }
+                    Err(error) => Err(error.to_string()),
+                });
             }
             if is_released() {
                 return Poll::Ready(Ok(RelayOutcome::Released));

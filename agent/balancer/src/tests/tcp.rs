@@ -196,3 +196,21 @@ async fn http_requests_are_counted_in_tcp_mode() {
     assert_eq!((counts.tries, counts.endings.ok), (5, 4));
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn a_reset_reaches_the_other_side() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let rig = TestBalancer::start(tcp(), &[&TestEndpoint::at(1, listener.local_addr().unwrap())]).await;
+    for client_aborts in [true, false] {
+        let mut client = rig.connect().await;
+        client.write_u8(0).await.unwrap();
+        let mut server = listener.accept().await.unwrap().0;
+        server.read_u8().await.unwrap();
+        let (aborting, mut other) = if client_aborts { (client, server) } else { (server, client) };
+        socket2::SockRef::from(&aborting).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(aborting);
+        let error = timeout(SOON, other.read_u8()).await.unwrap().unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{client_aborts}");
+    }
+    rig.stop().await;
+}
