@@ -42,6 +42,8 @@ const MAX_SESSIONS: usize = 4096;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The maximum idle time of a session that never got a reply, whose source address may be spoofed.
 const UNANSWERED_MAX: Duration = Duration::from_secs(10);
+/// A session that was active for less than this was a single exchange, such as a DNS query.
+const EXCHANGE: Duration = Duration::from_secs(1);
 /// How long a removed endpoint may still reply.
 const LINGER: Duration = Duration::from_secs(1);
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
@@ -117,6 +119,7 @@ struct UdpSession {
 /// The state of a session that both directions update.
 #[derive(Debug)]
 struct UdpSessionState {
+    began: Instant,
     moved: Cell<Instant>,
     is_answered: Cell<bool>,
     /// The source's last datagram has not received a reply yet.
@@ -130,12 +133,21 @@ struct UdpSessionState {
 impl UdpSessionState {
     const fn begin(now: Instant) -> Self {
         Self {
+            began: now,
             moved: Cell::new(now),
             is_answered: Cell::new(false),
             is_waiting: Cell::new(false),
             is_refused: Cell::new(false),
             sent: Cell::new(0),
         }
+    }
+
+    /// Whether the source was answered and is unlikely to return. Such sessions must not keep new sources out.
+    fn is_finished_exchange(&self, now: Instant) -> bool {
+        let moved = self.moved.get();
+        !self.is_waiting.get()
+            && moved.duration_since(self.began) < EXCHANGE
+            && now.duration_since(moved) >= EXCHANGE
     }
 
     /// Whether the session can end. `left`: when its endpoint was removed.
@@ -259,7 +271,13 @@ impl UdpSessionTable {
     }
 
     fn sweep(&mut self, now: Instant) {
+        let (is_crowded, limit) =
+            (self.open.len() >= MAX_SESSIONS / 2, self.port.state().policy.limits.in_flight);
         let stays = |session: &mut UdpSession| {
+            if (is_crowded || session.load.in_flight() >= limit / 2) && session.talk.is_finished_exchange(now)
+            {
+                return false;
+            }
             if session.left.is_none() && session.load.is_closed() {
                 session.left = Some(now);
             }
@@ -345,6 +363,23 @@ fn connect(endpoint: SocketAddr) -> io::Result<UdpSocket> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_brief_answered_session_makes_way_for_others() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        for (waiting, moved, now, expected) in [
+            (false, 5, 1_005, true),
+            (false, 5, 1_004, false),
+            (true, 5, 9_000, false),
+            (false, 1_000, 9_000, false),
+        ] {
+            let talk = UdpSessionState::begin(start);
+            talk.is_waiting.set(waiting);
+            talk.moved.set(at(moved));
+            assert_eq!(talk.is_finished_exchange(at(now)), expected, "{talk:?} at {now}");
+        }
+    }
 
     #[test]
     fn session_expires_when_no_more_traffic_is_expected() {
