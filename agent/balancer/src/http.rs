@@ -302,7 +302,9 @@ impl HttpExchange {
     fn hash_key(&self, algorithm: &BalancingAlgorithm, request: &Request<ClientBody>) -> Option<u64> {
         match algorithm {
             BalancingAlgorithm::ConsistentHash { by: HashBy::Source } => {
-                Some(key(self.connection.client.source.to_string().as_bytes()))
+                let (client, state) = (&self.connection.client, self.port.state());
+                let origin = client.original_address(request.headers(), &state.policy.forwarded_from);
+                Some(key(origin.unwrap_or(client.source).to_string().as_bytes()))
             }
             BalancingAlgorithm::ConsistentHash { by: HashBy::Path } => {
                 Some(key(request.uri().path().as_bytes()))
