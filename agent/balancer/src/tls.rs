@@ -3,7 +3,7 @@
 //! Invariant: ring is the only crypto provider. A certificate that does not match its key is rejected before any port
 //! uses it.
 
-use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use rustls::{
     ServerConfig,
@@ -14,7 +14,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use skein_agent_core::routes::RouteTable;
-use skein_security::{issue_certificates, key_pair};
+use skein_security::{issue_certificates, key_pair, site_certificate::valid_since};
 use tokio::{net::TcpStream, time};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
@@ -62,7 +62,8 @@ pub(crate) fn config(
     Ok(Some(Arc::new(config)))
 }
 
-/// Removes the certificates that clients would reject, where another route of the host has one that covers it.
+/// Keeps the best certificate among the routes of each host: one that covers it, and then the latest, so that a route
+/// with a forgotten certificate does not hide a renewed one.
 pub(crate) fn prefer_covering(certificates: &mut Vec<(String, Arc<CertifiedKey>)>) {
     let covers = |host: &str, key: &CertifiedKey| {
         let leaf = key.cert.first().and_then(|der| ParsedCertificate::try_from(der).ok());
@@ -70,9 +71,16 @@ pub(crate) fn prefer_covering(certificates: &mut Vec<(String, Arc<CertifiedKey>)
         let name = ServerName::try_from(host.replace('*', "any")).ok();
         leaf.zip(name).is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
     };
-    let covering = certificates.iter().filter(|(host, key)| covers(host, key));
-    let covered: BTreeSet<_> = covering.map(|(host, _)| host.clone()).collect();
-    certificates.retain(|(host, key)| !covered.contains(host) || covers(host, key));
+    let rank = |host: &str, key: &CertifiedKey| {
+        (covers(host, key), key.cert.first().and_then(|der| valid_since(der)))
+    };
+    let ranks: Vec<_> = certificates.iter().map(|(host, key)| rank(host, key)).collect();
+    let mut best = BTreeMap::new();
+    for ((host, _), &rank) in certificates.iter().zip(&ranks) {
+        best.entry(host.clone()).and_modify(|known| *known = rank.max(*known)).or_insert(rank);
+    }
+    let mut ranks = ranks.iter();
+    certificates.retain(|(host, _)| ranks.next() == best.get(host));
 }
 
 /// A self-signed certificate for a port that has no other yet. A CDN that connects only over TLS could otherwise never

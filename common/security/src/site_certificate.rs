@@ -135,13 +135,23 @@ impl SiteCertificate {
     }
 
     /// Whether browsers accept the certificate for this host. A route for several hosts may need only some of them, so
-    /// any certificate covers it.
+    /// one is enough.
     #[must_use]
     pub fn covers(&self, host: &str) -> bool {
-        let Ok(name) = ServerName::try_from(host) else { return true };
         let leaf = self.chain.first().and_then(|der| webpki::EndEntityCert::try_from(der).ok());
+        if let Some(domain) = host.strip_prefix('*') {
+            let is_below = |name: &str| name.to_ascii_lowercase().ends_with(domain);
+            return leaf.is_some_and(|leaf| leaf.valid_dns_names().any(is_below));
+        }
+        let Ok(name) = ServerName::try_from(host) else { return true };
         leaf.is_some_and(|leaf| leaf.verify_is_valid_for_subject_name(&name).is_ok())
     }
+}
+
+/// When a certificate in DER became valid, in seconds since 1970; `None` = it is malformed.
+#[must_use]
+pub fn valid_since(der: &[u8]) -> Option<i64> {
+    Some(parse_x509_certificate(der).ok()?.1.validity().not_before.timestamp())
 }
 
 /// Generates a P-256 key in PEM.

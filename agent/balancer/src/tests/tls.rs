@@ -351,3 +351,23 @@ async fn a_wrong_certificate_of_another_route_does_not_replace_a_valid_one() {
     assert_eq!(ask(&rig, "shop.example", "/who").await.0, valid);
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn an_old_certificate_of_another_route_does_not_hide_a_renewed_one() {
+    let (one, shelf) = (TestEndpoint::start(1).await, TestCertificateStore::default());
+    shelf.put(1, &["shop.example"]);
+    let mut params = rcgen::CertificateParams::new(["shop.example".to_owned()]).unwrap();
+    params.not_before = rcgen::date_time_ymd(2020, 1, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let renewed = params.self_signed(&key).unwrap();
+    shelf.put_raw(2, renewed.pem() + &key.serialize_pem());
+    let mut rig = TestBalancer::bare(shelf.fetch()).await;
+    let routes = [("www.example", "/", 2), ("shop.example", "/api", 1), ("shop.example", "/", 2)]
+        .map(|(host, path, id)| with_tls(route(host, path, rig.port), id, None));
+    rig.route(&[("web", &one, routes.into())]).await;
+    // The first request waits until the renewed certificate is loaded.
+    for host in ["www.example", "shop.example"] {
+        assert_eq!(&ask(&rig, host, "/who").await.0, renewed.der());
+    }
+    rig.stop().await;
+}

@@ -51,8 +51,8 @@ fn each_mistake_is_reported_with_its_reason() {
     }
     let site = SiteCertificate::parse(site.as_bytes()).unwrap();
     assert_eq!(
-        ["shop.example", "", "*.example", "blog.example"].map(|host| site.covers(host)),
-        [true, true, true, false]
+        ["shop.example", "", "*.example", "blog.example", "*.shop.example"].map(|host| site.covers(host)),
+        [true, true, true, false, false]
     );
 }
 
