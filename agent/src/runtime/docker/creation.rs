@@ -63,7 +63,9 @@ impl DockerRuntime {
                             directory.display()
                         ))
                     })?;
-                    file.iter().for_each(|file| resolv_conf::replace_engine_file(&mut body, file));
+                    if let Some(file) = &file {
+                        resolv_conf::replace_engine_file(&mut body, file, endpoint.gateway);
+                    }
                 }
             }
             InstanceNetwork::Host => {

@@ -54,10 +54,11 @@ pub(crate) async fn mount(
 
 /// Mounts our file. Docker's resolver still listens on 127.0.0.11, which many nginx files name. It forwards names without
 /// a dot only if it has not been given `ndots`, and takes that from the node's file unless it has other options.
-pub(crate) fn replace_engine_file(body: &mut ContainerCreateBody, file: &FileMount) {
+pub(crate) fn replace_engine_file(body: &mut ContainerCreateBody, file: &FileMount, gateway: Ipv4Addr) {
     let host = body.host_config.get_or_insert_default();
     let mount = Mount { read_only: host.readonly_rootfs, ..crate::runtime::docker::body::file(file) };
     host.mounts.get_or_insert_default().push(mount);
+    host.dns = Some(servers(host.dns.as_deref().unwrap_or_default(), gateway));
     host.dns_options = Some(vec!["timeout:5".to_owned()]);
 }
 
@@ -70,10 +71,13 @@ pub(crate) async fn keep_engine_options(body: &mut ContainerCreateBody) {
 }
 
 /// The agent forwards to the servers of the spec, but it cannot reach one inside the container.
+fn servers(of_spec: &[String], gateway: Ipv4Addr) -> Vec<String> {
+    let has_own_server = of_spec.iter().any(|server| server.parse().is_ok_and(|at: IpAddr| at.is_loopback()));
+    if has_own_server { of_spec.to_vec() } else { vec![gateway.to_string()] }
+}
+
 fn settings(spec: &ContainerSpec, gateway: Ipv4Addr, mut node: ResolverSettings) -> ResolverSettings {
-    let has_own_server =
-        spec.dns.iter().any(|server| server.parse().is_ok_and(|at: IpAddr| at.is_loopback()));
-    let servers = if has_own_server { spec.dns.clone() } else { vec![gateway.to_string()] };
+    let servers = servers(&spec.dns, gateway);
     node.options.retain(|option| !option.starts_with("ndots:"));
     let mut settings =
         ResolverSettings { servers, search: spec.dns_search.clone(), options: spec.dns_options.clone() }
@@ -124,6 +128,15 @@ fn remove_others(directory: &Path, prefix: &str, used: &BTreeSet<String>, age: D
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_engine_forwards_to_the_agent_even_if_the_spec_has_servers() {
+        let mut body = ContainerCreateBody::default();
+        body.host_config.get_or_insert_default().dns = Some(vec!["192.0.2.1".to_owned()]);
+        let file = FileMount { source: PathBuf::new(), target: RESOLV_CONF.to_owned() };
+        replace_engine_file(&mut body, &file, Ipv4Addr::new(10, 248, 0, 1));
+        assert_eq!(body.host_config.unwrap().dns.unwrap(), ["10.248.0.1"]);
+    }
 
     #[test]
     fn the_agent_is_the_only_server_unless_the_container_has_its_own() {
