@@ -3,6 +3,7 @@
 mod local_node;
 mod path_checks;
 mod renamed_directory;
+mod stale_copies;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,13 +13,13 @@ use std::{
 
 use skein_common::{
     image::{is_pushed, with_tag},
-    service::{Mount, PullPolicy},
+    service::{Mount, MountKind, PullPolicy},
 };
 use skein_compose::{
     ProjectPath, STACK_LABEL, Stack, StackService,
     stack::image_pins::{DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage, pinned_name},
 };
-use skein_images::{PackCache, PackedFiles, WritableMount, pack_files};
+use skein_images::{PackCache, PackedFiles, WritableMount, lacks_ignored_content, pack_files};
 use skein_output::text::{bytes, printable};
 use skein_proto::v1::Service;
 use tokio::task;
@@ -193,7 +194,9 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
     if stack.paths.iter().all(|path| path.reference.is_some()) {
         return Ok(());
     }
-    let deployed = deployed_volumes(app, stack).await?;
+    let mounts = deployed_mounts(app, stack).await?;
+    let deployed: BTreeSet<_> =
+        mounts.iter().filter(|mount| mount.is_local_volume()).map(|mount| mount.source.clone()).collect();
     let nodes =
         if stack.paths.iter().any(|path| path.holds_data) { app.api.nodes().await? } else { Vec::new() };
     if nodes
@@ -209,7 +212,15 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
         if deployed.contains(&path.name) {
             check_mount_point(stack, &path)?;
         }
-        if path.mount_points.is_empty() && !path.local.exists() {
+        if let Some(reference) = kept_version(&path, &mounts) {
+            app.terminal.print_stderr(&printable(&format!(
+                "warning: keeping the deployed version of {}, which is ignored and has no content in this checkout",
+                path.key
+            )));
+            stack.set_files(&path.name, reference);
+            continue;
+        }
+        if path.mount_points.is_empty() && is_absent(path.local.try_exists(), deployed.contains(&path.name)) {
             stack.set_files(&path.name, "");
             continue;
         }
@@ -218,6 +229,21 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
         stack.set_files(&path.name, &reference);
     }
     Ok(())
+}
+
+/// A path that cannot be examined may have data, unless the cluster's volume has replaced it.
+fn is_absent(exists: io::Result<bool>, is_deployed: bool) -> bool {
+    exists
+        .map_or_else(|error| is_deployed || error.kind() != io::ErrorKind::PermissionDenied, |exists| !exists)
+}
+
+/// The deployed version of a read-only path that only another checkout has, such as the server's certificates.
+fn kept_version<'a>(path: &ProjectPath, deployed: &'a [Mount]) -> Option<&'a str> {
+    let mut copies =
+        deployed.iter().filter(|mount| mount.kind == MountKind::Files && mount.source == path.name);
+    let reference = copies.find_map(|mount| mount.options.files.as_deref().filter(|one| !one.is_empty()))?;
+    (!path.holds_data && path.mount_points.is_empty() && lacks_ignored_content(&path.project, &path.local))
+        .then_some(reference)
 }
 
 /// Returns the reference of the path's content. `node` is this computer's name in the cluster.
@@ -304,7 +330,8 @@ fn writable(
             let (key, service, target) = (&path.key, &service.key, &own.target);
             app.terminal.print_stderr(&printable(&format!(
                     "warning: {key} keeps its macOS owner, so only root can write there; if {service} runs as another \
-                     user, run: skein compose run -u 0 --entrypoint chown {service} -R USER {target}"
+                     user, run: skein compose run -u 0 --entrypoint sh {service} -c 'chown -R USER {target} && touch \
+                     {target}/.owner'"
                 )));
         }
     }
@@ -322,10 +349,9 @@ fn check_mount_point(stack: &Stack, path: &ProjectPath) -> Result<(), Failure> {
     )))
 }
 
-async fn deployed_volumes(app: &App, stack: &Stack) -> Result<BTreeSet<String>, Failure> {
+async fn deployed_mounts(app: &App, stack: &Stack) -> Result<Vec<Mount>, Failure> {
     let specs = images::deployed_specs(&app.api.services(&[(STACK_LABEL, &stack.name)]).await?);
-    let mounts = specs.into_values().flat_map(|spec| spec.container.mounts);
-    Ok(mounts.filter(Mount::is_local_volume).map(|mount| mount.source).collect())
+    Ok(specs.into_values().flat_map(|spec| spec.container.mounts).collect())
 }
 
 /// A service that can write to the path, preferably one that sets its user.
@@ -373,6 +399,13 @@ fn next_step(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreadable_path_is_not_taken_for_a_missing_one() {
+        let denied = || Err(io::ErrorKind::PermissionDenied.into());
+        assert!(!is_absent(denied(), false) && !is_absent(Ok(true), false));
+        assert!(is_absent(denied(), true) && is_absent(Ok(false), false));
+    }
 
     #[test]
     fn only_a_numeric_user_becomes_an_owner() {

@@ -4,19 +4,19 @@
 
 use skein_common::{
     image::with_tag,
-    service::{FOREIGN_WRITERS_LABEL, ServiceSpec},
+    service::{FOREIGN_WRITERS_LABEL, Mount, ServiceSpec},
 };
-use skein_compose::{ProjectPath, Stack};
-use skein_images::{PathRole, role_of_path};
+use skein_compose::{ProjectPath, Stack, StackService};
+use skein_images::{PathRole, is_database, role_of_path};
 use skein_output::{service::is_run, text::printable};
 use skein_proto::v1::{FoundStorage, Service};
 use tonic::Code;
 
-use super::{local_node, renamed_directory, writer};
+use super::{local_node, renamed_directory, stale_copies, writer};
 use crate::{app::App, failure::Failure, images::spec_of};
 
-/// The extensions of SQLite files.
-const DATABASES: [&str; 3] = ["db", "sqlite", "sqlite3"];
+/// File systems that only one machine can mount.
+const DISK_TYPES: [&str; 7] = ["btrfs", "ext2", "ext3", "ext4", "overlay", "xfs", "zfs"];
 
 /// `known` has the stack's deployed services. `prunes` and `accepts_change` are the flags of the deployment.
 pub async fn check_paths(
@@ -43,13 +43,32 @@ pub async fn check_paths(
                 _ => warnings.push(separate_copy(path, outer)),
             }
         }
+        for (source, text) in stale_copies::other_views(stack, path) {
+            let is_known = if deployed.is_empty() {
+                was_sent(app, stack, path).await?
+            } else {
+                [path.name.as_str(), source].iter().all(|own| mounts().any(|mount| mount.source == *own))
+            };
+            if is_known { warnings.push(text) } else { problems.push(text) }
+        }
         if path.holds_data && !mounts().any(|mount| mount.source == path.name && mount.is_node_local()) {
             problems.extend(omitted_user(stack, path, &deployed, prunes));
             warnings.extend(deliberate_location(path));
+            if path.local.is_symlink() && !path.local.exists() && !was_sent(app, stack, path).await? {
+                problems.push(format!(
+                    "{} would start empty, because the target of this link is missing",
+                    path.key
+                ));
+            }
             new_volumes.push(path);
         }
     }
     problems.extend(Box::pin(renamed_directory::find(app, stack, &new_volumes)).await?);
+    problems.extend(Box::pin(stale_copies::outdated_volumes(app, &new_volumes)).await?);
+    let unbound = unbound_disks(stack, &deployed);
+    if !unbound.is_empty() && app.api.nodes().await?.len() > 1 {
+        problems.extend(unbound);
+    }
     Box::pin(check_no_local_writer(app, stack, new_volumes)).await?;
     if !(problems.is_empty() || accepts_change) {
         let lines: Vec<_> = problems.iter().map(|problem| printable(problem)).collect();
@@ -64,10 +83,36 @@ pub async fn check_paths(
     Ok(())
 }
 
+/// The masters take every volume with driver options other than `o: bind` for shared storage, even a node's own disk.
+fn unbound_disks(stack: &Stack, deployed: &[ServiceSpec]) -> Vec<String> {
+    let is_new = |mount: &Mount| {
+        deployed.iter().flat_map(|spec| &spec.container.mounts).all(|known| known.source != mount.source)
+    };
+    let is_disk = |mount: &Mount| {
+        let options = &mount.options.driver_options;
+        !(mount.is_local_volume() || options.is_empty())
+            && mount.options.driver.is_empty()
+            && options.get("type").is_none_or(|kind| DISK_TYPES.contains(&kind.as_str()))
+    };
+    let mut found = Vec::new();
+    for StackService { key, spec, .. } in &stack.services {
+        if spec.is_in_project() && !spec.mode.is_per_node() && spec.placement.constraints.is_empty() {
+            let mounts = spec.container.mounts.iter().filter(|one| spec.protects(&one.target));
+            found.extend(mounts.filter(|one| is_disk(one) && is_new(one)).map(|one| {
+                format!(
+                    "{key} could start on any node, although the driver_opts of {} refer to one node's disk: choose \
+                     the node with a placement constraint",
+                    one.source
+                )
+            }));
+        }
+    }
+    found
+}
+
 /// Projects ignore files such as `.env` and keys, which a service that mounts the whole project rarely changes.
 fn is_setting(path: &ProjectPath, outer: &str) -> bool {
-    let is_database = path.local.extension().is_some_and(|own| DATABASES.iter().any(|one| own == *one));
-    outer == "./" && !path.is_directory && !is_database
+    outer == "./" && !path.is_directory && !is_database(&path.local)
 }
 
 /// The cluster keeps the files of a project for some time after `down`.
@@ -154,7 +199,7 @@ fn local_writer(path: &ProjectPath, found: &[FoundStorage]) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::{collections::BTreeMap, io, path::Path};
 
     use skein_compose::{
@@ -165,7 +210,10 @@ mod tests {
     use super::*;
 
     fn project(service: &str, mount: &str) -> Stack {
-        let text = format!("services: {{ {service}: {{ image: a, volumes: ['{mount}'] }} }}");
+        read(format!("services: {{ {service}: {{ image: a, volumes: ['{mount}'] }} }}"))
+    }
+
+    pub fn read(text: String) -> Stack {
         let input = ComposeInput {
             files: &[ComposeSource { name: "compose.yaml".to_owned(), text }],
             folder: Path::new("/srv/shop"),
@@ -174,6 +222,18 @@ mod tests {
             read_file: &|_| Err(io::ErrorKind::NotFound.into()),
         };
         project::read(&input, &ProjectOptions::default()).unwrap()
+    }
+
+    #[test]
+    fn a_new_volume_on_a_disk_needs_a_constraint() {
+        for (kind, count) in [("ext4", 1), ("nfs", 0), ("tmpfs", 0)] {
+            let stack = read(format!(
+                "services: {{ db: {{ image: a, volumes: ['rows:/d'] }} }}\n\
+                 volumes: {{ rows: {{ driver_opts: {{ type: {kind}, device: /dev/sdb1 }} }} }}"
+            ));
+            assert_eq!(unbound_disks(&stack, &[]).len(), count, "{kind}");
+            assert!(unbound_disks(&stack, &[stack.services[0].spec.clone()]).is_empty());
+        }
     }
 
     #[test]

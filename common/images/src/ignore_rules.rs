@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 const FILE: &str = ".gitignore";
 /// The rules of one checkout. Every `.gitignore` takes precedence over them.
 const EXCLUDE: &str = ".git/info/exclude";
+/// Files that only make Git keep an empty directory.
+pub(crate) const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", ".DS_Store"];
 /// A name that only a pattern such as `data/*` matches.
 const ANY_NAME: &str = "\u{1}";
 
@@ -57,16 +59,29 @@ pub enum PathRole {
 /// When the ignore rules cannot be read.
 pub fn role_of_path(project: &Path, path: &Path) -> io::Result<PathRole> {
     let rules = IgnoreRules::read(project, path, [PathBuf::from(FILE)].iter())?;
-    let is_visible = |entry: fs::DirEntry| !entry.file_name().as_bytes().starts_with(b".");
-    let has_content = path.is_file() || fs::read_dir(path).is_ok_and(|all| all.flatten().any(is_visible));
     let probe = if path.is_dir() { format!("mount/{ANY_NAME}") } else { "mount".to_owned() };
-    Ok(if !has_content || rules.matcher().group(probe.as_ref(), false).is_some() {
+    Ok(if !has_content(path) || rules.matcher().group(probe.as_ref(), false).is_some() {
         PathRole::Data
     } else if rules.exist() {
         PathRole::Source
     } else {
         PathRole::Unknown
     })
+}
+
+/// Whether Git ignores the path's content and this checkout has none, as in a new clone.
+#[must_use]
+pub fn lacks_ignored_content(project: &Path, path: &Path) -> bool {
+    let is_placeholder = |entry: fs::DirEntry| PLACEHOLDERS.iter().any(|name| entry.file_name() == *name);
+    let is_empty = !path.exists() || fs::read_dir(path).is_ok_and(|all| all.flatten().all(is_placeholder));
+    is_empty
+        && IgnoreRules::read(project, path, [PathBuf::from(FILE)].iter())
+            .is_ok_and(|rules| rules.matcher().group(format!("mount/{ANY_NAME}").as_ref(), false).is_some())
+}
+
+fn has_content(path: &Path) -> bool {
+    let is_visible = |entry: fs::DirEntry| !entry.file_name().as_bytes().starts_with(b".");
+    path.is_file() || fs::read_dir(path).is_ok_and(|all| all.flatten().any(is_visible))
 }
 
 impl IgnoreRules {
@@ -198,5 +213,9 @@ mod tests {
         write(EXCLUDE, "kept\nown");
         assert_eq!(["conf", "conf/a", "kept"].map(role), [PathRole::Source; 3]);
         assert_eq!(["a.db", "data/media", "up", "cache", "own", "empty"].map(role), [PathRole::Data; 6]);
+        let lacks = |path: &str| lacks_ignored_content(directory.path(), &directory.path().join(path));
+        write("data/ssl/.gitkeep", "");
+        assert_eq!(["data/ssl", "missing.db"].map(lacks), [true; 2]);
+        assert_eq!(["data/media", "a.db", "empty", "missing"].map(lacks), [false; 4]);
     }
 }

@@ -5,6 +5,7 @@
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only nodes unpack files"))]
 
+mod database_files;
 mod digest;
 mod engine_store;
 mod ignore_rules;
@@ -21,7 +22,8 @@ mod tests;
 #[cfg(target_os = "linux")]
 mod unpacked_files;
 
-pub use ignore_rules::{PathRole, role_of_path};
+pub use database_files::is_database;
+pub use ignore_rules::{PathRole, lacks_ignored_content, role_of_path};
 pub use load_archive::{loaded_layers, write_load_archive};
 pub use pack_cache::PackCache;
 pub use packed_files::{MAX_PROJECT_BYTES, PackedFiles, VOLUME_RECORD, WritableMount, pack_files};

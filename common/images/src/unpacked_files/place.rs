@@ -143,6 +143,11 @@ impl<'a> Place<'a> {
             EntryKind::Link => {
                 let target = read_chunk(&layer, content.start..content.start + content.size)?;
                 at::symlinkat(OsStr::from_bytes(&target), directory, partial)?;
+                let (user, group) = owner_of(entry);
+                match at::chownat(directory, partial, user, group, AtFlags::SYMLINK_NOFOLLOW) {
+                    Ok(()) | Err(Errno::PERM) => {}
+                    Err(error) => return Err(error.into()),
+                }
             }
             EntryKind::File => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
@@ -184,9 +189,14 @@ fn set_time(directory: &OwnedFd, name: &OsStr, seconds: Option<i64>, nanos: i64)
     Ok(at::utimensat(directory, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-fn set_permissions(file: &OwnedFd, entry: &Entry) -> io::Result<()> {
+fn owner_of(entry: &Entry) -> (Option<Uid>, Option<Gid>) {
     let id = |id: u32| Some(id).filter(|id| *id != u32::MAX);
-    match at::fchown(file, id(entry.owner.0).map(Uid::from_raw), id(entry.owner.1).map(Gid::from_raw)) {
+    (id(entry.owner.0).map(Uid::from_raw), id(entry.owner.1).map(Gid::from_raw))
+}
+
+fn set_permissions(file: &OwnedFd, entry: &Entry) -> io::Result<()> {
+    let (user, group) = owner_of(entry);
+    match at::fchown(file, user, group) {
         // An agent that does not run as root owns all files.
         Ok(()) | Err(Errno::PERM) => Ok(at::fchmod(file, Mode::from_raw_mode(entry.mode))?),
         Err(error) => Err(error.into()),

@@ -14,16 +14,24 @@ use super::{
     version::{Entries, Entry, parents},
 };
 use crate::{
-    ignore_rules::{IgnoreMatcher, IgnoredGroup},
+    database_files::{JOURNALS, is_database, without_journal_suffix},
+    ignore_rules::{IgnoreMatcher, IgnoredGroup, PLACEHOLDERS},
     packed_files::{CheckoutDetails, ROOT},
 };
 
-/// Files that only make Git keep an empty directory.
-const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", ".DS_Store"];
-/// A database applies the files with these suffixes to itself, whichever copy they come from.
-const JOURNALS: [&str; 4] = ["-wal", "-shm", "-journal", ".wal"];
-/// The extensions of databases that applications keep next to their source files.
-const DATABASES: [&str; 5] = ["db", "sqlite", "sqlite3", "duckdb", "rdb"];
+/// Ignored directories that every checkout generates from its sources, and that must match them.
+const BUILD_OUTPUT: [&str; 10] = [
+    ".next",
+    ".nuxt",
+    ".output",
+    ".venv",
+    "__pycache__",
+    "build",
+    "dist",
+    "node_modules",
+    "target",
+    "vendor",
+];
 /// Reports are replicated, so they name only a few paths.
 const MAX_CONFLICTS: usize = 5;
 
@@ -77,6 +85,11 @@ pub(super) fn plan(
     if !before.files.iter().any(|file| is_content(&file)) && wanted.iter().any(|file| is_content(&file)) {
         planner.after.origin = planner.after.origin.take().or_else(|| checkout.origin.clone());
     }
+    if planner.after.origin.is_some() && !planner.after.is_foreign(checkout) {
+        let files = wanted.iter().filter(is_content).filter(|(path, _)| !is_build_output(path));
+        let groups: Vec<_> = files.filter_map(|(path, _)| planner.group(path, false)).collect();
+        planner.after.imported.extend(groups);
+    }
     // No other checkout has the content of an ignored mount, or the ignored directories of a server. Those of other
     // computers are build output.
     let is_imported = wanted.iter().filter(is_content).any(|(path, _)| {
@@ -87,6 +100,7 @@ pub(super) fn plan(
     let holds_data = is_imported
         || !written.is_empty()
         || !after.data.is_empty()
+        || conflicts.iter().any(|(is_data, _)| *is_data)
         || after.retained.iter().any(|path| !wanted.contains_key(path));
     // Names of individual files, such as logs, would accumulate.
     after.data.retain(|group| !matches!(group, IgnoredGroup::Files(_)));
@@ -100,8 +114,8 @@ fn is_content((path, entry): &(&OsString, &Entry)) -> bool {
     !entry.is_directory() && !PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name))
 }
 
-fn without_journal_suffix(path: &str) -> &str {
-    JOURNALS.iter().find_map(|suffix| path.strip_suffix(suffix)).unwrap_or(path)
+fn is_build_output(path: &OsStr) -> bool {
+    Path::new(path).iter().any(|name| BUILD_OUTPUT.iter().any(|one| name == *one))
 }
 
 impl<'a> Planner<'a> {
@@ -180,16 +194,17 @@ impl<'a> Planner<'a> {
     fn is_database_of_origin(&self, path: &OsStr) -> bool {
         let Some(database) = path.to_str().map(without_journal_suffix).map(OsStr::new) else { return false };
         self.before.is_foreign(self.checkout)
-            && Path::new(database).extension().is_some_and(|own| DATABASES.iter().any(|one| own == *one))
+            && is_database(database.as_ref())
             && self.old(database).is_some_and(|old| !old.is_directory())
             && self.group(database, false).is_some()
     }
 
-    /// An ignored mount that was taken over from a node is data for every other computer, even before a write.
+    /// An ignored path that was taken over from a node is data for every other computer, even before a write.
     fn is_data(&self, group: &IgnoredGroup) -> bool {
         let is_mount =
             matches!(group, IgnoredGroup::Directory(top) | IgnoredGroup::Content(top) if top == ROOT);
-        self.after.data.contains(group) || (is_mount && self.before.is_foreign(self.checkout))
+        self.after.data.contains(group)
+            || ((is_mount || self.before.imported.contains(group)) && self.before.is_foreign(self.checkout))
     }
 
     /// Reports a path that must not change, because it is in data or in a diverged directory.
@@ -269,11 +284,12 @@ impl<'a> Planner<'a> {
                 .next()
                 .is_some_and(|(next, _)| Path::new(next).starts_with(path))
         };
-        // The first checkout on another computer cannot tell a deleted file from one that the server did not track.
+        // The first other checkout cannot tell a deleted file from one that the server did not track. The server's own
+        // checkout loses a database when the user moves the stale copy away.
         let may_be_untracked = !old.is_directory()
             && !self.wanted.contains_key(path)
-            && self.before.is_foreign(self.checkout)
-            && self.before.is_handover(self.checkout);
+            && (self.before.is_handover(self.checkout)
+                || (self.before.origin.is_some() && is_database(path.as_ref())));
         let directory = directory.or_else(|| may_be_untracked.then_some(path));
         let retains = is_expected || is_prepared || directory.is_some() || path == ROOT;
         if retains && !old.is_directory() {

@@ -60,6 +60,9 @@ pub(super) struct Record {
     /// The last complete update came from another checkout than `origin`.
     #[serde(default)]
     pub is_handed_over: bool,
+    /// The ignored paths that the computer of `origin` has supplied, except build output.
+    #[serde(default)]
+    pub imported: BTreeSet<IgnoredGroup>,
 }
 
 /// What a node has at a path. `is_current` = it has the content of the version that is being deployed.

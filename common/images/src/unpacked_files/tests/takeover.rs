@@ -62,10 +62,37 @@ fn another_computer_keeps_the_servers_database_and_untracked_files() {
 
 #[test]
 fn a_replaced_file_of_the_server_does_not_expire() {
-    let mut test = taken_over(".gitignore", "key", "a=1 key=production");
+    let mut test = taken_over(".gitignore", "other", "a=1 key=production");
     for files in ["a=1", "a=1 key=developer", "a=1 key=other"] {
         test.deploy_only(files);
     }
     expire_removed_files(&test.path("node"), now() + KEPT_FOR * 2).unwrap();
     assert_eq!(test.files("removed-files").into_values().collect::<String>(), "production");
+}
+
+#[test]
+fn only_the_server_changes_its_ignored_files() {
+    let mut test = taken_over(".gitignore", ".env\nup\ndist", ".env=production a=1 dist/a=1 up/a=production");
+    assert_eq!(test.deploy_only(".env=developer a=2 dist/a=2 up/a=developer"), [".env", "up"]);
+    assert_eq!(test.on_node(), ".env=production a=2 dist/a=2 up/a=production");
+    test.origin = Some("server:/releases/1".to_owned());
+    test.deploy_only(".env=edited a=2 dist/a=2 up/a=production");
+    assert_eq!(test.read("node/.env").unwrap(), "edited");
+}
+
+#[test]
+fn a_withheld_setting_binds_its_replica() {
+    let mut test = taken_over(".gitignore", ".env", ".env=production");
+    test.deploy_only(".env=developer");
+    assert!(test.is_written());
+}
+
+#[test]
+fn untracked_data_survives_deployments_from_the_server() {
+    for (origin, name) in [("server:/releases/2", "upload"), ("server:/releases/1", "app.db")] {
+        let mut test = taken_over(".gitignore", "other", &format!("a=1 {name}=production"));
+        test.origin = Some(origin.to_owned());
+        assert_eq!(test.deploy_only("a=2"), [name]);
+        assert_eq!(test.on_node(), format!("a=2 {name}=production"));
+    }
 }

@@ -1,0 +1,144 @@
+//! Finds the services that would read outdated data, because a project's path and its volume are two copies.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use skein_common::service::{Mount, MountKind, is_system_path};
+use skein_compose::{ProjectPath, Stack};
+use skein_images::{PathRole, is_database, role_of_path};
+use tonic::Code;
+
+use super::local_node;
+use crate::{app::App, failure::Failure};
+
+fn physical(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+fn may_be_data(path: &ProjectPath) -> bool {
+    path.key != "./" && !role_of_path(&path.project, &path.local).is_ok_and(|role| role == PathRole::Source)
+}
+
+/// The sources of the mounts that contain a writable path but not its volume, each with a sentence.
+pub(super) fn other_views<'a>(stack: &'a Stack, path: &ProjectPath) -> Vec<(&'a str, String)> {
+    let (mut found, own) = (Vec::new(), physical(&path.local));
+    for service in stack.services.iter().filter(|_| path.holds_data) {
+        let mounts = &service.spec.container.mounts;
+        let is_stale = |mount: &&Mount| {
+            if mount.kind == MountKind::Bind {
+                return !is_system_path(&mount.source) && own.starts_with(&mount.source) && may_be_data(path);
+            }
+            stack.paths.iter().find(|other| other.name == mount.source).is_some_and(|other| {
+                // `ProjectPath::copied_from` covers a writable directory around the file.
+                let is_around =
+                    !(path.is_directory || other.holds_data) && path.local.starts_with(&other.local);
+                physical(&other.local) == own || (is_around && is_database(&path.local))
+            })
+        };
+        if mounts.iter().all(|mount| mount.source != path.name) {
+            found.extend(mounts.iter().find(is_stale).map(|mount| {
+                let (key, service, target) = (&path.key, &service.key, &mount.target);
+                let text = format!(
+                    "what containers write to {key} would not appear at {target} in {service}: mount {key} there too, \
+                     with the same spelling"
+                );
+                (mount.source.as_str(), text)
+            }));
+        }
+    }
+    found
+}
+
+/// Returns a sentence for each of the `new` mounts whose volume is left from a trial or an abandoned takeover, while
+/// Docker Compose has continued with the path on this node.
+pub(super) async fn outdated_volumes(app: &App, new: &[&ProjectPath]) -> Result<Vec<String>, Failure> {
+    let paths: Vec<_> = new.iter().filter(|path| path.local.exists() && may_be_data(path)).collect();
+    if paths.is_empty() || local_node::find(&app.api.nodes().await?).is_none() {
+        return Ok(Vec::new());
+    }
+    let volumes = match app.api.volumes().await {
+        Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
+            Vec::new()
+        }
+        listed => listed?.volumes,
+    };
+    let describe = |path: &ProjectPath| {
+        let copies = volumes.iter().filter(|volume| volume.name == path.name);
+        let created = copies.filter_map(|volume| Some(volume.created_at.as_ref()?.seconds)).min()?;
+        let users = [fs::metadata(&path.project).ok()?.uid(), rustix::process::geteuid().as_raw()];
+        let file = written_by_container(&path.local, created, &users)?;
+        Some(format!(
+            "{} would continue with the existing volume {}, although {} has changed since that was created: to use \
+             the local data, delete the volume with skein volume rm; otherwise, move the local data out of the project",
+            path.key,
+            path.name,
+            file.display()
+        ))
+    };
+    Ok(paths.into_iter().copied().copied().filter_map(describe).collect())
+}
+
+/// A file that has changed after this Unix time, and that none of the `users` is likely to have edited.
+fn written_by_container(root: &Path, since: i64, users: &[u32]) -> Option<PathBuf> {
+    let mut open = vec![physical(root)];
+    while let Some(path) = open.pop() {
+        let Ok(found) = path.symlink_metadata() else { continue };
+        if found.is_dir() {
+            open.extend(fs::read_dir(path).into_iter().flatten().flatten().map(|child| child.path()));
+        } else if found.mtime() > since && (is_database(&path) || !users.contains(&found.uid())) {
+            return Some(path);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transfer::path_checks::tests::read;
+
+    #[test]
+    fn a_host_path_around_a_data_directory_does_not_show_its_volume() {
+        for (mounts, count) in [
+            ("'/srv:/b:ro'", 1),
+            ("'/srv:/b:ro', './data:/b/shop/data:ro'", 0),
+            ("'/:/b:ro'", 0),
+            ("'.:/b:ro'", 0),
+        ] {
+            let stack = read(format!(
+                "services: {{ db: {{ image: a, volumes: ['./data:/d'] }}, backup: {{ image: a, volumes: [{mounts}] }} }}"
+            ));
+            assert_eq!(
+                stack.paths.iter().flat_map(|path| other_views(&stack, path)).count(),
+                count,
+                "{mounts}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_read_only_directory_does_not_show_a_database_that_is_mounted_as_a_file() {
+        let stack = read(
+            "services: { db: { image: a, volumes: ['./data/a.db:/d'] }, b: { image: a, volumes: ['./data:/b:ro'] } }"
+                .to_owned(),
+        );
+        let file = ProjectPath { is_directory: false, ..stack.paths[1].clone() };
+        assert_eq!(other_views(&stack, &file).len(), 1);
+    }
+
+    #[test]
+    fn an_edit_by_the_user_is_no_write_of_a_container() {
+        let directory = tempfile::tempdir().unwrap();
+        let (root, own) = (directory.path(), [rustix::process::geteuid().as_raw()]);
+        fs::write(root.join("settings"), "1").unwrap();
+        assert!(
+            written_by_container(root, 0, &own).is_none() && written_by_container(root, 0, &[]).is_some()
+        );
+        fs::write(root.join("app.db-wal"), "1").unwrap();
+        assert!(written_by_container(root, 0, &own).is_some());
+        assert!(written_by_container(root, i64::MAX, &own).is_none());
+    }
+}
