@@ -284,6 +284,10 @@ impl<'a> StorageAdmission<'a> {
         // A rejection would block a host path that all nodes have, an old leftover, or an unrelated project.
         admitted.warnings.extend(findings(&others, |one| first_use::unused_copy(self, one, survey)));
         admitted.warnings.extend(findings(&all, |one| other_names::renamed_project(self, one, survey)));
+        for spec in self.new_specs() {
+            let ignored = changed_mounts::ignored_options(self.before, &spec);
+            admitted.warnings.extend(ignored.into_iter().map(|text| (spec.name.clone(), text)));
+        }
         if let Some(((node, _), one)) = survey.iter().find(|(_, reports)| reports.is_empty()).zip(all.first())
         {
             let node = self.after.node_name(*node);

@@ -7,6 +7,7 @@ use std::{error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream};
 use skein_common::NodeId;
+use skein_master_planner::volume_tasks::removal::belongs_to_others;
 use skein_master_state::{
     CommandKind,
     lifecycle::{RemovalPhase, RemovalVerdict, StackRemoval},
@@ -42,8 +43,9 @@ impl LeaderVolumes {
 
     async fn finish_removal(self: &Arc<Self>, stack: String, removal: StackRemoval) {
         let nodes: Vec<_> = self.store.snapshot().nodes().map(|node| node.id).collect();
-        let deletions = stream::iter(nodes).map(|node| self.delete_on(node, &removal));
-        let mut verdict = RemovalVerdict { stack, revision: removal.revision, ..RemovalVerdict::default() };
+        let deletions = stream::iter(nodes).map(|node| self.delete_on(node, &stack, &removal));
+        let mut verdict =
+            RemovalVerdict { stack: stack.clone(), revision: removal.revision, ..RemovalVerdict::default() };
         for result in deletions.buffered(CONCURRENT_NODES).concat().await {
             match result {
                 Ok(line) => verdict.removed.push(line),
@@ -58,14 +60,18 @@ impl LeaderVolumes {
     async fn delete_on(
         self: &Arc<Self>,
         node: NodeId,
+        stack: &str,
         removal: &StackRemoval,
     ) -> Vec<Result<String, VolumeError>> {
         let mut volumes = match async { self.of_node(self.reach(&[node]).await?).await }.await {
             Ok(volumes) => volumes,
             Err(error) => return vec![Err(error)],
         };
-        volumes.retain(|volume| removal.volumes.contains(&volume.name));
-        let (mut results, node_name) = (Vec::new(), self.store.snapshot().node_name(node));
+        let state = self.store.snapshot();
+        volumes.retain(|volume| {
+            removal.volumes.contains(&volume.name) && !belongs_to_others(&state, stack, node, &volume.name)
+        });
+        let (mut results, node_name) = (Vec::new(), state.node_name(node));
         for volume in volumes {
             let line = format!("{} removed from {node_name}", volume.name);
             results.push(self.remove(node, volume.name).await.map(|()| line));

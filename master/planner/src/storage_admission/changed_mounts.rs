@@ -69,6 +69,23 @@ pub(super) fn find(state: &ClusterState, new: &ServiceSpec, survey: &StorageSurv
     found
 }
 
+/// The engine applies driver options only when it creates a volume.
+pub(super) fn ignored_options(state: &ClusterState, new: &ServiceSpec) -> Vec<String> {
+    let current = state.service_by_name(&new.name).map(|one| one.spec.container.mounts.as_slice());
+    let old = current.or_else(|| state.removed_mounts(&new.name)).unwrap_or_default();
+    let changed = new.container.mounts.iter().filter(|mount| {
+        let mut same = old.iter().filter(|one| !one.source.is_empty() && one.source == mount.source);
+        same.any(|one| one.options.driver_options != mount.options.driver_options)
+    });
+    let describe = |mount: &Mount| {
+        format!(
+            "volume {} keeps its earlier driver_opts on the nodes that have it: to apply the new ones, rename it",
+            mount.source
+        )
+    };
+    changed.map(describe).collect()
+}
+
 /// The volumes that `new` drops, and for which only a survey shows whether they have data.
 pub(super) fn unverified<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<StorageUse<'a>> {
     unreported(state, new).into_iter().map(|(one, ..)| one).collect()

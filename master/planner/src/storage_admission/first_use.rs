@@ -11,7 +11,10 @@ use skein_common::{
 use skein_master_state::{ClusterState, CommandKind, Rejection, data_locations::FoundData, state::DataKind};
 
 use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, data_owner, describe};
-use crate::data_placement::{PlannedNodes, Replica, keeps_replicas_together};
+use crate::{
+    data_placement::{PlannedNodes, Replica, keeps_replicas_together},
+    volume_tasks::removal::belongs_to_others,
+};
 
 /// The nodes that have one volume or host path.
 struct KnownCopies<'a> {
@@ -56,6 +59,13 @@ pub(super) fn locate(
             let is_job_run = matches!(admission.command, CommandKind::RunJob { .. });
             doubts.extend(deletion(state, one, node, survey).filter(|_| !is_job_run).or_else(other));
         } else if let Some(copies) = copies(state, one, survey, &admitted.adopted) {
+            // Projects from two servers can use one name for unrelated volumes.
+            let taken = copies.nodes.first().filter(|node| {
+                copies.evidence == CopyEvidence::Tracked
+                    && admission.is_deployment()
+                    && belongs_to_others(state, spec.stack(), **node, &one.source)
+            });
+            doubts.extend(taken.and_then(|node| unknown_copy(state, one, *node, survey)));
             found.push(copies);
         } else if one.mount.options.files.is_none() && one.slot == 1 {
             let silent = state.nodes().filter(|node| node.suits(spec) && !survey.contains_key(&node.id));

@@ -17,3 +17,20 @@ pub fn replica_needing(state: &ClusterState, node: NodeId, volume: &str) -> Opti
     });
     data.map(|one| one.owner)
 }
+
+/// Whether only the services of other stacks have used the volume of this name on this node.
+#[must_use]
+pub fn belongs_to_others(state: &ClusterState, stack: &str, node: NodeId, volume: &str) -> bool {
+    let records = state
+        .all_data()
+        .filter(|(_, one)| one.node == node && one.kind == DataKind::Volume && one.source == volume);
+    let mut owners = records.map(|(owner, _)| owner).peekable();
+    // Only its name shows the stack of a removed service.
+    let is_other = |owner: &str| {
+        state.service_by_name(owner).map_or_else(
+            || owner.contains('_') && !owner.strip_prefix(stack).is_some_and(|rest| rest.starts_with('_')),
+            |service| service.spec.stack() != stack,
+        )
+    };
+    owners.peek().is_some() && owners.all(is_other)
+}

@@ -4,6 +4,7 @@ use skein_common::{instance::ObservedVolume, service::STACK_LABEL};
 use skein_master_state::lifecycle::{StackAction, StackCommand, StartOptions};
 
 use super::*;
+use crate::volume_tasks::removal::belongs_to_others;
 
 fn in_stack(stack: &str, key: &str, volume: &str) -> ServiceSpec {
     let mut spec = project(&format!("{stack}_{key}"), &[&format!("{stack}_{volume}")]);
@@ -188,4 +189,37 @@ fn a_start_notices_a_deleted_volume() {
     }
     site.disks.clear();
     assert!(site.submit(start).unwrap_err().contains("volume rows no longer exists on n2"));
+}
+
+#[test]
+fn two_stacks_can_have_unrelated_volumes_of_one_name() {
+    let named = |stack| {
+        let mut spec = in_stack(stack, "db", "rows");
+        "rows".clone_into(&mut spec.container.mounts[0].source);
+        spec
+    };
+    let mut site = SurveyedCluster::with_data(&[("n1", "rows"), ("n2", "rows")]);
+    site.runs_on(on("n1", named("shop")), "n1");
+    site.rejects(named("blog"), "n2 has other data under that name");
+    let blog = site.runs_on(on("n2", named("blog")), "n2");
+    remove(&mut site.cluster, blog);
+    let is_kept =
+        |stack, node| belongs_to_others(&site.cluster.state, stack, site.cluster.node(node), "rows");
+    assert!(is_kept("shop", "n2") && is_kept("blog", "n1"));
+    assert!(!is_kept("shop", "n1") && !is_kept("blog", "n2") && !is_kept("shop", "n3"));
+}
+
+#[test]
+fn changed_driver_options_of_an_existing_volume_are_reported() {
+    let on_disk = |device: &str| {
+        let mut spec = project("db", &["rows"]);
+        let options =
+            [("o", "bind"), ("device", device)].map(|(key, value)| (key.to_owned(), value.to_owned()));
+        spec.container.mounts[0].options.driver_options = options.into();
+        spec
+    };
+    let mut site = SurveyedCluster::with_data(&[("n1", "rows")]);
+    site.runs_on(on_disk("/old"), "n1");
+    site.deploy(on_disk("/new")).unwrap();
+    assert!(site.warnings.contains("keeps its earlier driver_opts"));
 }
