@@ -34,7 +34,7 @@ use tokio::{
     time::sleep,
 };
 
-use self::shared_version::{VolumeUser, versions_of_others};
+use self::shared_version::{VolumeUser, is_of_stopped_service, versions_of_others};
 use crate::{
     host::selinux,
     images::puller::ImagePuller,
@@ -87,14 +87,18 @@ fn shared_versions<'a>(
     mount: &Mount,
     all: &'a [Arc<Assignment>],
 ) -> BTreeSet<&'a str> {
-    let user = |one: &'a Assignment| {
-        let same =
-            one.container.mounts.iter().find(|own| own.source == mount.source && own.is_node_local())?;
-        let reference = same.options.files.as_deref()?;
-        Some(VolumeUser { service: one.service, generation: one.generation, desired: one.desired, reference })
-    };
-    let users: Vec<_> = all.iter().filter_map(|one| user(one)).collect();
-    user(assignment).map(|own| versions_of_others(own, &users)).unwrap_or_default()
+    let users = volume_users(all, mount);
+    volume_user(assignment, mount).map(|own| versions_of_others(own, &users)).unwrap_or_default()
+}
+
+fn volume_user<'a>(one: &'a Assignment, mount: &Mount) -> Option<VolumeUser<'a>> {
+    let same = one.container.mounts.iter().find(|own| own.source == mount.source && own.is_node_local())?;
+    let reference = same.options.files.as_deref()?;
+    Some(VolumeUser { service: one.service, generation: one.generation, desired: one.desired, reference })
+}
+
+fn volume_users<'a>(all: &'a [Arc<Assignment>], mount: &Mount) -> Vec<VolumeUser<'a>> {
+    all.iter().filter_map(|one| volume_user(one, mount)).collect()
 }
 
 impl ProjectFiles {
@@ -302,6 +306,7 @@ impl ProjectFiles {
                 running.map(|(_, (mount, _, reference))| (reference, mount)).collect();
             if let Some((reference, mount)) = references.pop_first().filter(|_| references.is_empty())
                 && let Some((copy, current)) = last.as_mut().filter(|(_, current)| current != reference)
+                && !is_of_stopped_service(current, &volume_users(&assignments, mount))
             {
                 match self.unpack(copy.clone(), reference, false).await {
                     Ok(version) => *current = version.reference,
