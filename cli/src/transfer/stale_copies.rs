@@ -78,7 +78,7 @@ pub(super) async fn outdated_volumes(app: &App, new: &[&ProjectPath]) -> Result<
             file.display()
         ))
     };
-    Ok(paths.into_iter().copied().copied().filter_map(describe).collect())
+    Ok(paths.into_iter().copied().filter_map(describe).collect())
 }
 
 /// A file that has changed after this Unix time, and that none of the `users` is likely to have edited.
