@@ -100,8 +100,20 @@ pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, 
     let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
     let deployed = images::deployed_specs(&known);
     stack.check_volumes_from(&deployed).map_err(Failure::File)?;
-    for warning in
-        stack.limit_private_ports(&deployed).into_iter().chain(stack.reinterpreted_values(&deployed))
+    let stored_file = if known.is_empty() || !stack.has_private_ports() {
+        String::new()
+    } else {
+        match app.api.deployed_definition(&stack.name, 0).await {
+            Err(Failure::Refused(why)) if matches!(why.code, Code::NotFound | Code::Unimplemented) => {
+                String::new()
+            }
+            latest => latest?.0.compose_file,
+        }
+    };
+    for warning in stack
+        .limit_private_ports(&deployed, &stored_file)
+        .into_iter()
+        .chain(stack.reinterpreted_values(&deployed))
     {
         app.terminal.print_stderr(&warning.to_string());
     }

@@ -1,7 +1,11 @@
 //! Adapts a stack to the objects that the cluster already has. The CLI and the console both deploy through this.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
+use serde_json::Value as Json;
 use skein_common::{
     config::{ConfigMount, ConfigSpec},
     service::{BalancePolicy, PortAddress, PortPublishing, PortSpec, PullPolicy, ServiceSpec},
@@ -103,10 +107,17 @@ impl Stack {
         }
     }
 
+    /// Whether [`Self::limit_private_ports`] needs the stored file.
+    #[must_use]
+    pub fn has_private_ports(&self) -> bool {
+        self.services.iter().any(|service| !service.private_ports.is_empty())
+    }
+
     /// Limits a project's ports that Docker Compose would keep private: to their private address, or to loopback
-    /// if the service is only in internal networks. A port that is already open stays open, because clients may rely on
-    /// it. Returns warnings.
-    pub fn limit_private_ports(&mut self, deployed: &DeployedSpecs) -> Vec<Diagnostic> {
+    /// if the service is only in internal networks. A port that 0.4 has opened despite such a limit stays open,
+    /// because clients may rely on it. `stored_file` is that of the latest deployment, or empty. Returns warnings.
+    pub fn limit_private_ports(&mut self, deployed: &DeployedSpecs, stored_file: &str) -> Vec<Diagnostic> {
+        let stored: Json = serde_json::from_str(stored_file).unwrap_or_default();
         let open: BTreeSet<_> = deployed
             .values()
             .flat_map(|spec| spec.ports.iter().filter_map(|port| address_in(&spec.balance, port)))
@@ -116,12 +127,17 @@ impl Stack {
         let (is_project, mut found) = (self.is_project, Vec::new());
         for (index, service) in self.services.iter_mut().enumerate().filter(|_| is_project) {
             let (is_internal, mut addresses) = (service.spec.networking.is_internal(), Vec::new());
+            let name = service.spec.name.clone();
             for (position, port) in service.spec.ports.iter_mut().enumerate() {
                 let Some(mut own) = address_in(&service.spec.balance, port) else { continue };
                 let (number, private) = (own.port, service.private_ports.iter().find(|one| one.0 == *port));
                 let limit = private.map(|one| one.1).or(is_internal.then_some(Ipv4Addr::LOCALHOST.into()));
+                let is_new_limit = match private {
+                    Some((_, address)) => lacks_port(&stored["services"][&service.key], *address, number),
+                    None => deployed.get(&name).is_some_and(|before| !before.networking.is_internal()),
+                };
                 match limit.filter(|_| own.address.is_none()) {
-                    Some(limit) if open.contains(&(own.protocol, number)) => {
+                    Some(limit) if !is_new_limit && open.contains(&(own.protocol, number)) => {
                         let message = format!(
                             "port {number} stays open on all addresses of every node, as it was deployed: to limit it \
                              to {limit}, deploy once without it"
@@ -188,6 +204,14 @@ impl Stack {
         };
         kept.into_iter().filter_map(warning).collect()
     }
+}
+
+/// Whether a service of a stored file is known not to publish this port at this address.
+fn lacks_port(service: &Json, address: IpAddr, number: u16) -> bool {
+    let (address, number) = (address.to_string(), number.to_string());
+    // A range may include the number.
+    let may_list = |item: String| item.contains(&address) && (item.contains(&number) || item.contains('-'));
+    service["ports"].as_array().is_some_and(|ports| !ports.iter().map(Json::to_string).any(may_list))
 }
 
 /// `None` = the port is not published.

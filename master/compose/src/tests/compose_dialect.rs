@@ -401,13 +401,18 @@ services: {{ db: {{ <<: *a, ports: [{ports}], networks: [{network}] }} }}"
         let deploy = |before: Option<&Stack>| {
             let deployed = before.map(|before| ("shop_db".to_owned(), spec(before, "db").clone()));
             let mut stack = read.clone();
-            let warnings = stack.limit_private_ports(&deployed.into_iter().collect());
+            let warnings = stack.limit_private_ports(
+                &deployed.into_iter().collect(),
+                &before.map(Stack::export).unwrap_or_default(),
+            );
             (stack, lines(&warnings).contains("stays open"))
         };
         let (new, _) = deploy(None);
         let address = spec(&new, "db").balance.address_of(Tcp, 1);
         assert_eq!(address, limit.map(|limit| limit.parse::<std::net::IpAddr>().unwrap()), "{ports}");
         assert_eq!(spec(&deploy(Some(&new)).0, "db"), spec(&new, "db"), "{ports}");
+        let open = project("services: { db: { <<: *a, ports: ['1:1'] } }");
+        assert_eq!(spec(&deploy(Some(&open)).0, "db"), spec(&new, "db"), "{ports} was added later");
         let (kept, warns) = deploy(Some(&read));
         assert_eq!((spec(&kept, "db"), warns), (spec(&read, "db"), stays_open), "{ports}");
     }

@@ -91,7 +91,11 @@ fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Ve
     stack.warnings.extend(stack.check_docker_socket(state.nodes().count())?);
     let deployed =
         state.services_of_stack(&stack.name).map(|one| (one.spec.name.clone(), (*one.spec).clone()));
-    let warnings = stack.limit_private_ports(&deployed.collect());
+    let stored_file = state
+        .deployments(&stack.name)
+        .last()
+        .map(|latest| skein_compose::stack::stored_file::of_deployment(state, latest));
+    let warnings = stack.limit_private_ports(&deployed.collect(), &stored_file.unwrap_or_default());
     stack.warnings.extend(warnings);
     if request.stack.is_empty() && root.ends_with(&stack.name) {
         return Err(file_error(first, "the stack has no name: enter one, or add name: to the file"));
