@@ -10,7 +10,7 @@ use skein_common::{
     access::htpasswd::{self, InvalidHtpasswd},
     cluster::ClusterConfig,
     config::ConfigRef,
-    service::{RouteTls, STACK_LABEL, ServiceSpec},
+    service::{Route, RouteTls, STACK_LABEL, ServiceSpec},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
@@ -30,6 +30,20 @@ fn validate(chain: &[u8], key: &[u8], now: Timestamp) -> Result<(), CertificateP
     certificate.with_key(key).and(certificate.check(now))
 }
 
+/// A host whose valid certificate would be replaced by an expired one, and the name of that one.
+fn newly_expired(
+    before: &[Route],
+    after: &[Route],
+    has_expired: impl Fn(&ConfigRef) -> bool,
+) -> Option<(String, String)> {
+    after.iter().find_map(|new| {
+        let file = &new.tls.as_ref().filter(|tls| has_expired(&tls.certificate))?.certificate;
+        let mut current =
+            before.iter().filter(|old| old.key() == new.key()).filter_map(|old| old.tls.as_ref());
+        current.any(|tls| !has_expired(&tls.certificate)).then(|| (new.host.clone(), file.config.clone()))
+    })
+}
+
 impl CertificateReader<'_> {
     #[must_use]
     pub fn violations(self, kind: &CommandKind, now: Timestamp) -> Violations {
@@ -46,10 +60,50 @@ impl CertificateReader<'_> {
                 }
                 self.check_password_list(name, sealed, &mut found);
             }
+            CommandKind::DeployStack(deploy) if deploy.is_rollback() => {
+                self.check_rollback(deploy, kind, now, &mut found)
+            }
             CommandKind::DeployStack(deploy) => self.check_deployment(deploy, now, &mut found),
             _ => {}
         }
         found
+    }
+
+    /// A rollback restores earlier versions of secrets, which may have expired since.
+    fn check_rollback(
+        self,
+        deploy: &DeployStack,
+        kind: &CommandKind,
+        now: Timestamp,
+        found: &mut Violations,
+    ) {
+        if deploy.services.iter().flat_map(|spec| &spec.routes).all(|route| route.tls.is_none()) {
+            return;
+        }
+        let mut after = self.state.clone();
+        if after
+            .apply(Revision(after.revision().0 + 1), &Command::by(Actor::User, kind.clone()))
+            .outcome
+            .is_err()
+        {
+            return;
+        }
+        let routes = |state: &ClusterState| -> Vec<Route> {
+            state.services_of_stack(&deploy.stack).flat_map(|one| one.spec.routes.clone()).collect()
+        };
+        let has_expired = |file: &ConfigRef| {
+            SiteCertificate::parse(&self.content(file).unwrap_or_default())
+                .is_ok_and(|one| one.not_after < now)
+        };
+        if let Some((host, name)) = newly_expired(&routes(self.state), &routes(&after), has_expired) {
+            found.add(
+                "to",
+                format!(
+                    "the earlier certificate {name} of {host} has expired: if it is a secret, first keep the current \
+                     one with skein secret set {name} FILE; otherwise deploy the earlier files with it"
+                ),
+            );
+        }
     }
 
     /// Checks the routes with the configs and secrets that the same deployment brings.
@@ -225,5 +279,22 @@ impl CertificateReader<'_> {
             Some(_) => return None,
         };
         Some(error(name.to_owned()).to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_loss_of_a_valid_certificate_blocks_a_rollback() {
+        let with =
+            |name| [Route { tls: Some(RouteTls::named(name, None)), ..Route::new("a.example", "/", 80) }];
+        for (before, after, is_blocked) in
+            [("new", "expired", true), ("expired", "expired", false), ("new", "old", false)]
+        {
+            let found = newly_expired(&with(before), &with(after), |file| file.config == "expired");
+            assert_eq!(found.is_some(), is_blocked, "{before} to {after}");
+        }
     }
 }

@@ -70,7 +70,9 @@ impl StackService for Api {
                 rollback::command(&state, &stack, to, rand::random()).map_err(CallError::from)?;
             deploy.info.message = message;
             let intent = StorageIntent { accepts_change: accept_storage_change, ..StorageIntent::default() };
-            self.run_with_storage(&write, CommandKind::DeployStack(Arc::new(deploy)), intent).await?
+            let kind = CommandKind::DeployStack(Arc::new(deploy));
+            self.check_certificates(&kind)?;
+            self.run_with_storage(&write, kind, intent).await?
         };
         let deployment = view::deployment(committed(&written, &stack).map_err(CallError::from)?);
         Ok(Response::new(v1::RollBackStackResponse { deployment: Some(deployment) }))
