@@ -11,6 +11,7 @@ pub mod data_placement;
 pub mod data_warnings;
 pub mod deployments;
 pub mod disruption;
+pub mod internal_networks;
 pub mod liveness;
 pub mod monitored;
 pub mod network_warnings;

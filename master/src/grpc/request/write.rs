@@ -389,6 +389,7 @@ async fn authorize(store: &Store, kind: &CommandKind) -> Result<Actor, CallError
         .and_then(|()| reserved::check(store, &state, &caller, kind))
         .inspect_err(|error| current_call::record(|details| details.denied = error.to_string()))?;
     skein_master_planner::port_conflicts::check(&state, kind)?;
+    skein_master_planner::internal_networks::check(&state, kind)?;
     Ok(if is_deployer {
         Actor::Deployer { name: caller.to_string(), authorized_at: state.revision() }
     } else {
