@@ -99,8 +99,8 @@ impl CertificateReader<'_> {
             found.add(
                 "to",
                 format!(
-                    "the earlier certificate {name} of {host} has expired: if it is a secret, first keep the current \
-                     one with skein secret set {name} FILE; otherwise deploy the earlier files with it"
+                    "the earlier certificate {name} of {host} has expired: instead of rolling back, deploy the \
+                     earlier files with the current certificate"
                 ),
             );
         }
