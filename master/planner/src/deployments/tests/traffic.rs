@@ -218,3 +218,23 @@ fn a_new_port_that_another_process_holds_fails_the_deployment() {
         assert_eq!(test.latest().result.outcome, outcome);
     }
 }
+
+#[test]
+fn a_path_that_is_split_off_stays_with_the_old_service_until_the_new_one_serves() {
+    let split = |image| {
+        let api = publishing(service("api", image), 80, PortPublishing::Ingress { port: None });
+        stack([
+            front("web", "v1", 80),
+            ServiceSpec { routes: vec![Route::new("shop.example", "/api", 80)], ..api },
+        ])
+    };
+    let paths = |test: &Test, name| {
+        let routes = test.cluster.state.endpoints_of(test.service(name).id).unwrap().routes;
+        routes.into_iter().map(|route| route.path).collect::<Vec<_>>().join(" ")
+    };
+    let mut test = Test::deployed(stack([front("web", "v1", 80)]));
+    test.finish(split(BROKEN));
+    assert_eq!([paths(&test, "web"), paths(&test, "api")], ["/ /api", ""]);
+    assert_eq!(test.finish(split("v2")), Succeeded);
+    assert_eq!([paths(&test, "web"), paths(&test, "api")], ["/", "/api"]);
+}

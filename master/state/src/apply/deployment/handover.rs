@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use skein_common::{
     ServiceId,
     event::EventSeverity,
-    service::{PortPublishing, RouteRules, ServiceMode, ServiceSpec, rollout::Rollout},
+    service::{PortPublishing, RouteKey, RouteRules, ServiceMode, ServiceSpec, rollout::Rollout},
 };
 
 use crate::{
@@ -33,6 +33,24 @@ fn server(state: &ClusterState, frontend: &Frontend) -> Option<(ServiceId, u16)>
     }
     let service = state.service(owner(state, frontend)?)?;
     Some((service.id, handovers::container_port(&service.spec, frontend)?))
+}
+
+/// The route of the same stack that has received the requests of a new route with a longer path, if its service would
+/// see them unchanged through the new one.
+fn split_from(state: &ClusterState, new: &ServiceSpec, frontend: &Frontend) -> Option<Frontend> {
+    let Frontend::Route(key) = frontend else { return None };
+    let has_served = |one: &Service| state.instances_of(one.id).any(|instance| state.is_serving(instance));
+    if !state.guards_data() || state.service_by_name(&new.name).is_some_and(|one| has_served(one)) {
+        return None;
+    }
+    let parents = key.path.rmatch_indices('/').flat_map(|(at, _)| [&key.path[..=at], &key.path[..at]]);
+    let parent = parents
+        .filter(|path| *path != key.path)
+        .map(|path| Frontend::Route(RouteKey { path: path.to_owned(), ..key.clone() }))
+        .find(|parent| owner(state, parent).is_some())?;
+    let rules = rules_of(state, &parent)?;
+    let is_own = state.service(owner(state, &parent)?)?.spec.stack() == new.stack();
+    (is_own && !rules.strip_path && rules.redirect_to.is_none() && !rules.tls_passthrough).then_some(parent)
 }
 
 /// The rules with which a route is served. An update in place leaves no spec that has them.
@@ -65,18 +83,25 @@ pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services
     // A stopped service would never take over, so the old one would be held forever.
     for new in services.iter().filter(|new| step.state.service(new.id).is_some_and(|one| !one.is_stopped())) {
         for (frontend, _) in handovers::frontends(&new.spec) {
-            let old = server(before, &frontend).filter(|(from, _)| *from != new.id);
+            let is_new = server(before, &frontend).is_none();
+            let may_be_split = is_new || before.handovers.get(&frontend).is_some_and(|one| !one.holds);
+            let parent = may_be_split.then(|| split_from(before, &new.spec, &frontend)).flatten();
+            let source = parent.as_ref().filter(|_| is_new).unwrap_or(&frontend);
+            let rules = rules_of(before, source).filter(|_| before.guards_data());
+            let old = server(before, source).filter(|(from, _)| *from != new.id);
             let old = old.and_then(|(from, port)| Some((step.state.service(from)?.clone(), port)));
             if let Some((old, port)) =
                 old.filter(|(old, _)| before.instances_of(old.id).any(|one| before.is_serving(one)))
             {
-                moved.push((frontend, old, new, port));
+                moved.push((frontend, old, new, (port, rules, parent.is_some())));
             }
         }
     }
     let receivers: BTreeSet<_> = moved.iter().map(|(_, _, new, _)| new.id).collect();
-    for (frontend, old, new, port) in moved {
-        let waits_for_old = receivers.contains(&old.id)
+    for (frontend, old, new, (port, rules, is_split)) in moved {
+        // A service that keeps its own route must not wait for the new one.
+        let waits_for_old = is_split
+            || receivers.contains(&old.id)
             || excludes(&old.spec, &new.spec)
             || (old.pruned && needs_data_of(step.state, &old.spec, &new.spec))
             || new
@@ -85,7 +110,6 @@ pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services
                 .iter()
                 .any(|one| service::reaches(step.state, &one.service, &old.spec.name));
         if !(old.pruned && waits_for_old) {
-            let rules = rules_of(before, &frontend).filter(|_| before.guards_data());
             let handover = Handover { from: old.id, to: new.id, port, holds: !waits_for_old, rules };
             step.state.handovers.insert(frontend, handover);
             let held = before.service(old.id).map(|old| HeldVersion {
