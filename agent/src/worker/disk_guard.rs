@@ -3,7 +3,7 @@
 //! Before a container is created, the agent records which mount holds each of its host paths, and which holds the
 //! engine's volumes. A path that was deleted from a mounted disk is not affected.
 //!
-//! Invariant: a mounted path is never accessed, because a network file system can hang.
+//! Invariant: a path is accessed only after its mount has disappeared, because a network file system can hang.
 //!
 //! See `host_paths` in `agent/core` for paths without a record.
 
@@ -50,7 +50,6 @@ pub(super) async fn check(
     let records = data_dir.join(DIRECTORY);
     let checked = task::spawn_blocking(move || {
         let mounts = String::from_utf8_lossy(&fs::read("/proc/self/mounts").ok()?).into_owned();
-        let _writing = RECORDS.lock();
         all.iter().find_map(|storage| storage.problem(&records, &mounts))
     });
     match checked.await.ok().flatten() {
@@ -66,7 +65,7 @@ impl Storage {
     fn problem(&self, records: &Path, mounts: &str) -> Option<String> {
         let (Self::HostPath(path) | Self::Volumes(path)) = self;
         let name = format!("{:016x}", balance::key(path.as_os_str().as_encoded_bytes()));
-        let (record, current) = (records.join(&name), mount_point(mounts, path));
+        let (record, current) = (records.join(&name), mount_point(mounts, path)?);
         let known = fs::read_to_string(&record).unwrap_or_else(|_| "/".to_owned());
         if known == current {
             return None;
@@ -81,6 +80,7 @@ impl Storage {
                 record.display()
             ));
         }
+        let _writing = RECORDS.lock();
         let written = fs::create_dir_all(records)
             .and_then(|()| durable_file::replace(records, &name, current.as_bytes()));
         if let Err(error) = written {
@@ -100,15 +100,18 @@ impl Storage {
     }
 }
 
-/// Returns the innermost mount point above or at `path`. `mounts` has the format of fstab(5). A tmpfs is ignored, because
-/// a boot empties it.
-fn mount_point(mounts: &str, path: &Path) -> String {
-    let points = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(1);
-        let point = fields.next()?.replace("\\040", " ");
-        (fields.next()? != "tmpfs" && path.starts_with(&point)).then_some(point)
-    });
-    points.max_by_key(String::len).unwrap_or_else(|| "/".to_owned())
+/// Returns where the disk or share that holds `path` is mounted, or `None` if an access would mount it. `mounts` has the
+/// format of fstab(5). A tmpfs is ignored, because a boot empties it.
+fn mount_point(mounts: &str, path: &Path) -> Option<String> {
+    let above = Vec::from_iter(mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ');
+        let (device, point, kind) = (fields.next()?, fields.next()?.replace("\\040", " "), fields.next()?);
+        (kind != "tmpfs" && path.starts_with(&point)).then_some((device, point, kind))
+    }));
+    let (disk, _, kind) = above.iter().max_by_key(|(_, point, _)| point.len())?;
+    // Docker and the agent's sandbox bind directories within a disk, and these mounts come and go.
+    let points = above.iter().filter(|(device, ..)| device == disk).map(|(_, point, _)| point);
+    points.min_by_key(|point| point.len()).filter(|_| *kind != "autofs").cloned()
 }
 
 #[cfg(test)]
@@ -138,6 +141,19 @@ mod tests {
         assert_eq!(path.problem(&records, ROOT), None);
         fs::remove_dir_all(&disk).unwrap();
         assert_eq!(path.problem(&records, ROOT), None);
+    }
+
+    #[test]
+    fn a_bind_mount_within_a_disk_and_an_idle_automount_are_not_disks() {
+        let (disk, auto) = ("/dev/vdb /mnt ext4\n", "systemd-1 /mnt autofs\n");
+        for (mounts, expected) in [
+            (format!("{ROOT}/dev/vda /mnt/db ext4"), Some("/")),
+            (format!("{ROOT}{disk}/dev/vdb /mnt/db ext4"), Some("/mnt")),
+            (format!("{ROOT}{auto}{disk}"), Some("/mnt")),
+            (format!("{ROOT}{auto}"), None),
+        ] {
+            assert_eq!(mount_point(&mounts, Path::new("/mnt/db/rows")).as_deref(), expected, "{mounts}");
+        }
     }
 
     #[test]
