@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use skein_common::{
     ServiceId, Timestamp,
     instance::{DesiredState, Instance, InstanceCause, InstancePhase},
-    service::{FailureAction, JobPhase, Protocol, rollout::Rollout},
+    service::{FailureAction, JobPhase, Protocol, ServiceSpec, rollout::Rollout},
 };
 use skein_master_state::{
     ClusterState,
@@ -225,7 +225,7 @@ fn of_obstacle(
             return done.because(ProgressState::Failed, "InstancesFailed", message);
         }
         Cause::RollingOut
-            if has_missed_deadline(state, deployment, service, now)
+            if has_missed_deadline(state, deployment, service, now - configured_waits(&service.spec))
                 && let Some(message) = tolerated_failure(state, service) =>
         {
             return done.because(ProgressState::Failed, "InstancesFailed", message);
@@ -263,12 +263,13 @@ fn wait_for_lost_node(state: &ClusterState, service: &Service) -> Option<String>
     Some(format!("{}: {}", state.instance_name(waiting), waiting.explanation))
 }
 
-/// Describes a job that has had no node for a whole progress deadline.
+/// Describes a job that has had no node for a whole progress deadline, and is not just waiting for its turn.
 fn unplaced_job(state: &ClusterState, service: &Service, now: Timestamp) -> Option<String> {
     let instances = || state.instances_of(service.id);
     let since = instances().map(|one| one.created_at).fold(service.job.as_ref()?.started_at, Ord::max);
     if now.since(since) < service.spec.update.progress_deadline
         || instances().any(|one| one.occupies().is_some())
+        || may_get_a_node(state, &service.spec)
     {
         return None;
     }
@@ -278,6 +279,18 @@ fn unplaced_job(state: &ClusterState, service: &Service, now: Timestamp) -> Opti
             && instances().all(|one| one.generation != service.generation))
         .then(|| "no node is eligible for the job".to_owned()),
     }
+}
+
+/// Whether a node could run the job once it is available and other work has ended, or a pool might add one.
+fn may_get_a_node(state: &ClusterState, spec: &ServiceSpec) -> bool {
+    let mut suitable = state.nodes().filter(|node| node.suits(spec));
+    state.pools().any(|pool| pool.spec.max > 0)
+        || suitable.any(|node| node.allocatable().lacking(spec.resources.reservation).is_none())
+}
+
+/// How long a healthy rollout may stand still between two batches.
+fn configured_waits(spec: &ServiceSpec) -> Duration {
+    spec.update.delay.max(spec.update.monitor).saturating_add(spec.container.stop_grace)
 }
 
 /// Describes the failure at which a rollout with `failure_action: continue` is stuck.

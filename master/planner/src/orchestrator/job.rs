@@ -7,7 +7,7 @@
 //! An instance that has started may run to completion, even on a node that is cordoned, drained or no longer suitable.
 //! Only a drain's deadline stops it. Its slot then restarts elsewhere, which does not count as a failure.
 //!
-//! Invariant: a job never has more than `parallelism` live instances, and a finished job starts none.
+//! Invariant: a job fills no slot while it has `parallelism` live instances, or once it has finished.
 //!
 //! The agent performs in-place restarts. See `apply` for the effect of a verdict.
 

@@ -3,6 +3,7 @@
 use skein_common::service::FailureAction;
 
 use super::{jobs::job, *};
+use crate::testing::{GIB, reserving};
 
 fn impatient(mut spec: ServiceSpec) -> ServiceSpec {
     spec.update.progress_deadline = Duration::from_secs(10);
@@ -50,4 +51,12 @@ fn a_job_without_a_node_fails_its_deployment() {
         spec.placement.constraints = vec!["node.labels.gpu == yes".parse().unwrap()];
         assert_eq!(Test::new().finish(stack([spec])), Failed, "{mode:?}");
     }
+}
+
+#[test]
+fn a_job_may_wait_for_its_turn_beyond_the_progress_deadline() {
+    let large = |spec| reserving(spec, 100, 6 * GIB);
+    let web = large(ServiceSpec { mode: ServiceMode::Replicated { replicas: 2 }, ..service("web", "v1") });
+    let mut test = Test::deployed(stack([web.clone()]));
+    assert_eq!(test.finish(stack([web, large(impatient(job("v1")))])), InProgress);
 }
