@@ -110,9 +110,11 @@ fn verdict(
         return Some(verdict);
     }
     let canaries = rollout.has_canaries(policy);
-    // Canaries that a stop or a lost node has ended were replaced by the previous generation.
-    let is_settled = survey.total > 0 && survey.unsettled + survey.away + survey.stranded == 0;
-    if canaries && rollout.phase == RolloutPhase::AwaitingPromotion && survey.updated == 0 && is_settled {
+    // Canaries that a stop or a lost node has ended were replaced by the previous generation. If they took every
+    // slot again, the rollout would complete without a promotion.
+    let are_gone = canaries && rollout.phase == RolloutPhase::AwaitingPromotion && survey.updated == 0;
+    let is_settled = survey.unsettled + survey.away + survey.stranded == 0;
+    if are_gone && is_settled && survey.total > policy.canary as usize {
         return Some((RolloutVerdict::Continue, "its canaries are gone, and start again".to_owned()));
     }
     let goal = if canaries { usize::try_from(policy.canary).unwrap_or(usize::MAX) } else { survey.total };

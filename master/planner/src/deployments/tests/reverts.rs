@@ -83,6 +83,17 @@ fn a_waiting_canary_returns_after_a_stop() {
 }
 
 #[test]
+fn a_lost_canary_does_not_take_the_only_slot() {
+    let mut test = Test::deployed(with_canary("v1"));
+    test.finish(with_canary("v2"));
+    for replicas in [0, 1] {
+        test.cluster.scale(test.service("web").id, replicas);
+        test.run(30);
+    }
+    assert!(test.service("web").rollout.as_ref().unwrap().is_waiting_for_user());
+}
+
+#[test]
 fn a_service_rollback_keeps_a_schedule_suspended() {
     let mut test = Test::deployed(stack([yearly(false)]));
     test.finish(stack([with_image(yearly(false), "v2")]));
