@@ -4,6 +4,7 @@
 //!
 //! The leader's sessions collect the agents' instances, and `apply` changes the state.
 
+mod ended_work;
 mod moved_volumes;
 mod schedules;
 
@@ -21,6 +22,8 @@ use skein_common::{
     service::{ContainerSpec, Generation, RESTARTED_LABEL, ServiceSpec},
 };
 
+use self::ended_work::MAY_HAVE_RUN;
+pub(crate) use self::ended_work::unaccounted_runs;
 pub use self::schedules::skipped_runs;
 use crate::{
     command::{AdoptedInstance, RecoveryCommand, UNKNOWN_VERSION},
@@ -151,6 +154,7 @@ impl RecoveryComparison {
             found.record_missing(state, instance, &mut taken, connected);
         }
         found.follow_moved_volumes(state, held);
+        found.record_stopped_data(state, held);
         let absent = state.nodes().filter(|node| !connected.contains(&node.id));
         found.findings.extend(absent.map(|node| give_up(node)));
         found.findings.sort_by(|a, b| (a.action, &a.name, a.node).cmp(&(b.action, &b.name, b.node)));
@@ -253,12 +257,21 @@ impl RecoveryComparison {
         let node = node.filter(|_| !is_replaced && wants_another(state, instance.service, taken));
         if let Some(node) = node {
             taken.insert(slot, instance.id);
+            let (action, reason) = match state.service(instance.service) {
+                Some(job) if ended_work::is_single_attempt(state, job) => {
+                    (RecoveryAction::Remove, MAY_HAVE_RUN)
+                }
+                _ => (
+                    RecoveryAction::Start,
+                    "it was running when the backup was taken, but is not running now",
+                ),
+            };
             self.findings.push(RecoveryDifference {
-                action: RecoveryAction::Start,
+                action,
                 instance: Some(instance.id),
                 name: state.instance_name(instance),
                 node,
-                reason: "it was running when the backup was taken, but is not running now".to_owned(),
+                reason: reason.to_owned(),
                 needs_discard: false,
             });
         }
@@ -380,7 +393,7 @@ fn reverted_setting(state: &ClusterState, service: ServiceId, held: &HeldInstanc
 }
 
 /// Whether a user has created or updated the service during the recovery.
-fn was_deployed(state: &ClusterState, service: &Service) -> bool {
+pub(crate) fn was_deployed(state: &ClusterState, service: &Service) -> bool {
     let changed = service.rollout.as_ref().map_or(Revision::default(), |rollout| rollout.since);
     state.recovery().is_some_and(|open| service.created_revision.max(changed) > open.since)
 }

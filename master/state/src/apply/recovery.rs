@@ -19,12 +19,13 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, completions, data_locations, lost_data, maintenance, networks,
+    ApplyCommandResult, ApplyContext, completions, data_locations, job, lost_data, maintenance, networks,
     node_data, pool_verification, stops, volume_tasks,
 };
 use crate::{
     command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
     feature_level::FeatureLevel,
+    recovery::unaccounted_runs,
     state::{AutoscaleState, ClusterSettings, Recovery, Service},
 };
 
@@ -64,6 +65,8 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
         }
         RecoveryCommand::Finish { .. } if settings.recovery.is_none() => {}
         RecoveryCommand::Finish { adopt: adopted, specs, forget, moves } => {
+            let forgotten = forget.iter().filter_map(|id| step.state.instance(*id));
+            let forgotten: BTreeSet<_> = forgotten.map(|one| (one.service, one.slot)).collect();
             forget.iter().for_each(|id| step.drop_instance(*id));
             for change in moves {
                 if step.state.node(change.to).is_some() {
@@ -74,6 +77,9 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             let count = adopted.iter().filter(|new| adopt(step, new, specs)).count();
             let services: BTreeSet<ServiceId> = adopted.iter().map(|new| new.service).collect();
             services.into_iter().for_each(|service| keep_slots(step, service));
+            for failure in unaccounted_runs(step.state, &forgotten) {
+                job::conclude(step, &failure);
+            }
             lost_data::await_unknown_data(step);
             pool_verification::on_restore(step);
             step.put_settings(ClusterSettings { recovery: None, ..settings });

@@ -506,3 +506,51 @@ fn a_reverted_secret_or_label_requires_confirmation() {
     restored.update(db, spec);
     assert_eq!(shown(&restored), ["Adopt db.1@n1 !"]);
 }
+
+#[test]
+fn a_single_attempt_is_not_repeated_unless_a_node_still_runs_it() {
+    for (is_held, is_rebuilt) in [(true, false), (false, false), (false, true)] {
+        let (mut backup, mut spec) = (Cluster::new(1), replicated("bill", 1));
+        backup.state.level = FeatureLevel::FIFTH;
+        spec.mode = ServiceMode::Job { completions: 1, parallelism: 0 };
+        (spec.restart.condition, spec.job.backoff_limit) = (RestartCondition::None, 0);
+        let id = backup.create(spec);
+        backup.settle();
+        let mut restored = restore(&backup, &backup);
+        if is_rebuilt {
+            remove_first_node(&mut restored);
+        }
+        finish_with(&mut restored, &if is_held { held(&backup) } else { Vec::new() });
+        let run = restored.state.service(id).unwrap().job.clone().unwrap();
+        assert_eq!(run.reason == MAY_HAVE_RUN, !is_held);
+    }
+}
+
+#[test]
+fn the_data_of_an_unknown_stopped_container_requires_confirmation() {
+    let backup = Cluster::new(1);
+    let mut now = backup.clone();
+    now.create(replicated("db", 1));
+    now.settle();
+    let (name, target, mut stopped) = ("db.1.g1-0".to_owned(), "/data".to_owned(), held(&now));
+    stopped[0].observed.volumes =
+        vec![ObservedVolume { name, target, anonymous: true, origin: String::new(), conflicts: Vec::new() }];
+    stopped[0].observed.progress.phase = InstancePhase::Stopped;
+    let mut restored = restore(&backup, &now);
+    assert_eq!(show(&restored.state, &compare(&restored, &stopped)), ["Remove db.1@n1 !"]);
+    restored.create(mounting("db", &["db.1.g1-0"]));
+    assert!(compare(&restored, &stopped).findings.is_empty());
+}
+
+#[test]
+fn a_rebuild_holds_a_service_that_got_its_volume_after_the_backup() {
+    let mut backup = Cluster::new(1);
+    backup.state.level = FeatureLevel::FIFTH;
+    let db = backup.create(replicated("db", 1));
+    backup.settle();
+    let mut restored = restore(&backup, &backup);
+    remove_first_node(&mut restored);
+    restored.update(db, database("db"));
+    finish_with(&mut restored, &[]);
+    assert!(restored.state.stopped_for(db, FIRST).is_some());
+}
