@@ -119,13 +119,19 @@ async fn save_output(
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     let feed = async {
+        let mut is_empty = true;
         while let Some(part) = program.next().await? {
+            is_empty &= part.is_empty();
             if input.data(&part).await.is_err() {
                 // The process has exited, and its output contains the reason.
                 std::future::pending::<()>().await;
             }
         }
         program.finish().await?;
+        // A pipeline hides the failure of its first command, and loading such a backup would erase the data.
+        if is_empty {
+            return Err("the `dump` command wrote nothing to its standard output".to_owned());
+        }
         let _ = input.end().await;
         Ok(())
     };

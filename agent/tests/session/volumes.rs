@@ -300,6 +300,7 @@ async fn dump_load_and_hold_commands_run_in_the_container() {
     assert_eq!(site.backups().await, 2);
     for (consistency, expected) in [
         (dump(&["false"]), "`false` exited with code 1"),
+        (dump(&["true"]), "the `dump` command wrote nothing"),
         (hold(&["false"]), "`false` exited without printing a line"),
     ] {
         let reason = site.back_up(consistency).await.unwrap_err();

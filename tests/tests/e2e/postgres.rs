@@ -96,6 +96,8 @@ async fn write_rows(mut database: PostgresConnection, last: Arc<AtomicU32>) {
 fn compose() -> Result<String> {
     let line = |key: &str| MANUAL.lines().map(str::trim).find(|line| line.starts_with(key)).context(MANUAL);
     let (readiness, dump, load) = (line("probes: ")?, line("dump: ")?, line("load: ")?);
+    let arguments = MANUAL.lines().map(str::trim).filter(|line| line.starts_with("-c "));
+    let load = Vec::from_iter([load].into_iter().chain(arguments)).join(" ");
     Ok(format!(
         "services:
   db:
@@ -144,6 +146,7 @@ async fn delete_and_restore(cluster: &Deployment, database: &mut PostgresConnect
     database.ask("INSERT INTO orders SELECT generate_series(-9, 0)").await?;
     cluster.skein(&["volume", "backup", "shop_db.1"]).await?;
     database.ask("DELETE FROM orders").await?;
+    database.ask("CREATE TABLE refunds (number int REFERENCES orders)").await?;
     cluster.skein(&["volume", "restore", "shop_db.1"]).await?;
     let rows = database.ask("SELECT count(*) FROM orders").await?;
     ensure!(rows == "10", "{rows} of 10 rows are back");

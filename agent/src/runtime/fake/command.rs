@@ -172,6 +172,7 @@ impl FakeProcess {
             }
             Some("sh") if has_shell => self.run_on_host().await.unwrap_or(NOT_FOUND),
             Some("hang") => std::future::pending().await,
+            Some("true") => 0,
             Some("false") => 1,
             _ => NOT_FOUND,
         }
