@@ -117,7 +117,7 @@ impl<'a> Replica<'a> {
 
     /// A project's database can have its only copy in a host path or the image's volume. An empty one would look like
     /// success, and a reboot can take minutes.
-    fn awaits_only_copy(self, latest: &DataRecord, node: &Node) -> bool {
+    pub(crate) fn awaits_only_copy(self, latest: &DataRecord, node: &Node) -> bool {
         let Self { state, service, slot } = self;
         let spec = &service.spec;
         let is_current = |one: &DataRecord| {

@@ -133,6 +133,9 @@ impl VolumePlanner {
         if let (VolumeWork::Restore(restore), TaskStep::Writing) = (&task.work, task.step) {
             warnings.extend(coverage::omissions(&self.state, restore, task.node));
         }
+        if let (VolumeWork::Backup { service, slot, .. }, TaskStep::Saving) = (&task.work, task.step) {
+            warnings.extend(coverage::unsaved_data(&self.state, (*service, *slot)));
+        }
         if let Some((service, _)) = task.work.replica().filter(|_| !warnings.is_empty()) {
             let message = format!("{} of {}: {}", task.work.name(), task.target, warnings.join("; "));
             next.update.effects.push(VolumeEffect::Skipped { service, message: shortened(&message) });

@@ -11,7 +11,8 @@ use clap_complete::ArgValueCompleter;
 use skein_common::Timestamp;
 use skein_output::{text, volume::short_id};
 use skein_proto::v1::{
-    RestoreVolumeBackupRequest, VolumeBackup, restore_volume_backup_response::News as RestoreNews,
+    DataKind, DataNeed, Node, RestoreVolumeBackupRequest, VolumeBackup,
+    restore_volume_backup_response::News as RestoreNews,
 };
 
 use super::{ProgressMeter, ended_early};
@@ -95,23 +96,42 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
 }
 
 async fn replicas_on(app: &App, node: &str) -> Result<BTreeSet<String>, Failure> {
-    Ok(app.api.node(node).await?.local_volumes.into_iter().map(|volume| volume.instance_name).collect())
+    Ok(restorable(app.api.node(node).await?, &[]))
+}
+
+/// The replicas with named volumes on the node, and those whose other data there has been dumped.
+fn restorable(node: Node, backups: &[VolumeBackup]) -> BTreeSet<String> {
+    let dumps = backups.iter().filter(|backup| backup.volumes.is_empty() && backup.slot > 0);
+    let dumped: BTreeSet<_> = dumps.map(replica_name).collect();
+    let others = node.data.into_iter().filter(|data| {
+        matches!(data.kind(), DataKind::BindMount | DataKind::AnonymousVolume)
+            && matches!(data.need(), DataNeed::InUse | DataNeed::Stopped)
+            && dumped.contains(&data.owner)
+    });
+    node.local_volumes
+        .into_iter()
+        .map(|volume| volume.instance_name)
+        .chain(others.map(|data| data.owner))
+        .collect()
 }
 
 /// Replicas that share a volume move together, so one without a backup may leave the node with another one.
 async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), Failure> {
-    if app.api.node(node).await?.liveness() == skein_proto::v1::Liveness::Ready {
+    let lost = app.api.node(node).await?;
+    if lost.liveness() == skein_proto::v1::Liveness::Ready {
         return restore_rebuilt_node(app, args, node).await;
     }
-    let (all, mut failures) = (replicas_on(app, node).await?, Vec::new());
+    let is_empty =
+        lost.local_volumes.is_empty() && lost.data.iter().all(|data| data.kind() == DataKind::PushedImage);
+    let backups = if is_empty { Vec::new() } else { app.api.volume_backups("", false).await?.backups };
+    let (all, mut failures) = (restorable(lost, &backups), Vec::new());
     let mut left = all.clone();
-    let backups = if all.is_empty() { Vec::new() } else { app.api.volume_backups("", false).await?.backups };
     let at = text::instant(args.at.map(Into::into).as_ref());
     let limit = at.unwrap_or_else(|| skein_os::clock::now() + CLOCK_TOLERANCE);
     for name in restore_order(&all, &backups, limit) {
         if left.contains(name) {
             failures.extend(restore(app, args, name).await.err().map(|failure| (name, failure)));
-            left = replicas_on(app, node).await?;
+            left = restorable(app.api.node(node).await?, &backups);
         }
     }
     failures.retain(|(name, failure)| left.contains(*name) || !failure.is_not_found());
@@ -257,5 +277,20 @@ mod tests {
         let order = |ms| restore_order(&replicas, &backups, Timestamp::from_unix_ms(ms));
         assert_eq!(order(9_000), ["worker.1", "api.1", "db.1", "cache.1"]);
         assert_eq!(order(3_000)[0], "api.1");
+    }
+
+    #[test]
+    fn a_lost_node_includes_the_replicas_whose_host_paths_were_dumped() {
+        let data = ["db.1", "logs.1"].map(|owner| skein_proto::v1::NodeData {
+            kind: DataKind::BindMount.into(),
+            need: DataNeed::Stopped.into(),
+            owner: owner.to_owned(),
+            source: "/srv".to_owned(),
+        });
+        let dump = VolumeBackup { service: "db".to_owned(), slot: 1, ..VolumeBackup::default() };
+        assert_eq!(
+            Vec::from_iter(restorable(Node { data: data.into(), ..Node::default() }, &[dump])),
+            ["db.1"]
+        );
     }
 }

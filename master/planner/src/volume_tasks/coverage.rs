@@ -2,14 +2,74 @@
 //!
 //! Invariant: a dump writes no volume, so it never moves a volume that has backups of its own.
 
-use skein_common::NodeId;
+use skein_common::{NodeId, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
+    state::{DataKind, DataRecord},
     volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
 use super::{ReplicaKey, VolumePlanner, catalog::Snapshot, sharers};
-use crate::node_loss::awaiting_node;
+use crate::{data_placement::Replica, node_loss::awaiting_node};
+
+/// Everything that the replica has written to since its last start.
+fn current_data(state: &ClusterState, (id, slot): ReplicaKey) -> Vec<&DataRecord> {
+    let Some(service) = state.service(id) else { return Vec::new() };
+    let home = state.data_node(id, slot);
+    let records = state.data_records(service, slot).iter().filter(|one| Some(one.node) == home);
+    let latest = records.clone().map(|one| one.instance).max();
+    records.filter(|one| Some(one.instance) == latest).collect()
+}
+
+/// Describes the replica's data that a backup of its named volumes does not contain.
+#[must_use]
+pub fn unsaved_data(state: &ClusterState, replica: ReplicaKey) -> Vec<String> {
+    let policy = state.service(replica.0).and_then(|service| service.spec.backup.as_ref());
+    if policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. })) {
+        return Vec::new();
+    }
+    let describe = |DataRecord { kind, source, target, .. }: &DataRecord| {
+        format!(
+            "the backup does not contain {target} ({kind} {source}): keep that data in a named volume, or list \
+             the path in x-skein.data.disposable"
+        )
+    };
+    current_data(state, replica)
+        .into_iter()
+        .filter(|one| one.kind != DataKind::Volume)
+        .map(describe)
+        .collect()
+}
+
+/// Rejects an automatic failover whose backup cannot be assumed to contain the data outside the restored volumes.
+fn check_other_data(state: &ClusterState, restore: &RestoreWork) -> Result<(), String> {
+    let (replica, slot) = ((restore.service, restore.slot), restore.slot);
+    let Some(service) = state.service(restore.service) else { return Ok(()) };
+    let data = current_data(state, replica);
+    let reason = if restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty()) {
+        let is_written = |one: &&&DataRecord| {
+            service.spec.local_volumes().any(|mount| mount.target == one.target && !mount.read_only)
+        };
+        let paths: Vec<_> = data.iter().filter(is_written).map(|one| one.target.as_str()).collect();
+        (paths.len() > 1).then(|| {
+            format!(
+                "its dump may not contain all of {}: list the others in x-skein.data.disposable",
+                paths.join(", ")
+            )
+        })
+    } else {
+        let waits = data.first().is_some_and(|latest| {
+            state
+                .node(latest.node)
+                .is_some_and(|node| Replica { state, service, slot }.awaits_only_copy(latest, node))
+        });
+        unsaved_data(state, replica).into_iter().next().filter(|_| waits)
+    };
+    reason.map_or(Ok(()), |reason| {
+        let name = state.slot_name(service, slot);
+        Err(format!("{reason}; to start without that data, run skein volume restore {name} --to NODE"))
+    })
+}
 
 /// Whether only the replica's own backups can bring its data to the node.
 pub(super) fn needs_own_restore(state: &ClusterState, (id, slot): ReplicaKey, node: NodeId) -> bool {
@@ -53,6 +113,7 @@ pub(super) fn check_failover(
     node: NodeId,
 ) -> Result<(), String> {
     let Some(service) = state.service(restore.service) else { return Ok(()) };
+    check_other_data(state, restore)?;
     let (records, present) = (state.data_records(service, restore.slot), state.volume_users(node));
     let mut volumes = state.volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
     let missing = volumes.find(|(volume, mount)| {
@@ -90,6 +151,38 @@ pub(super) fn check_replaceable(state: &ClusterState, restore: &RestoreWork) -> 
     })
 }
 
+/// Rejects a restore in place that would also rewind a volume which the replica only reads. A backup service, which
+/// writes to none of the volumes, exists to restore them.
+pub(super) fn check_read_only(
+    state: &ClusterState,
+    restore: &RestoreWork,
+    node: NodeId,
+) -> Result<(), String> {
+    let has_volumes = restore.backup.as_ref().is_some_and(|backup| !backup.volumes.is_empty());
+    let applies = has_volumes && !state.lacks_data(restore.service, restore.slot);
+    let Some(service) = state.service(restore.service).filter(|_| applies) else { return Ok(()) };
+    let writes = |(id, slot): ReplicaKey, volume: &String| {
+        state.service(id).is_some_and(|one| {
+            let mut mounts = state.volume_names(one, slot).into_iter().zip(one.spec.local_volumes());
+            mounts.any(|(name, mount)| name == *volume && !mount.read_only)
+        })
+    };
+    let (own, read): (Vec<_>, Vec<_>) =
+        restore.volumes.iter().partition(|volume| writes((service.id, restore.slot), volume));
+    let others = sharers(state, restore, node);
+    let foreign = read.into_iter().find_map(|volume| {
+        let (id, slot) = *others.iter().find(|other| writes(**other, volume))?;
+        Some((volume, state.slot_name(state.service(id)?, slot)))
+    });
+    own.first().zip(foreign).map_or(Ok(()), |(own, (volume, writer))| {
+        Err(format!(
+            "{} only reads {volume}, and restoring it would replace the data of {writer}: restore each volume \
+             that you need separately, as with --volume {own}",
+            state.slot_name(service, restore.slot)
+        ))
+    })
+}
+
 /// What the replica will lack after a restore of its volumes on this node.
 #[must_use]
 pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> Vec<String> {
@@ -105,7 +198,8 @@ pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> V
     let excluded = excluded.filter(|list| !list.is_empty());
     let excluded =
         excluded.map(|list| format!("backups exclude {list}, so the restored volumes lack those files"));
-    missing.into_iter().map(describe).chain(excluded).collect()
+    let unsaved = unsaved_data(state, (restore.service, restore.slot));
+    missing.into_iter().map(describe).chain(unsaved).chain(excluded).collect()
 }
 
 impl VolumePlanner {

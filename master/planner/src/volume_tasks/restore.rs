@@ -15,7 +15,7 @@ use super::{
     ReplicaKey, Transition, VolumePlanner,
     catalog::{Snapshot, choose},
     change,
-    coverage::{check_failover, check_move, check_replaceable, needs_own_restore},
+    coverage::{check_failover, check_move, check_read_only, check_replaceable, needs_own_restore},
 };
 use crate::data_placement::keeps_replicas_together;
 
@@ -178,6 +178,7 @@ impl VolumePlanner {
             check_move(&self.state, task, restore)?;
         } else {
             check_replaceable(&self.state, restore)?;
+            check_read_only(&self.state, restore, task.node)?;
         }
         let has_own_data = |(service, slot): &ReplicaKey| {
             let is_other_volume =

@@ -1,6 +1,6 @@
 //! Takes, lists and verifies volume backups for a caller.
 
-use skein_master_planner::volume_tasks::catalog::unrestored;
+use skein_master_planner::volume_tasks::{catalog::unrestored, coverage::unsaved_data};
 use skein_master_state::{
     ClusterState,
     volume_tasks::{TaskStep, VolumeWork},
@@ -50,7 +50,9 @@ pub(super) async fn back_up(
                 let done = volumes
                     .execute(VolumeWork::Backup { service, slot, fresh_start }, node, on_progress)
                     .await?;
-                Ok(done.of(TaskStep::Saving)?.backups.pop().unwrap_or_default())
+                let mut backup = done.of(TaskStep::Saving)?.backups.pop().unwrap_or_default();
+                backup.warnings.extend(unsaved_data(&volumes.planner().state, (service, slot)));
+                Ok(backup)
             };
             let news = saving.await.map_or_else(|error| News::Error(error.to_string()), News::Backup);
             caller.result(Ok(response(news)));

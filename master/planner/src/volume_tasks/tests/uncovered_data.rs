@@ -219,3 +219,52 @@ fn a_bound_volume_is_rejected_before_its_replica_stops() {
     let home = leader.runs_on(db).unwrap();
     assert!(leader.restore(db, home).unwrap_err().contains("is a mount of /srv/db"));
 }
+
+#[test]
+fn a_backup_names_the_data_that_it_omits() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(nightly("db", "data"));
+    let (name, target, origin) = ("db.1.g1-0".to_owned(), "/data/base".to_owned(), String::new());
+    let volume = ObservedVolume { name, target, anonymous: true, origin, conflicts: Vec::new() };
+    let instance = leader.0.live(db)[0].id;
+    leader.0.report_change(instance, |observed| observed.volumes = vec![volume]);
+    leader.complete(TaskStep::Opening);
+    leader.complete(TaskStep::Saving);
+    assert!(leader.has_event("the backup does not contain /data/base"));
+}
+
+#[test]
+fn a_failover_leaves_neither_a_host_path_nor_a_second_volume_of_a_dump_behind() {
+    for (is_dump, expected) in [(false, "does not contain /uploads"), (true, "may not contain all of")] {
+        let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data", "uploads"]));
+        spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+        spec.container.change_options(|options| options.volume_epoch = Some(0));
+        if !is_dump {
+            let mount = &mut spec.container.mounts[1];
+            (mount.kind, mount.source) = (MountKind::Bind, "/srv/uploads".to_owned());
+        }
+        let service = leader.deploy(spec);
+        let home = leader.runs_on(service).unwrap();
+        leader.0.judge(home, Liveness::Down);
+        let (mut backup, volumes) =
+            (snapshot().source(), leader.0.state.volume_users(home).into_keys().collect());
+        backup.volumes.retain(|_| !is_dump);
+        let (backup, path) = (Some(backup), String::new());
+        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: Some(home) };
+        let checked = coverage::check_failover(&leader.0.state, &work, leader.nodes_besides(home)[0]);
+        assert!(checked.unwrap_err().contains(expected));
+    }
+}
+
+#[test]
+fn the_restore_of_a_reader_does_not_rewind_the_writer() {
+    let (mut leader, mut spec) = (Leader::new(), with_volumes("report", &["data", "own"]));
+    leader.deploy(with_volumes("db", &["data"]));
+    spec.container.mounts[0].read_only = true;
+    let service = leader.deploy(spec);
+    let (home, volumes) = (leader.runs_on(service).unwrap(), vec!["data".to_owned(), "own".to_owned()]);
+    let backup = Some(Snapshot { volumes: volumes.clone(), ..snapshot() }.source());
+    let work = RestoreWork { service, slot: SLOT, backup, volumes, path: String::new(), lost: None };
+    assert!(leader.submit(VolumeWork::Restore(work), home).unwrap_err().contains("the data of db.1"));
+    assert_eq!(leader.restore(service, home).unwrap(), ["restore writing"], "with --volume data");
+}
