@@ -85,17 +85,31 @@ fn restore_candidate<'a>(
     is_due.then_some(RestoreCandidate { service, policy, instance, home, known })
 }
 
-/// Reserves capacity for replicas whose volumes are being restored.
 fn after_restores(state: &ClusterState) -> Scheduler<'_> {
     let mut scheduler = Scheduler::new(state);
-    for (service, _, cause) in state.stopped_slots() {
-        if let (Some(service), StopCause::Restore { node, .. }) = (state.service(service), cause) {
-            let item =
-                PlacementItem { pinned: Some(*node), ..PlacementItem::new(InstanceId::from_random(1)) };
-            scheduler.place(&PlacementGroup { service: service.id, items: vec![item], spec: &service.spec });
+    reserve_for_stopped(state, &mut scheduler, |_| true);
+    scheduler
+}
+
+/// Reserves capacity for replicas that are stopped for a backup or restore, so that they can resume.
+pub(crate) fn reserve_for_stopped<'a>(
+    state: &'a ClusterState,
+    scheduler: &mut Scheduler<'a>,
+    is_selected: impl Fn(&StopCause) -> bool,
+) {
+    for (id, slot, cause) in state.stopped_slots().filter(|(.., cause)| is_selected(cause)) {
+        let pinned = match cause {
+            StopCause::Restore { node, .. } => Some(*node),
+            StopCause::Backup => state.data_node(id, slot),
+        };
+        let is_counted = state.instances_in(id, slot).any(|one| one.occupies() == pinned && !one.lost);
+        if let Some(service) =
+            state.service(id).filter(|one| pinned.is_some() && !is_counted && !one.is_stopped())
+        {
+            let item = PlacementItem { pinned, ..PlacementItem::new(InstanceId::from_random(1)) };
+            scheduler.place(&PlacementGroup { service: id, items: vec![item], spec: &service.spec });
         }
     }
-    scheduler
 }
 
 fn target<'a>(

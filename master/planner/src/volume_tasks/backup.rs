@@ -69,6 +69,19 @@ impl VolumePlanner {
                 ),
             );
         }
+        let stranded = replicas.iter().find_map(|(id, slot)| {
+            let (service, node) = (self.state.service(*id)?, self.state.node(task.node)?);
+            let runs = self.state.instances_in(*id, *slot).any(|one| one.is_live() && one.node.is_some());
+            (runs && !(node.takes_instances() && node.suits(&service.spec))).then_some(&service.spec.name)
+        });
+        if let Some(name) = stranded {
+            let node = self.state.node_name(task.node);
+            let reason = format!(
+                "{name} is not stopped, because it could not start again on {node}, which is paused, drained, \
+                 degraded or excluded by its constraints: see skein node ls"
+            );
+            return self.fail(task, &reason);
+        }
         let stop = |replica| change(replica, VolumeChange::Stop { cause: StopCause::Backup });
         self.enter(task, TaskStep::Stopping, replicas.into_iter().map(stop).collect())
     }

@@ -12,6 +12,7 @@ use skein_common::{
 use skein_master_state::{
     CommandKind, FeatureLevel,
     lifecycle::{StackAction, StackCommand},
+    testing::reserving,
     volume_tasks::RestoreWork,
 };
 
@@ -161,6 +162,27 @@ fn a_replica_is_stopped_only_between_opening_and_the_deadline() {
         leader.0.state.backups_of(db, SLOT).failure.unwrap().reason,
         "timed out after 60s while saving"
     );
+}
+
+#[test]
+fn a_backup_does_not_stop_a_replica_on_a_paused_node() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(nightly("db", "data"));
+    let home = leader.runs_on(db).unwrap();
+    leader.0.set_availability(home, Availability::Paused);
+    assert!(leader.complete(TaskStep::Opening).is_empty());
+    assert_eq!(leader.runs_on(db), Some(home));
+}
+
+#[test]
+fn a_replica_keeps_its_capacity_during_its_backup() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(reserving(nightly("db", "data"), 3_000, 0));
+    let home = leader.runs_on(db);
+    leader.deploy(reserving(replicated("worker", 3), 3_000, 0));
+    assert_eq!(leader.complete(TaskStep::Opening), ["backup saving"]);
+    leader.complete(TaskStep::Saving);
+    assert_eq!(leader.runs_on(db), home);
 }
 
 #[test]

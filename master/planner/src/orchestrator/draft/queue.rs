@@ -34,6 +34,7 @@ use super::{
 use crate::{
     data_placement::{DataPin, PlannedNodes, Replica, has_project_data, keeps_replicas_together},
     disruption,
+    node_loss::reserve_for_stopped,
     scheduler::{
         BACKOFF_TRUST, MoveTarget, NodeAllocation, PlacementDecision, PlacementExplanation, PlacementGroup,
         PlacementItem, Preemption, Scheduler,
@@ -171,13 +172,15 @@ impl<'a> PlanDraft<'a> {
             .with_measured(self.measured)
             .without(&self.changed)
             .sparing(disruption::is_spared_from_preemption);
+        reserve_for_stopped(self.state, &mut scheduler, StopCause::is_under_way);
         let near = scheduler.near(&chances.nodes);
         groups.retain(|group| group.is_sure || scheduler.may_take(group.service, group.spec, &near));
         groups.sort_by_cached_key(|group| {
-            // A replica can use another node, but an instance of a global service cannot.
+            // A replica can use another node, unless its service is global or its volumes exist already.
             (
                 Reverse(group.priority),
                 !group.spec.mode.is_per_node(),
+                group.waiting.iter().all(|waiting| self.state.home(waiting.service, waiting.slot).is_none()),
                 group.waiting.iter().map(|waiting| waiting.since).min(),
             )
         });
