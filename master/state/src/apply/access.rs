@@ -279,6 +279,11 @@ fn delete_secret(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult 
     if has_third_level(step) {
         users.extend(step.state.credential_users(name));
     }
+    let backups = &step.state.settings().config.volume_backups;
+    // The backups cannot be decrypted without it.
+    if step.state.guards_data() && backups.location.is_some() && backups.password_secret() == name {
+        users.push("the volume backups in volume_backups.location".to_owned());
+    }
     users.sort_unstable();
     users.dedup();
     if !users.is_empty() {
@@ -531,6 +536,18 @@ mod tests {
             cluster.state = cluster.state.reloaded();
             assert_eq!(run(&mut cluster, join).outcome.is_err(), is_strict);
         }
+    }
+
+    #[test]
+    fn the_password_of_the_volume_backups_is_in_use() {
+        let (mut cluster, mut config) = (Cluster::new(1), skein_common::cluster::ClusterConfig::default());
+        cluster.state.level = crate::FeatureLevel::FIFTH;
+        config.volume_backups.location = Some("/backup".to_owned());
+        config.volume_backups.password_secret = Some("shop_db".to_owned());
+        run(&mut cluster, secret(1, 1));
+        cluster.accept(CommandKind::ConfigureCluster { expected: None, config: config.into() });
+        let delete = AccessCommand::DeleteSecret { name: "shop_db".to_owned() };
+        assert_eq!(refusal(&run(&mut cluster, delete)), Precondition::InUse);
     }
 
     fn secret(id: u64, content: u8) -> AccessCommand {
