@@ -88,8 +88,10 @@ pub struct ClusterState {
     pub(crate) revision: Revision,
     /// The latest time in an applied command. Only a reset decreases it.
     pub(crate) time: Timestamp,
-    /// `None` below [`FeatureLevel::FIFTH`].
-    pub(crate) time_gap: Option<time_reset::TimeGap>,
+    /// Empty below [`FeatureLevel::FIFTH`].
+    pub(crate) time_gaps: Vec<time_reset::TimeGap>,
+    /// The first and last due time that each schedule had already handled when cluster time was reset.
+    pub(crate) early_runs: OrdMap<ServiceId, (Timestamp, Timestamp)>,
     /// The time before a reset, until it is reached again.
     pub(crate) reset_from: Option<Timestamp>,
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,

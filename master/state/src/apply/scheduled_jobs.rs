@@ -48,6 +48,14 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep) {
     if due.late {
         return;
     }
+    if step.state.ran_early(owner.id, due.due) {
+        let message = format!(
+            "run of {} due at {} skipped: it was due earlier, while a master's clock was ahead",
+            owner.spec.name, due.due
+        );
+        step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
+        return;
+    }
     let active: Vec<_> =
         step.state.active_runs(owner.id).map(|run| (run.id, run.spec.name.clone())).collect();
     match (schedule.concurrency, active.first()) {

@@ -42,8 +42,10 @@ pub(super) struct Stored {
     cluster_id: Option<ClusterId>,
     revision: Revision,
     time: Timestamp,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    time_gap: Option<super::time_reset::TimeGap>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    time_gaps: Vec<super::time_reset::TimeGap>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    early_runs: Vec<(ServiceId, (Timestamp, Timestamp))>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reset_from: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,7 +136,8 @@ impl From<ClusterState> for Stored {
             cluster_id: state.cluster_id,
             revision: state.revision,
             time: state.time,
-            time_gap: state.time_gap,
+            time_gaps: state.time_gaps,
+            early_runs: state.early_runs.into_iter().collect(),
             reset_from: state.reset_from,
             guarded_since: state.guarded_since,
             services: state.services.values().cloned().collect(),
@@ -183,7 +186,8 @@ impl From<Stored> for ClusterState {
             cluster_id: stored.cluster_id,
             revision: stored.revision,
             time: stored.time,
-            time_gap: stored.time_gap,
+            time_gaps: stored.time_gaps,
+            early_runs: stored.early_runs.into_iter().collect(),
             reset_from: stored.reset_from,
             guarded_since: stored.guarded_since,
             last_event: stored.last_event,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an automatic reset only returns to a time that the cluster has skipped, so it never repeats a run or
 //! revives a token from before the gap. A clock that is behind can also fall into a gap, if the cluster was off. When it
-//! is set forward again, the runs since the gap are not repeated either.
+//! is set forward again, the runs since the gap are not repeated either. Nor are those that a wrong clock started early.
 //!
 //! Times that decisions depend on move with the reset. Events keep theirs.
 
@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use skein_common::{
-    Timestamp,
+    ServiceId, Timestamp,
     instance::{InstanceHistory, InstanceTransition},
     node::Node,
     pool::Pool,
@@ -42,13 +42,12 @@ impl TimeGap {
 }
 
 impl ClusterState {
-    /// Also remembers the longest recent gap.
+    /// Also remembers the recent gaps. Each is longer than all later ones together, so there are few.
     pub(crate) fn advance_time(&mut self, to: Timestamp) {
         let gap = TimeGap { from: self.time, to };
-        let longest =
-            self.time_gap.filter(|known| known.is_recent(self.time)).map_or(MIN_ERROR, TimeGap::length);
-        if self.guards_data() && gap.length() > longest {
-            self.time_gap = Some(gap);
+        if self.guards_data() && gap.length() > MIN_ERROR {
+            self.time_gaps.retain(|known| known.is_recent(gap.from));
+            self.time_gaps.push(gap);
         }
         if let Some(before) = self.reset_from.take_if(|before| to >= *before)
             && gap.length() > MIN_ERROR
@@ -81,14 +80,48 @@ impl ClusterState {
     /// Whether the masters' clocks show that a recent jump of cluster time was an error.
     #[must_use]
     pub fn has_skipped(&self, wall: Timestamp) -> bool {
-        self.time.since(wall) > MIN_ERROR
-            && self.time_gap.is_some_and(|gap| gap.is_recent(self.time) && (gap.from..gap.to).contains(&wall))
+        self.time.since(wall) > MIN_ERROR && self.gap_around(wall).is_some()
+    }
+
+    fn gap_around(&self, wall: Timestamp) -> Option<TimeGap> {
+        let mut gaps = self.time_gaps.iter().copied();
+        gaps.find(|gap| gap.is_recent(self.time) && (gap.from..gap.to).contains(&wall))
+    }
+
+    /// Whether this due time of a schedule was already handled while cluster time was ahead.
+    pub(crate) fn ran_early(&self, service: ServiceId, due: Timestamp) -> bool {
+        self.early_runs.get(&service).is_some_and(|(first, last)| (*first..=*last).contains(&due))
+    }
+
+    /// The first and last due time that a schedule has handled since the gap. Its first run may have been due inside
+    /// the gap.
+    fn handled_since(
+        &self,
+        service: &Service,
+        gap: TimeGap,
+        now: Timestamp,
+    ) -> Option<(Timestamp, Timestamp)> {
+        let schedule = service.schedule?;
+        let last = schedule.last.filter(|last| *last > now)?;
+        let runs = self.scheduled_runs_of(service.id).filter_map(|run| run.scheduled_for);
+        let first = runs.filter(|due| *due > now).fold(gap.to.max(schedule.since), Ord::min);
+        Some((first, last))
+    }
+
+    fn remember_early_runs(&mut self, now: Timestamp) {
+        let Some(gap) = self.gap_around(now) else { return };
+        let handled = self.services.values().filter_map(|service| {
+            let earlier = self.early_runs.get(&service.id).copied();
+            Some((service.id, self.handled_since(service, gap, now).or(earlier)?))
+        });
+        self.early_runs = handled.collect();
     }
 
     pub(crate) fn reset_time(&mut self, now: Timestamp) {
         let reset = TimeReset { now, error: self.time.since(now) };
         self.reset_from = self.reset_from.max(self.guards_data().then_some(self.time));
-        (self.time, self.time_gap) = (now, None);
+        self.remember_early_runs(now);
+        (self.time, self.time_gaps) = (now, Vec::new());
         edit_shared(&mut self.services, |service| reset.service(service));
         edit_shared(&mut self.nodes, |node| reset.node(node));
         edit_shared(&mut self.pools, |pool| reset.pool(pool));
@@ -250,12 +283,12 @@ fn edit_shared<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, Arc<V>>, change: im
 
 #[cfg(test)]
 mod tests {
-    use skein_common::service::ScheduleState;
+    use skein_common::service::{ConcurrencyPolicy, Schedule, ScheduleState};
 
     use super::*;
     use crate::{
         CommandKind, FeatureLevel,
-        command::RecoveryCommand,
+        command::{Plan, RecoveryCommand, ScheduleStep},
         invariant,
         testing::{Cluster, EPOCH, spec},
     };
@@ -274,7 +307,7 @@ mod tests {
 
     #[test]
     fn only_a_clock_inside_a_recent_gap_justifies_a_reset() {
-        assert_eq!(a_month_ahead(FeatureLevel::FOURTH).state.time_gap, None);
+        assert_eq!(a_month_ahead(FeatureLevel::FOURTH).state.time_gaps, []);
         let mut state = a_month_ahead(FeatureLevel::FIFTH).state;
         assert!(!state.has_skipped(EPOCH - HOUR), "this time has passed");
         assert!(!state.has_skipped(EPOCH + MONTH - MIN_ERROR / 2), "a small error");
@@ -325,5 +358,46 @@ mod tests {
         let state = a_month_ahead(FeatureLevel::FIFTH).state;
         assert!(!state.needs_time(state.time + MIN_ERROR / 4));
         assert!(state.needs_time(state.time + MIN_ERROR * 3 / 4));
+    }
+
+    #[test]
+    fn a_long_downtime_does_not_hide_a_later_jump() {
+        let mut state = a_month_ahead(FeatureLevel::FIFTH).state;
+        let wall = state.time + HOUR;
+        state.advance_time(wall + HOUR);
+        assert!(state.has_skipped(wall));
+    }
+
+    #[test]
+    fn a_run_that_a_wrong_clock_started_early_is_not_repeated() {
+        let mut cluster = Cluster::new(1);
+        cluster.state.level = FeatureLevel::FIFTH;
+        let owner = cluster.create(spec("report"));
+        edit_shared(&mut cluster.state.services, |one| {
+            let hourly = Schedule { concurrency: ConcurrencyPolicy::Allow, ..Schedule::new("0 * * * *") };
+            Arc::make_mut(&mut one.spec).schedule = Some(hourly);
+            one.schedule = Some(ScheduleState::begin(EPOCH));
+        });
+        let runs_after = |cluster: &mut Cluster, due, run| {
+            let drawn_from = cluster.state.service(owner).unwrap().modified_revision;
+            let step = ScheduleStep {
+                owner,
+                drawn_from,
+                due,
+                passed: 0,
+                late: false,
+                run: ServiceId::from_random(run),
+            };
+            cluster.accept(CommandKind::Plan(Plan { schedules: vec![step], ..Plan::default() }));
+            cluster.state.scheduled_runs_of(owner).count()
+        };
+        cluster.pass(5 * HOUR / 2);
+        assert_eq!(runs_after(&mut cluster, EPOCH + 2 * HOUR, 901), 1);
+        cluster.accept(CommandKind::Recovery(RecoveryCommand::ResetTime { to: EPOCH + HOUR / 2 }));
+        assert!(!cluster.state.ran_early(owner, EPOCH + HOUR), "this time was missed, so it still runs");
+        assert!(cluster.state.ran_early(owner, EPOCH + 2 * HOUR));
+        assert!(!cluster.state.ran_early(owner, EPOCH + 3 * HOUR));
+        cluster.state.reset_from = None;
+        assert_eq!(runs_after(&mut cluster, EPOCH + 2 * HOUR, 902), 1);
     }
 }
