@@ -33,7 +33,7 @@ use crate::{
     raft::{
         Raft, directory_stamp,
         identity::{Identity, IdentityError},
-        log_store::{LogReader, LogStore, OpenLogError, WriterClosed},
+        log_store::{LogReader, LogStore, OpenLogError, WriterClosed, require_segments},
         network::{Network, peers::Peers},
         snapshot::{SnapshotDirectory, SnapshotError},
         state_machine::{PublishedState, StateMachine},
@@ -228,6 +228,10 @@ fn open_files(options: &StoreOptions) -> Result<OpenedStorage, OpenError> {
     let folder: &Path = &options.data_dir;
     let unusable = |source| OpenError::Folder { folder: folder.to_owned(), source };
     std::fs::create_dir_all(folder).map_err(unusable)?;
+    // The identity is written after the first segment.
+    if Identity::existing(folder)?.is_some() {
+        require_segments(&folder.join("log"))?;
+    }
     // Open the log first, because that locks the directory.
     let (log, closed) = LogStore::open(&folder.join("log"), options.log, options.fatal.clone())?;
     let snapshots = SnapshotDirectory::open(&folder.join("snapshots"))?;
@@ -523,5 +527,21 @@ mod tests {
         assert_eq!(OpenError::from(denied).to_string(), "cannot access the snapshot s");
         let corrupt = OpenError::from(SnapshotError::Corrupt { file: "s".into(), what: "cut".to_owned() });
         assert!(corrupt.to_string().contains("If the other masters have a quorum"), "{corrupt}");
+    }
+
+    #[tokio::test]
+    async fn a_master_whose_log_was_deleted_refuses_to_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let me =
+            MemberNode { name: "m1".to_owned(), api_address: String::new(), cluster_address: String::new() };
+        let options = StoreOptions::new(directory.path(), me, Vec::new());
+        for _ in 0..2 {
+            let closed = open_files(&options).unwrap().closed;
+            let _ = closed.await;
+        }
+        std::fs::remove_dir_all(directory.path().join("log")).unwrap();
+        for _ in 0..2 {
+            assert!(matches!(open_files(&options), Err(OpenError::Log(OpenLogError::Corrupt { .. }))));
+        }
     }
 }

@@ -42,7 +42,7 @@ mod segment;
 mod tests;
 mod writer;
 
-pub use recovery::OpenLogError;
+pub use recovery::{OpenLogError, require_segments};
 pub use segment::sync_directory;
 
 /// Approximate maximum size of one replication message.

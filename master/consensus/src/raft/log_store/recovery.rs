@@ -94,6 +94,20 @@ pub fn recover(folder: &Path, segment_bytes: u64, cache_bytes: usize) -> Result<
     replay.finish(&segment, end, cache_bytes)
 }
 
+/// Fails if a log that is known to have existed has no segment, for example after a cleanup of `*.log` files.
+pub fn require_segments(directory: &Path) -> Result<(), OpenLogError> {
+    let io_error = |source| OpenLogError::Io { folder: directory.to_owned(), source };
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries.and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(io_error)?,
+    };
+    if entries.iter().any(|entry| segment::number_of(&entry.path()).is_some()) {
+        return Ok(());
+    }
+    let what = "all segments are missing".to_owned();
+    Err(OpenLogError::Corrupt { file: directory.to_owned(), offset: 0, what })
+}
+
 /// Returns the numbers of the segments in ascending order, and deletes preallocated files that were never activated.
 fn list(folder: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
