@@ -24,7 +24,7 @@ const JUST_STARTED: Duration = Duration::from_secs(60);
 ///   until they have caught up. It neither steps back nor stops, so timeouts still expire and rates are nearly correct.
 ///
 /// A master that has just started knows only its own clock, which may be the wrong one. It reevaluates the time
-/// whenever it learns another master's clock.
+/// whenever it learns another master's clock. So does a master that has followed its own clock for longer.
 #[derive(Debug, Default)]
 pub struct ClusterClock(Mutex<ClockState>);
 
@@ -38,7 +38,7 @@ struct ClockState {
     set_at: Option<Instant>,
     /// When this master first read the cluster time.
     began: Option<Instant>,
-    /// The largest number of peer clocks that were known at the same time.
+    /// The largest number of peer clocks that were known at the same time; 0 while no peer has confirmed the time.
     others: usize,
 }
 
@@ -70,7 +70,7 @@ impl ClockState {
     ) -> Timestamp {
         let (earlier, later) = median_clocks(own, others);
         let has_just_started = instant.duration_since(*self.began.get_or_insert(instant)) < JUST_STARTED;
-        if others.len() > self.others && has_just_started {
+        if others.len() > self.others && (has_just_started || self.others == 0) {
             (self.believed, self.set_at) = (None, None);
         }
         self.others = self.others.max(others.len());
@@ -95,6 +95,9 @@ impl ClockState {
             if instant.duration_since(set_at) < SET_FOR {
                 return expected;
             }
+        }
+        if others.is_empty() && time.since(expected).max(expected.since(time)) > SET {
+            self.others = 0;
         }
         self.set_at = None;
         self.believed = Some((time, instant));
@@ -240,6 +243,22 @@ mod tests {
                 start + after(expected),
                 "at {second} s"
             );
+        }
+    }
+
+    #[test]
+    fn a_master_that_was_alone_does_not_keep_its_wrong_time() {
+        let (start, began) = (Timestamp::from_unix_ms(1_800_000_000_000), Instant::now());
+        let (minute, day) = (Duration::from_mins(1), Duration::from_hours(24));
+        for had_peer in [false, true] {
+            let clock = ClusterClock::default();
+            if had_peer {
+                assert_eq!(clock.at(start, start, &[start], began), start);
+            }
+            let at = |others: &[_], passed| clock.at(start, start + day + passed, others, began + passed);
+            at(&[], minute);
+            assert_eq!(at(&[], 3 * minute), start + day + 3 * minute);
+            assert_eq!(at(&[start + 4 * minute], 4 * minute), start + 4 * minute, "{had_peer}");
         }
     }
 }
