@@ -114,27 +114,42 @@ impl DiskSpace {
     }
 }
 
+/// Decides when a leader with a full disk transfers leadership: when the disk fills up, or when it is elected. It tries
+/// only once, because the other masters' disks may also be full.
+#[derive(Debug, Default)]
+struct LeadershipTransfers {
+    was_full_leader: bool,
+    last: Option<Instant>,
+}
+
+impl LeadershipTransfers {
+    fn is_due(&mut self, is_full_leader: bool, now: Instant) -> bool {
+        let was_full_leader = std::mem::replace(&mut self.was_full_leader, is_full_leader);
+        let is_due = is_full_leader
+            && !was_full_leader
+            && self.last.is_none_or(|last| now >= last + BETWEEN_TRANSFERS);
+        if is_due {
+            self.last = Some(now);
+        }
+        is_due
+    }
+}
+
 impl Store {
     /// Checks the disk until the store is closed.
     pub(super) async fn watch_disk(self) {
         let (disk, stop) = (&self.0.disk, &self.0.stop);
         let mut ticks = interval(CHECK_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut next_transfer = Instant::now();
+        let mut transfers = LeadershipTransfers::default();
         while stop.run_until_cancelled(ticks.tick()).await.is_some() {
-            let was_full = disk.is_full();
             // A few system calls; the reserve is allocated without writing it.
             if let Err(error) = disk.check() {
                 let error = &error as &dyn std::error::Error;
                 tracing::debug!(folder = %disk.folder.display(), error, "cannot determine free disk space");
             }
-            // Another master may have space. Try only once, because its disk may also be full.
-            if !was_full
-                && disk.is_full()
-                && Instant::now() >= next_transfer
-                && self.0.leadership.borrow().is_self
-            {
-                next_transfer = Instant::now() + BETWEEN_TRANSFERS;
+            let is_full_leader = disk.is_full() && self.0.leadership.borrow().is_self;
+            if transfers.is_due(is_full_leader, Instant::now()) {
                 let _ = stop.run_until_cancelled(self.0.change_here(MembershipChange::Lead(None))).await;
             }
         }
@@ -193,5 +208,26 @@ mod tests {
         remove(&file).unwrap();
         remove(&file).unwrap();
         assert!(!file.exists());
+    }
+
+    #[test]
+    fn a_full_master_transfers_leadership_once_after_its_election() {
+        let (mut transfers, start) = (LeadershipTransfers::default(), Instant::now());
+        for (minute, is_full_leader, expected) in [
+            (0, false, false),
+            (1, true, true),
+            (2, false, false),
+            // The others are also full, and have returned the leadership.
+            (3, true, false),
+            (30, true, false),
+            (31, false, false),
+            (32, true, true),
+        ] {
+            assert_eq!(
+                transfers.is_due(is_full_leader, start + Duration::from_mins(minute)),
+                expected,
+                "{minute}"
+            );
+        }
     }
 }
