@@ -458,12 +458,13 @@ impl StoreInner {
     }
 }
 
-/// Checks that neither the name nor the ID belongs to another member.
+/// Checks that neither the ID nor the address belongs to another member. A member may move to another one's recorded
+/// address, as in a swap, because `check_moved` verifies who responds there.
 fn check_new(members: &StoredMembership, id: u64, master: &MemberNode) -> Result<(), MembershipError> {
     for (known_id, known) in members.nodes() {
         let refusal = if *known_id == id && known.name != master.name {
             format!("the names {} and {} hash to the same ID: choose another name", master.name, known.name)
-        } else if known.name != master.name && known.cluster_address == master.cluster_address {
+        } else if members.get_node(&id).is_none() && known.cluster_address == master.cluster_address {
             format!("{} already has the cluster address {}", known.name, known.cluster_address)
         } else {
             continue;
@@ -471,4 +472,24 @@ fn check_new(members: &StoredMembership, id: u64, master: &MemberNode) -> Result
         return Err(MembershipError::Refused(refusal));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Membership, codec::EncodedMembership};
+
+    #[test]
+    fn only_a_member_may_take_the_recorded_address_of_another() {
+        let node = |name: &str, at: &str| MemberNode {
+            name: name.to_owned(),
+            api_address: String::new(),
+            cluster_address: at.to_owned(),
+        };
+        let nodes = BTreeMap::from([(1, node("m1", "a:1")), (2, node("m2", "b:1"))]);
+        let members = Membership::try_from(EncodedMembership { voters: vec![[1, 2].into()], nodes }).unwrap();
+        let members = StoredMembership::new(None, members);
+        assert_eq!(check_new(&members, 1, &node("m1", "b:1")), Ok(()));
+        assert!(check_new(&members, 3, &node("m3", "b:1")).is_err());
+    }
 }
