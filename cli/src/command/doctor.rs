@@ -203,7 +203,7 @@ async fn masters(status: &GetStatusResponse) -> Vec<CheckResult> {
             "masters",
             format!("{} does not know of a leader", status.name),
             "start a majority of the masters, and allow port 7071 in both directions; if the others have \
-             removed this master, run skein leave --force on it",
+             removed this master, run systemctl disable --now skein-master on it",
         )
     } else {
         Warning.when(voters < 3).of("masters", summary, "run three masters: skein cluster join-token master")

@@ -190,9 +190,11 @@ async fn check_name(
     let has_joined = host.has_master() && host.master.settings.get("join").is_none();
     let is_listed = host.master.settings.get("name").is_some_and(|name| offer.masters.contains_key(name));
     if setup.roles.master && has_joined && !is_listed {
-        return Err("this machine's master was removed from the cluster\n\
-             next: run skein leave --force, then repeat this command"
-            .to_owned());
+        return Err(format!(
+            "this machine's master was removed from the cluster\n\
+             next: run systemctl stop skein-master, move {} away, then repeat this command",
+            host.master.data_dir().display()
+        ));
     }
     for (other, at) in offer.masters.iter().filter(|_| !host.has_master()) {
         let flag = match (other == master, address::is_local(address::host_of(at))) {
