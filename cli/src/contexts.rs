@@ -132,6 +132,20 @@ impl ContextsFile {
         name
     }
 
+    /// Adds masters to the contexts that have this pin. Returns whether any was new.
+    pub fn learn_masters(&mut self, pin: Digest, masters: &[String]) -> bool {
+        let (pin, mut changed) = (pin.to_string(), false);
+        for context in self.contexts.values_mut().filter(|context| context.pin.as_ref() == Some(&pin)) {
+            for address in masters.iter().filter_map(|text| parse_address(text).ok()) {
+                if !context.has_one_of(std::slice::from_ref(&address)) {
+                    context.masters.push(address);
+                    changed = true;
+                }
+            }
+        }
+        changed
+    }
+
     /// Replaces a cluster's old pin with its new one. Returns whether any context had the old pin.
     pub fn replace_pin(&mut self, former: Digest, new: Digest) -> bool {
         let (former, mut found) = (former.to_string(), false);
@@ -293,5 +307,16 @@ mod tests {
             let found = contexts.log_in(name, context(master, Some(pin), None));
             assert_eq!((found.as_str(), contexts.current.as_deref()), (expected, Some(expected)));
         }
+    }
+
+    #[test]
+    fn a_context_learns_the_new_masters_of_its_own_cluster() {
+        let (own, other) = (Digest([1; 32]), Digest([2; 32]));
+        let mut contexts = ContextsFile::default();
+        contexts.log_in(None, context("m1", Some(&own.to_string()), None));
+        let masters = ["m1:7070", "m2:7070", ""].map(str::to_owned);
+        assert!(!contexts.learn_masters(other, &masters));
+        assert!(contexts.learn_masters(own, &masters) && !contexts.learn_masters(own, &masters));
+        assert_eq!(contexts.get(None).unwrap().unwrap().masters, ["m1", "m2:7070"]);
     }
 }

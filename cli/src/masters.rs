@@ -152,6 +152,11 @@ impl FailoverClient {
         &self.access
     }
 
+    /// Whether any master has responded since the command started.
+    pub fn was_reached(&self) -> bool {
+        self.reached.get()
+    }
+
     pub fn patience(&self) -> Duration {
         self.patience
     }

@@ -96,13 +96,16 @@ async fn with_cluster(app: &App, command: Command) -> u8 {
     let compose = if let Command::Compose(args) = &command { args.command.as_ref() } else { None };
     let is_interruptible =
         !matches!(command, Command::Run(_)) && !matches!(compose, Some(ComposeCommand::Run(_)));
-    let is_compose = compose.is_some();
+    let (is_compose, is_login) = (compose.is_some(), matches!(command, Command::Login(_)));
     tokio::select! {
         result = Box::pin(command::run(app, command)) => {
             let result = match result {
                 Err(failure) => Err(command::with_suggestion(app, failure).await),
                 done => done,
             };
+            if result.is_ok() && !is_login {
+                Box::pin(login::follow_masters(app)).await;
+            }
             login::follow_cluster_key(app);
             let is_own = !matches!(result, Err(Failure::Command(_)));
             match finish(result, &app.terminal) {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a login token is single-use, so the API token is stored before anything else can fail.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use skein_output::{OutputFormat, access::rights};
 use skein_proto::v1::LoginResponse;
@@ -18,6 +18,9 @@ use crate::{
     target::{self, ConnectionTarget, PIN},
     terminal::Terminal,
 };
+
+/// The longest delay of a command's exit by [`follow_masters`]. Shorter than the time after which a wait is reported.
+const MASTERS_WITHIN: Duration = Duration::from_millis(900);
 
 /// Log in to a cluster
 ///
@@ -141,6 +144,23 @@ pub fn follow_cluster_key(app: &App) {
         Err(failure) => {
             app.terminal.print_stderr(&format!("failed to save the new cluster pin: {failure}"));
         }
+    }
+}
+
+/// Stores the addresses of masters that have joined since the login, so that commands survive the loss of the others.
+/// The next command repeats this after a failure.
+pub async fn follow_masters(app: &App) {
+    let Some(pin) = app.api.masters.access().pin().filter(|_| app.api.masters.was_reached()) else { return };
+    let path = contexts::path(&app.environment);
+    if !path.exists() {
+        return;
+    }
+    let Ok(Ok(status)) = tokio::time::timeout(MASTERS_WITHIN, app.api.status()).await else { return };
+    let masters: Vec<_> = status.members.into_iter().map(|member| member.api_address).collect();
+    if let Ok(mut contexts) = contexts::load(&path)
+        && contexts.learn_masters(pin, &masters)
+    {
+        let _ = contexts::save(&path, &contexts);
     }
 }
 
