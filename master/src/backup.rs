@@ -7,6 +7,7 @@
 
 pub mod bucket;
 mod folder;
+mod peers;
 pub mod restore;
 mod restore_verification;
 mod stored;
@@ -91,6 +92,8 @@ struct BackupHistory {
     last: Option<Timestamp>,
     /// When this master took over the backup schedule.
     since: Option<Timestamp>,
+    /// Since when this leader, which has no backup location, has known that another master has one.
+    unconfigured_since: Option<Timestamp>,
     problem: Option<String>,
     restore_test: Option<RestoreTest>,
 }
@@ -297,8 +300,10 @@ impl BackupManager {
     /// The backup status for the leader's metrics.
     #[must_use]
     pub fn facts(&self) -> BackupFacts {
-        let Some(plan) = self.plan() else { return BackupFacts::default() };
         let history = self.history();
+        let Some(plan) = self.plan() else {
+            return BackupFacts { overdue_at: history.unconfigured_since, ..BackupFacts::default() };
+        };
         let overdue_at = history.last.or(history.since).and_then(|last| plan.overdue(last));
         let restore_failed = history.restore_test.as_ref().map(|test| test.problem.is_some());
         BackupFacts { last: history.last, overdue_at, restore_failed }

@@ -20,7 +20,10 @@ const RETRY_AFTER: Duration = Duration::from_mins(10);
 
 /// Runs until `stop`.
 pub async fn run(store: Store, backups: BackupManager, stop: CancellationToken) {
-    let Some(plan) = backups.plan().cloned() else { return };
+    let Some(plan) = backups.plan().cloned() else {
+        stop.run_until_cancelled(Box::pin(backups.watch_peers())).await;
+        return;
+    };
     stop.run_until_cancelled(Box::pin(run_schedule(&store, &backups, &plan))).await;
 }
 

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use skein_master::backup::BackupPlan;
 use skein_proto::v1::{self, QueryMetricsRequest};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -74,6 +75,26 @@ async fn the_leader_records_the_free_disk_space_of_every_master() {
         let response =
             cluster.metrics(leader).query_metrics(ask("skein_master_disk_free_bytes > 0")).await.ok()?;
         (response.into_inner().curves.len() == 3).then_some(())
+    })
+    .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_backup_is_overdue_if_only_a_follower_has_a_backup_location() {
+    let directory = tempfile::tempdir().unwrap();
+    let plan = BackupPlan::new(directory.path().to_owned(), "0 3 * * *").unwrap();
+    let cluster = MasterTestCluster::start_with(2, |config| {
+        config.backup = (config.name == "m1").then(|| plan.clone())
+    })
+    .await;
+    for name in ["m1", "m2"] {
+        let store = cluster.master(0).store();
+        until("a transfer", async || store.transfer_leadership(Some(name)).await.ok()).await;
+    }
+    until("the backup is overdue", async || {
+        let overdue = ask("time() - skein_master_backup_overdue_timestamp_seconds >= 0");
+        cluster.metrics(1).query_metrics(overdue).await.ok()?.into_inner().curves.pop()
     })
     .await;
     cluster.stop().await;

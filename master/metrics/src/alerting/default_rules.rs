@@ -139,7 +139,7 @@ const PACK: &[DefaultRuleRow] = &[
      "Every write to the cluster state waits for an fsync. Latency above about 300 ms triggers leader elections."),
     ("BackupOverdue", "time() - skein_master_backup_overdue_timestamp_seconds > 0", 15, "warning",
      "The cluster state backup is overdue",
-     "Two consecutive scheduled backups are missing. See: skein backup ls"),
+     "Two consecutive scheduled backups are missing, or the leader has no backup-dir. See: skein backup ls"),
     ("BackupNotRestorable", "skein_master_backup_restore_test_failed == 1", 90, "warning",
      "The latest cluster state backup cannot be restored",
      "Two consecutive restore tests have failed. See: skein backup ls"),
