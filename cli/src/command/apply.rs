@@ -119,8 +119,9 @@ pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, 
     }
     stack.keep_restarts(&deployed);
     let running = known.iter().filter(|one| one.status.as_ref().is_some_and(|status| status.running > 0));
-    let running = running.filter_map(images::spec_of).map(|spec| (spec.name.clone(), spec));
-    stack.keep_volume_affinities(&running.collect());
+    let running = running.filter_map(images::spec_of).map(|spec| (spec.name.clone(), spec)).collect();
+    stack.keep_volume_affinities(&running);
+    stack.keep_script_modes(&running);
     if !known.is_empty() && stack.services.iter().any(|one| !one.spec.balance.loopback_ports.is_empty()) {
         let has_history = match app.api.deployments(&stack.name).await {
             Err(Failure::Refused(why)) if matches!(why.code, Code::NotFound | Code::Unimplemented) => false,

@@ -61,6 +61,8 @@ pub struct Stack {
     pub(crate) external: Vec<String>,
     /// The paths in the file and the names of `configs` and `secrets`, including those that a deployment withholds.
     defined: Vec<(String, String)>,
+    /// The keys of the service and the config for each script that is executable without a `mode`.
+    scripts: Vec<(String, String)>,
     /// The project's files and directories that services mount.
     pub paths: Vec<ProjectPath>,
     /// The names on the nodes of the declared volumes that are not external, and of the shared anonymous ones.
@@ -138,12 +140,13 @@ pub(crate) fn read_as(
         variables.is_project |= document.get(project_paths::EXPORTED).is_some();
         let named = project.map(|options| options.services.as_slice()).unwrap_or_default();
         let inactive = profiles::select(&mut document, named, &variables, &mut report);
-        if variables.is_project {
-            local_files::keep_scripts_executable(&mut document, &file_context(input, &variables));
+        let scripts = if variables.is_project {
+            local_files::keep_scripts_executable(&mut document, &file_context(input, &variables))
         } else {
             local_files::send(&mut document, &file_context(input, &variables), &mut report);
-        }
-        read_into(input, document, &inactive, &variables, &mut report)
+            Vec::new()
+        };
+        Some(Stack { scripts, ..read_into(input, document, &inactive, &variables, &mut report)? })
     });
     variables.report(&mut report);
     let failed = report.errors() > 0;
@@ -246,6 +249,7 @@ fn read_into(
         secrets,
         build_secrets,
         external,
+        scripts: Vec::new(),
         paths,
         volumes: own_volumes,
         external_volumes: if variables.is_project { volumes::node_names(&volumes, true) } else { Vec::new() },

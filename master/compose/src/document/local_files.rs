@@ -81,22 +81,30 @@ fn is_program(content: &[u8]) -> bool {
 }
 
 /// Sets the `mode` of the configs that are scripts or binaries, because Docker Compose mounts the file itself.
-pub fn keep_scripts_executable(root: &mut YamlNode, files: &FileContext<'_>) {
+/// Returns the keys of the service and the config for each mode that it has added.
+pub fn keep_scripts_executable(root: &mut YamlNode, files: &FileContext<'_>) -> Vec<(String, String)> {
     let is_script = |entry: &&YamlEntry| {
         let file = entry.value.get("file").and_then(YamlNode::as_str);
         file.is_some_and(|file| (files.read)(&files.resolve(file)).is_ok_and(|content| is_program(&content)))
     };
     let declared = root.get("configs").into_iter().flat_map(YamlNode::entries);
     let scripts: Vec<_> = declared.filter(is_script).map(|entry| entry.key.clone()).collect();
-    for item in root.objects_mut("services").flat_map(|service| service.value.items_mut("configs")) {
-        let source = item.get("source").unwrap_or(item).as_str();
-        let Some(source) = scripts.iter().find(|key| Some(key.as_str()) == source) else { continue };
-        let at = item.at;
-        if item.as_str().is_some() {
-            *item = YamlNode::map(at, [("source", YamlNode::string(at, source))]);
+    let mut added = Vec::new();
+    for YamlEntry { key, value: service, .. } in root.objects_mut("services") {
+        for item in service.items_mut("configs") {
+            let source = item.get("source").unwrap_or(item).as_str();
+            let Some(source) = scripts.iter().find(|key| Some(key.as_str()) == source) else { continue };
+            let at = item.at;
+            if item.as_str().is_some() {
+                *item = YamlNode::map(at, [("source", YamlNode::string(at, source))]);
+            }
+            if item.get("mode").is_none() {
+                item.get_or_insert("mode", YamlNode::string(at, "0555").value);
+                added.push((key.clone(), source.clone()));
+            }
         }
-        item.get_or_insert("mode", YamlNode::string(at, "0555").value);
     }
+    added
 }
 
 pub fn send(root: &mut YamlNode, files: &FileContext<'_>, report: &mut DiagnosticReport) {

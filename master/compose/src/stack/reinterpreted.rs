@@ -26,6 +26,27 @@ impl Stack {
         }
     }
 
+    /// Keeps an unchanged script without execute permission, because a new mode would replace the running containers.
+    pub fn keep_script_modes(&mut self, running: &DeployedSpecs) {
+        for StackService { key, spec, .. } in &mut self.services {
+            let Some(before) = running.get(&spec.name).map(|old| &old.container.configs) else { continue };
+            let own = self.scripts.iter().filter(|(service, _)| service == key);
+            let paths: Vec<_> = own.map(|(_, config)| format!("configs.{config}")).collect();
+            for mount in &mut spec.container.configs {
+                let is_script = self
+                    .configs
+                    .iter()
+                    .any(|file| file.spec.name == mount.config && paths.contains(&file.path));
+                let had_no_mode = before.iter().any(|old| {
+                    old.config == mount.config && old.target == mount.target && old.mode.is_none()
+                });
+                if is_script && had_no_mode {
+                    mount.mode.take_if(|mode| *mode == 0o555);
+                }
+            }
+        }
+    }
+
     /// Warns about each variable or command that may change although its file has not.
     pub fn reinterpreted_values(&self, deployed: &DeployedSpecs) -> Vec<Diagnostic> {
         let mut warnings = Vec::new();
