@@ -34,7 +34,7 @@ use crate::{
     input::variable_values::VariableResolver,
     service::{
         build_secrets::BuildSecrets,
-        configs_and_secrets::{ConfigsAndSecrets, StackFile},
+        configs_and_secrets::{ConfigsAndSecrets, StackFile, secret_name},
         depends_on, environment, networks,
         stack_service::StackService,
         volumes,
@@ -233,7 +233,10 @@ fn read_into(
     let mut services = depends_on::sort(services, report);
     relations.share_volumes(&mut services, report);
     let paths = project_paths::settle(&name, &mut services, inactive, &document, &files, report);
-    let (external, (configs, secrets)) = (configs.external_names(), configs.into_defined());
+    let (mut external, (configs, secrets)) = (configs.external_names(), configs.into_defined());
+    // The cluster may have the only copy of a secret that was not read.
+    let unread = build_secrets.exclusive.iter().filter(|key| !build_secrets.sources.contains_key(*key));
+    external.extend(unread.filter_map(|key| secret_name(&document, &name, key)));
     let own_volumes =
         volumes::node_names(&volumes, false).into_iter().chain(relations::shared_volumes(&services));
     let own_volumes = own_volumes.collect();

@@ -22,7 +22,7 @@ use crate::{
     field::{Field, Section},
     keys::{self, KeyTable},
     names::{shorten, version},
-    yaml::YamlValue,
+    yaml::{YamlNode, YamlValue},
 };
 
 /// The config label that holds the config's name in the Compose file.
@@ -149,6 +149,15 @@ impl ConfigsAndSecrets {
             ConfigOrSecret::Secret => &self.secrets,
         }
     }
+}
+
+/// The name in the cluster of a declared secret, without reading its content.
+pub fn secret_name(document: &YamlNode, stack: &str, key: &str) -> Option<String> {
+    let declared = document.get("secrets")?.get(key)?;
+    let given =
+        [Some(declared), declared.get("external")].into_iter().find_map(|one| one?.get("name")?.as_str());
+    let name = given.or_else(|| (declared.flag("external") == Some(true)).then_some(key));
+    Some(name.map_or_else(|| shorten(format!("{stack}_{key}"), MAX_NAME), str::to_owned))
 }
 
 fn declared(

@@ -185,7 +185,8 @@ services:
   tool: { <<: *a, profiles: [tools], links: ['db:mysql'], network_mode: 'service:vpn' }
   vpn: { <<: *a, profiles: [tools] }";
     assert!(spec(&project(&text.replace("NONE", "TAG")), "db").aliases.contains(&"mysql".to_owned()));
-    assert!(project(&text.replace("links:", "secrets: [token], links:")).secrets.is_empty());
+    let unread = project(&text.replace("links:", "secrets: [token], links:"));
+    assert!(unread.secrets.is_empty() && unread.kept_names().contains(&"shop_token".to_owned()));
     let options = ProjectOptions { services: vec!["tool".to_owned()], ..ProjectOptions::default() };
     let named = with_input(&text.replace("NONE", "TAG"), |input| project::read(input, &options));
     assert_eq!(named.unwrap().services.len(), 3);
