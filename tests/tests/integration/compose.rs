@@ -209,6 +209,7 @@ async fn a_name_with_capitals_is_converted_unless_its_stack_exists() -> Result<(
     write("Blog")?;
     shop.succeeds("compose -p Blog up -d").await?;
     assert_eq!(shop.succeeds("compose ps -q").await?, "Blog_db.1\n");
+    shop.succeeds("compose down -v").await?;
     shop.cluster.stop().await
 }
 

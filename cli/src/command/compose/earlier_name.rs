@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fs};
 
-use skein_compose::{service_name, stack::name_of_folder};
+use skein_compose::{STACK_LABEL, service_name, stack::name_of_folder};
 use skein_output::service::{is_run, name};
 
 use super::project::Project;
@@ -52,6 +52,12 @@ fn choose<'a>(
 /// Gives the project the name that it has in the cluster.
 pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> Result<Project, Failure> {
     let Some(earlier) = project.earlier.take() else { return Ok(project) };
+    // The files themselves name that stack, so it cannot be another project's.
+    let has_capitals = earlier.0.eq_ignore_ascii_case(&project.name);
+    if has_capitals && !app.api.services(&[(STACK_LABEL, &earlier.1)]).await?.is_empty() {
+        (project.name, project.stack) = earlier;
+        return Ok(project);
+    }
     if !project.deployed(app, &[]).await?.is_empty() {
         return Ok(project);
     }
@@ -63,7 +69,7 @@ pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> R
     let entries = project
         .folder
         .parent()
-        .filter(|_| effect == CommandEffect::Deploys && !earlier.0.eq_ignore_ascii_case(&project.name))
+        .filter(|_| effect == CommandEffect::Deploys && !has_capitals)
         .and_then(|parent| fs::read_dir(parent).ok());
     let siblings: Vec<_> =
         entries.into_iter().flatten().flatten().filter_map(|entry| name_of_folder(&entry.path())).collect();
@@ -72,11 +78,12 @@ pub async fn settle(app: &App, mut project: Project, effect: CommandEffect) -> R
         || (effect == CommandEffect::Deploys && project.has_name_variable());
     let choice =
         choose(&known, &project.all_keys().unwrap_or_default(), &project.stack, &earlier.1, &siblings);
-    match if must_confirm && choice == StackChoice::Earlier {
-        StackChoice::Ambiguous(&earlier.1)
-    } else {
-        choice
-    } {
+    let choice = match choice {
+        StackChoice::Earlier | StackChoice::Ambiguous(_) if has_capitals => StackChoice::Earlier,
+        StackChoice::Earlier if must_confirm => StackChoice::Ambiguous(&earlier.1),
+        other => other,
+    };
+    match choice {
         StackChoice::Current => {}
         StackChoice::Earlier => {
             app.terminal.print_stderr(&format!(
