@@ -61,7 +61,7 @@ impl CertificateReader<'_> {
                 self.check_password_list(name, sealed, &mut found);
             }
             CommandKind::DeployStack(deploy) if deploy.is_rollback() => {
-                self.check_rollback(deploy, kind, now, &mut found)
+                self.check_rollback(deploy, kind, now, &mut found);
             }
             CommandKind::DeployStack(deploy) => self.check_deployment(deploy, now, &mut found),
             _ => {}
