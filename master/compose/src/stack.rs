@@ -237,17 +237,13 @@ fn read_into(
     // The cluster may have the only copy of a secret that was not read.
     let unread = build_secrets.exclusive.iter().filter(|key| !build_secrets.sources.contains_key(*key));
     external.extend(unread.filter_map(|key| secret_name(&document, &name, key)));
-    let own_volumes =
-        volumes::node_names(&volumes, false).into_iter().chain(relations::shared_volumes(&services));
-    let own_volumes = own_volumes.collect();
+    let mut own_volumes = volumes::node_names(&volumes, false);
+    own_volumes.extend(relations::shared_volumes(&services));
+    let defined = configs.iter().chain(&secrets).map(|file| (file.path.clone(), file.spec.name.clone()));
     Some(Stack {
         name,
         services,
-        defined: configs
-            .iter()
-            .chain(&secrets)
-            .map(|file| (file.path.clone(), file.spec.name.clone()))
-            .collect(),
+        defined: defined.collect(),
         configs,
         secrets,
         build_secrets,
