@@ -85,7 +85,7 @@ async fn the_backup_is_overdue_if_only_a_follower_has_a_backup_location() {
     let directory = tempfile::tempdir().unwrap();
     let plan = BackupPlan::new(directory.path().to_owned(), "0 3 * * *").unwrap();
     let cluster = MasterTestCluster::start_with(2, |config| {
-        config.backup = (config.name == "m1").then(|| plan.clone())
+        config.backup = (config.name == "m1").then(|| plan.clone());
     })
     .await;
     for name in ["m1", "m2"] {
