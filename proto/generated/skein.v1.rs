@@ -23167,7 +23167,7 @@ pub struct DeployStackRequest {
     /// The name of the stack. Required, unless the files in `compose` have one.
     #[prost(string, tag = "1")]
     pub stack: ::prost::alloc::string::String,
-    /// Compose files for the master to read, instead of services, configs, secrets, keep and compose_file. Errors then
+    /// Compose files for the master to read, instead of services, configs, secrets and compose_file. Errors then
     /// have a position in a file as their field.
     #[prost(message, optional, tag = "2")]
     pub compose: ::core::option::Option<ReadComposeRequest>,
