@@ -25,12 +25,14 @@ pub(super) fn versions_of_others<'a>(own: VolumeUser<'_>, all: &[VolumeUser<'a>]
     running.map(|one| one.reference).filter(|one| *one != own.reference && Some(*one) != previous).collect()
 }
 
-/// Whether a stopped service has unpacked this version. Unlike a rollback, a stop does not withdraw it.
+/// Whether only stopped services have unpacked this version. Unlike a rollback, a stop does not withdraw it.
 pub(super) fn is_of_stopped_service(reference: &str, all: &[VolumeUser<'_>]) -> bool {
-    all.iter().filter(|one| one.reference == reference).any(|own| {
-        let mut instances = all.iter().filter(|one| one.service == own.service);
-        instances.all(|one| one.desired != DesiredState::Run && one.generation <= own.generation)
-    })
+    let mut users = all.iter().filter(|one| one.reference == reference).peekable();
+    users.peek().is_some()
+        && users.all(|own| {
+            let mut instances = all.iter().filter(|one| one.service == own.service);
+            instances.all(|one| one.desired != DesiredState::Run && one.generation <= own.generation)
+        })
 }
 
 #[cfg(test)]
@@ -53,6 +55,8 @@ mod tests {
         assert!(is_of_stopped_service("v2", &[worker, web, user(2, 1, Stop, "v1")]));
         assert!(!is_of_stopped_service("v2", &[worker, web, user(2, 1, Run, "v1")]));
         assert!(!is_of_stopped_service("v2", &[worker]));
+        let migration = user(3, 2, Stop, "v2");
+        assert!(!is_of_stopped_service("v2", &[migration, web, user(2, 1, Run, "v1")]));
     }
 
     #[test]
