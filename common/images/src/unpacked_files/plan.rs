@@ -286,10 +286,15 @@ impl<'a> Planner<'a> {
         };
         // The first other checkout cannot tell a deleted file from one that the server did not track. The server's own
         // checkout loses a database when the user moves the stale copy away.
+        let is_moved_database = || {
+            // An old journal would corrupt the checkout's database.
+            let database = path.to_str().map(without_journal_suffix).unwrap_or_default();
+            is_database(path.as_ref()) && !self.wanted.contains_key(OsStr::new(database))
+        };
         let may_be_untracked = !old.is_directory()
             && !self.wanted.contains_key(path)
             && (self.before.is_handover(self.checkout)
-                || (self.before.origin.is_some() && is_database(path.as_ref())));
+                || (self.before.origin.is_some() && is_moved_database()));
         let directory = directory.or_else(|| may_be_untracked.then_some(path));
         let retains = is_expected || is_prepared || directory.is_some() || path == ROOT;
         if retains && !old.is_directory() {

@@ -96,3 +96,11 @@ fn untracked_data_survives_deployments_from_the_server() {
         assert_eq!(test.on_node(), format!("a=2 {name}=production"));
     }
 }
+
+#[test]
+fn a_new_database_from_the_server_does_not_get_the_old_journal() {
+    let mut test = taken_over(".gitignore", "other", "a.db=1 a.db-wal=1");
+    test.origin = Some("server:/releases/1".to_owned());
+    test.deploy_only("a.db=2");
+    assert_eq!(test.on_node(), "a.db=2");
+}
