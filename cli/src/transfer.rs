@@ -214,7 +214,8 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
         }
         if let Some(reference) = kept_version(&path, &mounts) {
             app.terminal.print_stderr(&printable(&format!(
-                "warning: keeping the deployed version of {}, which is ignored and has no content in this checkout",
+                "warning: keeping the deployed version of {}, which is ignored and has no content in this checkout; to \
+                 replace it, put any file there",
                 path.key
             )));
             stack.set_files(&path.name, reference);
