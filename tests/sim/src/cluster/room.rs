@@ -10,7 +10,7 @@ use skein_common::{
     node::{Availability, Node},
     service::{MountKind, PortPublishing, ServiceSpec},
 };
-use skein_master_state::{ClusterState, command::Plan};
+use skein_master_state::{ClusterState, command::Plan, volume_backups::StopCause};
 
 use super::{SimCluster, engine::storage_of, rules, sizing::memory_of};
 use crate::{coverage::Excuse, story::VOLUME_IMAGE};
@@ -32,6 +32,19 @@ fn occupants(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Arc<In
 
 fn specs_on(state: &ClusterState, node: NodeId) -> Vec<&ServiceSpec> {
     occupants(state, node).filter_map(|one| state.spec_of(one)).map(AsRef::as_ref).collect()
+}
+
+/// The replicas that keep their capacity on the node while they are stopped for a backup or restore.
+fn resuming(state: &ClusterState, node: NodeId) -> impl Iterator<Item = (Slot, &ServiceSpec)> {
+    state.stopped_slots().filter_map(move |(id, slot, cause)| {
+        let target = match cause {
+            StopCause::Backup => state.data_node(id, slot)?,
+            StopCause::Restore { node, .. } => *node,
+        };
+        let has_left = state.instances_in(id, slot).all(|one| one.occupies() != Some(node));
+        let service = state.service(id).filter(|one| !one.is_stopped())?;
+        (cause.is_under_way() && target == node && has_left).then_some((slot, service.spec.as_ref()))
+    })
 }
 
 /// Whether the node has the CPU, the memory and the device for all these reservations.
@@ -73,6 +86,7 @@ pub(super) fn is_preempted(state: &ClusterState, plan: &Plan, victim: &Instance)
     });
     let new = plan.create.iter().map(|new| (new.placed.as_ref().map(|to| to.0), new.service, new.generation));
     let (mut present, mut waiting) = (specs_on(state, node.id), Vec::new());
+    present.extend(resuming(state, node.id).map(|(_, spec)| spec));
     for (target, service, generation) in known.chain(new) {
         let spec = state.spec(service, generation).map(AsRef::as_ref);
         present.extend(spec.filter(|_| target == Some(node.id)));
@@ -136,7 +150,11 @@ impl SimCluster {
     fn takes(&self, index: usize, instance: &Instance, spec: &ServiceSpec, count: usize) -> bool {
         let (state, machine) = (&self.raft.state, &self.nodes[index]);
         let Some(node) = state.node(machine.id) else { return false };
-        let specs = specs_on(state, node.id).into_iter().chain(std::iter::repeat_n(spec, count));
+        let mut specs = specs_on(state, node.id);
+        let others =
+            resuming(state, node.id).filter(|(slot, one)| *slot != instance.slot || one.name != spec.name);
+        specs.extend(others.map(|(_, one)| one));
+        let specs = specs.into_iter().chain(std::iter::repeat_n(spec, count));
         // Only a pool or a reboot may close a node without the user.
         let may_be_closed = index >= self.settings.nodes
             || machine.system.is_in_maintenance()
