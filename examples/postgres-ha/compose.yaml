@@ -69,7 +69,14 @@ services:
       backup:
         schedule: "0 2 * * *"
         dump: [sh, -c, 'PGPASSWORD=$$(cat /run/secrets/db_password) exec pg_dump --clean --if-exists "$$DATABASE_URL"']
-        load: [sh, -c, 'PGPASSWORD=$$(cat /run/secrets/db_password) exec psql -1 -v ON_ERROR_STOP=1 -f - "$$DATABASE_URL"']
+        # The schema is emptied first, because a table that is newer than the dump could prevent the restore.
+        load:
+          - sh
+          - -c
+          - >-
+            PGPASSWORD=$$(cat /run/secrets/db_password) exec psql -1 -v ON_ERROR_STOP=1 -d "$$DATABASE_URL"
+            -c "DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION pg_database_owner"
+            -c "GRANT USAGE ON SCHEMA public TO public" -f -
 
   # For drivers that accept only one host: primary:5432 always leads to the primary.
   primary:
