@@ -78,7 +78,7 @@ impl VolumePlanner {
             let node = self.state.node_name(task.node);
             let reason = format!(
                 "{name} is not stopped, because it could not start again on {node}, which is paused, drained, \
-                 degraded or excluded by its constraints: see skein node ls"
+                 degraded or excluded by its constraints: see skein node ls, or stop the service before the backup"
             );
             return self.fail(task, &reason);
         }
