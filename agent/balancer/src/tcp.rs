@@ -45,6 +45,8 @@ use crate::transport::{
 };
 
 const BUFFER_BYTES: usize = 32 << 10;
+/// How long a receiver may take to accept the bytes that were sent before a reset.
+const SENT_WITHIN: Duration = Duration::from_secs(60);
 const NOT_ACCEPTED: &str = "no instance accepted the connection";
 
 thread_local! {
@@ -59,7 +61,9 @@ enum RelayOutcome {
     Ended,
     /// The endpoint was removed and no request is open: the client's next request goes to another endpoint.
     Released,
-    /// One side has reset its connection, or the endpoint's node is down.
+    /// One side has reset its connection.
+    Reset(io::Error),
+    /// The endpoint's node is down.
     Lost(io::Error),
 }
 
@@ -121,11 +125,21 @@ async fn forward_connection(
         match relay.run(client, &mut endpoint, (port, permit), idle).await? {
             RelayOutcome::Ended => return Ok(()),
             RelayOutcome::Released => {}
-            RelayOutcome::Lost(error) => {
-                // A reset, so that neither side mistakes a truncated stream for a complete one.
-                for stream in [&*client, &endpoint] {
-                    let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
+            RelayOutcome::Reset(error) => {
+                drop(relay);
+                let sent = async { tokio::join!(until_sent(client), until_sent(&endpoint)) };
+                tokio::select! {
+                    biased;
+                    _ = time::timeout(SENT_WITHIN, sent) => {
+                        reset_on_close(client);
+                        reset_on_close(&endpoint);
+                    }
+                    () = permit.agent_stops() => {}
                 }
+                return Err(error.to_string());
+            }
+            RelayOutcome::Lost(error) => {
+                reset_on_close(client);
                 return Err(error.to_string());
             }
         }
@@ -150,6 +164,21 @@ async fn forward_connection(
             Err(_) => return Err(no_data(idle)),
         }
     }
+}
+
+/// Keeps the peer from mistaking a truncated stream for a complete one. This discards the unsent bytes.
+fn reset_on_close(stream: &TcpStream) {
+    let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
+}
+
+/// Returns when the kernel has sent all written bytes, or the connection has failed. Some servers reset a connection
+/// right after a complete response.
+async fn until_sent(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_tcp_notsent_lowat(1)?;
+    // A duplicate, because tokio remembers that the original was writable.
+    let duplicate = TcpStream::from_std(socket.try_clone()?.into())?;
+    duplicate.writable().await
 }
 
 /// Whether a silent connection stays open. It may wait for a long query or a notification, so the default timeout applies
@@ -218,11 +247,11 @@ impl<'a> TcpRelay<'a> {
             if let Poll::Ready(carried) = both.as_mut().poll(context) {
                 return Poll::Ready(match carried {
                     Ok(_) => Ok(RelayOutcome::Ended),
-                    // A reset would discard the unsent part of a complete response.
+                    // Nothing is truncated between two requests.
                     Err(error)
                         if error.kind() == io::ErrorKind::ConnectionReset && !self.is_between_requests() =>
                     {
-                        Ok(RelayOutcome::Lost(error))
+                        Ok(RelayOutcome::Reset(error))
                     }
                     Err(error) => Err(error.to_string()),
                 });
@@ -454,7 +483,27 @@ fn copy_available(
 
 #[cfg(test)]
 mod tests {
+    use tokio::{io::AsyncReadExt, net::TcpListener};
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_reset_follows_the_bytes_that_a_slow_receiver_has_not_accepted_yet() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut receiver = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let sender = listener.accept().await.unwrap().0;
+        let (mut written, mut read) = (0, Vec::new());
+        while let Ok(count) = SockRef::from(&sender).send(&[0; 4096]) {
+            written += count;
+        }
+        let closing = async move {
+            until_sent(&sender).await.unwrap();
+            reset_on_close(&sender);
+            drop(sender);
+        };
+        let ((), ended) = tokio::join!(closing, receiver.read_to_end(&mut read));
+        assert_eq!((read.len(), ended.unwrap_err().kind()), (written, io::ErrorKind::ConnectionReset));
+    }
 
     #[test]
     fn the_default_timeout_closes_no_connection_that_may_be_waiting() {
