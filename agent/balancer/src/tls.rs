@@ -3,7 +3,12 @@
 //! Invariant: ring is the only crypto provider. A certificate that does not match its key is rejected before any port
 //! uses it.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use rustls::{
     ServerConfig,
@@ -14,7 +19,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use skein_agent_core::routes::RouteTable;
-use skein_security::{issue_certificates, key_pair, site_certificate::valid_since};
+use skein_security::{issue_certificates, key_pair, site_certificate::validity};
 use tokio::{net::TcpStream, time};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
@@ -62,8 +67,8 @@ pub(crate) fn config(
     Ok(Some(Arc::new(config)))
 }
 
-/// Keeps the best certificate among the routes of each host: one that covers it, and then the latest, so that a route
-/// with a forgotten certificate does not hide a renewed one.
+/// Keeps the best certificate among the routes of each host: one that covers it, then one that has not expired, and then
+/// the latest, so that a route with a forgotten certificate does not hide a renewed one.
 pub(crate) fn prefer_covering(certificates: &mut Vec<(String, Arc<CertifiedKey>)>) {
     let covers = |host: &str, key: &CertifiedKey| {
         let leaf = key.cert.first().and_then(|der| ParsedCertificate::try_from(der).ok());
@@ -71,8 +76,10 @@ pub(crate) fn prefer_covering(certificates: &mut Vec<(String, Arc<CertifiedKey>)
         let name = ServerName::try_from(host.replace('*', "any")).ok();
         leaf.zip(name).is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
     };
+    let now = SystemTime::now();
     let rank = |host: &str, key: &CertifiedKey| {
-        (covers(host, key), key.cert.first().and_then(|der| valid_since(der)))
+        let dates = key.cert.first().and_then(|der| validity(der));
+        (covers(host, key), dates.map(|(since, until)| (now <= until, since)))
     };
     let ranks: Vec<_> = certificates.iter().map(|(host, key)| rank(host, key)).collect();
     let mut best = BTreeMap::new();

@@ -2,7 +2,10 @@
 //!
 //! Trust is not checked, because only clients know which authorities they trust.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::{
@@ -148,10 +151,12 @@ impl SiteCertificate {
     }
 }
 
-/// When a certificate in DER became valid, in seconds since 1970; `None` = it is malformed.
+/// From when until when a certificate in DER is valid; `None` = it is malformed.
 #[must_use]
-pub fn valid_since(der: &[u8]) -> Option<i64> {
-    Some(parse_x509_certificate(der).ok()?.1.validity().not_before.timestamp())
+pub fn validity(der: &[u8]) -> Option<(SystemTime, SystemTime)> {
+    let (_, leaf) = parse_x509_certificate(der).ok()?;
+    let at = |seconds: i64| SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
+    Some((at(leaf.validity().not_before.timestamp()), at(leaf.validity().not_after.timestamp())))
 }
 
 /// Generates a P-256 key in PEM.

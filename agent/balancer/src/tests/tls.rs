@@ -361,9 +361,18 @@ async fn an_old_certificate_of_another_route_does_not_hide_a_renewed_one() {
     let key = rcgen::KeyPair::generate().unwrap();
     let renewed = params.self_signed(&key).unwrap();
     shelf.put_raw(2, renewed.pem() + &key.serialize_pem());
+    let mut params = rcgen::CertificateParams::new(["shop.example".to_owned()]).unwrap();
+    params.not_before = rcgen::date_time_ymd(2021, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2022, 1, 1);
+    shelf.put_raw(3, params.self_signed(&key).unwrap().pem() + &key.serialize_pem());
     let mut rig = TestBalancer::bare(shelf.fetch()).await;
-    let routes = [("www.example", "/", 2), ("shop.example", "/api", 1), ("shop.example", "/", 2)]
-        .map(|(host, path, id)| with_tls(route(host, path, rig.port), id, None));
+    let routes = [
+        ("www.example", "/", 2),
+        ("shop.example", "/api", 1),
+        ("shop.example", "/expired", 3),
+        ("shop.example", "/", 2),
+    ]
+    .map(|(host, path, id)| with_tls(route(host, path, rig.port), id, None));
     rig.route(&[("web", &one, routes.into())]).await;
     // The first request waits until the renewed certificate is loaded.
     for host in ["www.example", "shop.example"] {
