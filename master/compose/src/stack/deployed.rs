@@ -208,9 +208,18 @@ impl Stack {
 
 /// Whether a service of a stored file is known not to publish this port at this address.
 fn lacks_port(service: &Json, address: IpAddr, number: u16) -> bool {
-    let (address, number) = (address.to_string(), number.to_string());
+    // An IPv6 address has several spellings.
+    let has_address = |item: &str| {
+        let mut words = item.split(|one: char| !(one.is_ascii_hexdigit() || matches!(one, '.' | ':')));
+        item.contains(&address.to_string())
+            || words.any(|word| {
+                let without_ports = word.rsplitn(3, ':').last().unwrap_or_default();
+                [word, without_ports].iter().any(|text| text.parse() == Ok(address))
+            })
+    };
+    let number = number.to_string();
     // A range may include the number.
-    let may_list = |item: String| item.contains(&address) && (item.contains(&number) || item.contains('-'));
+    let may_list = |item: String| has_address(&item) && (item.contains(&number) || item.contains('-'));
     service["ports"].as_array().is_some_and(|ports| !ports.iter().map(Json::to_string).any(may_list))
 }
 
