@@ -132,10 +132,13 @@ impl ContextsFile {
         name
     }
 
-    /// Adds masters to the contexts that have this pin. Returns whether any was new.
-    pub fn learn_masters(&mut self, pin: Digest, masters: &[String]) -> bool {
+    /// Adds masters to the contexts that have this pin and one of the `used` addresses. Returns whether any was new.
+    ///
+    /// The pin alone does not identify a cluster: a copy that was restored from a backup has the same one.
+    pub fn learn_masters(&mut self, pin: Digest, used: &[String], masters: &[String]) -> bool {
         let (pin, mut changed) = (pin.to_string(), false);
-        for context in self.contexts.values_mut().filter(|context| context.pin.as_ref() == Some(&pin)) {
+        let same_pin = self.contexts.values_mut().filter(|context| context.pin.as_ref() == Some(&pin));
+        for context in same_pin.filter(|context| context.has_one_of(used)) {
             for address in masters.iter().filter_map(|text| parse_address(text).ok()) {
                 if !context.has_one_of(std::slice::from_ref(&address)) {
                     context.masters.push(address);
@@ -315,8 +318,11 @@ mod tests {
         let mut contexts = ContextsFile::default();
         contexts.log_in(None, context("m1", Some(&own.to_string()), None));
         let masters = ["m1:7070", "m2:7070", ""].map(str::to_owned);
-        assert!(!contexts.learn_masters(other, &masters));
-        assert!(contexts.learn_masters(own, &masters) && !contexts.learn_masters(own, &masters));
+        let (used, copy) = (&masters[..1], ["drill:7070".to_owned()]);
+        assert!(!contexts.learn_masters(other, used, &masters));
+        assert!(!contexts.learn_masters(own, &copy, &copy), "a restored copy is another cluster");
+        assert!(contexts.learn_masters(own, used, &masters));
+        assert!(!contexts.learn_masters(own, used, &masters));
         assert_eq!(contexts.get(None).unwrap().unwrap().masters, ["m1", "m2:7070"]);
     }
 }

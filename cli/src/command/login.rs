@@ -158,7 +158,7 @@ pub async fn follow_masters(app: &App) {
     let Ok(Ok(status)) = tokio::time::timeout(MASTERS_WITHIN, app.api.status()).await else { return };
     let masters: Vec<_> = status.members.into_iter().map(|member| member.api_address).collect();
     if let Ok(mut contexts) = contexts::load(&path)
-        && contexts.learn_masters(pin, &masters)
+        && contexts.learn_masters(pin, app.api.masters.addresses(), &masters)
     {
         let _ = contexts::save(&path, &contexts);
     }
