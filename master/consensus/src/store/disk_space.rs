@@ -24,6 +24,8 @@ use super::{MembershipChange, Store};
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Disks can fill up again and again, for example while a large image is pulled, and each transfer reconnects all agents.
 const BETWEEN_TRANSFERS: Duration = Duration::from_mins(10);
+/// A new leader waits this long before a transfer. Its predecessor may be shutting down, and still counts as reachable.
+const AFTER_ELECTION: Duration = Duration::from_secs(10);
 /// Name of the reserve file.
 const FILE: &str = "reserve";
 /// Two segments of the log and a small snapshot.
@@ -118,12 +120,15 @@ impl DiskSpace {
 /// only once, because the other masters' disks may also be full.
 #[derive(Debug, Default)]
 struct LeadershipTransfers {
+    leads_since: Option<Instant>,
     was_full_leader: bool,
     last: Option<Instant>,
 }
 
 impl LeadershipTransfers {
-    fn is_due(&mut self, is_full_leader: bool, now: Instant) -> bool {
+    fn is_due(&mut self, is_leader: bool, is_full: bool, now: Instant) -> bool {
+        self.leads_since = is_leader.then_some(self.leads_since.unwrap_or(now));
+        let is_full_leader = is_full && self.leads_since.is_some_and(|since| now >= since + AFTER_ELECTION);
         let was_full_leader = std::mem::replace(&mut self.was_full_leader, is_full_leader);
         let is_due = is_full_leader
             && !was_full_leader
@@ -148,8 +153,8 @@ impl Store {
                 let error = &error as &dyn std::error::Error;
                 tracing::debug!(folder = %disk.folder.display(), error, "cannot determine free disk space");
             }
-            let is_full_leader = disk.is_full() && self.0.leadership.borrow().is_self;
-            if transfers.is_due(is_full_leader, Instant::now()) {
+            let is_leader = self.0.leadership.borrow().is_self;
+            if transfers.is_due(is_leader, disk.is_full(), Instant::now()) {
                 let _ = stop.run_until_cancelled(self.0.change_here(MembershipChange::Lead(None))).await;
             }
         }
@@ -213,18 +218,20 @@ mod tests {
     #[test]
     fn a_full_master_transfers_leadership_once_after_its_election() {
         let (mut transfers, start) = (LeadershipTransfers::default(), Instant::now());
-        for (minute, is_full_leader, expected) in [
-            (0, false, false),
+        for (minute, is_leader, expected) in [
+            // The previous leader may still be shutting down.
+            (0, true, false),
             (1, true, true),
             (2, false, false),
             // The others are also full, and have returned the leadership.
             (3, true, false),
             (30, true, false),
             (31, false, false),
-            (32, true, true),
+            (32, true, false),
+            (33, true, true),
         ] {
             assert_eq!(
-                transfers.is_due(is_full_leader, start + Duration::from_mins(minute)),
+                transfers.is_due(is_leader, true, start + Duration::from_mins(minute)),
                 expected,
                 "{minute}"
             );
