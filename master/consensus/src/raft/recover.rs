@@ -22,7 +22,7 @@ use skein_master_state::{
 use super::{
     LogId, MemberNode, StoredMembership,
     identity::{Identity, IdentityError},
-    log_store::{LogOptions, LogStore, OpenLogError, sync_directory},
+    log_store::{LogOptions, LogStore, OpenLogError, require_segments, sync_directory},
     new_formation::{LoneMaster, ReplaceError, noop_fatal_handler, write_rejoin_instructions},
     snapshot::{SnapshotDirectory, SnapshotError},
     state_machine::StateMachine,
@@ -123,6 +123,7 @@ pub fn recover(data_dir: &Path, cause: RecoverCause) -> BoxFuture<'_, Result<Rec
             folder => folder?,
         };
         let identity = Identity::existing(&folder)?.ok_or_else(no_data)?;
+        let has_lost_log = require_segments(&folder.join("log")).is_err();
         // The open log keeps the directory locked until recovery finishes.
         let (mut log, _closed) =
             LogStore::open(&folder.join("log"), LogOptions::default(), noop_fatal_handler())?;
@@ -140,8 +141,9 @@ pub fn recover(data_dir: &Path, cause: RecoverCause) -> BoxFuture<'_, Result<Rec
             let reset = Command { request: None, at: state.time(), actor: Actor::User, kind };
             let _ = state.apply(Revision(last.index + 1), &reset);
         }
-        // One of several masters cannot tell how much the others have committed without it.
-        let opens_recovery = cause == RecoverCause::OutdatedState || !others.is_empty();
+        // One of several masters cannot tell how much the others have committed without it. Without the log, the
+        // snapshot is as outdated as a backup.
+        let opens_recovery = cause == RecoverCause::OutdatedState || !others.is_empty() || has_lost_log;
         let first = if opens_recovery {
             CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: state.time() })
         } else {
