@@ -13,6 +13,14 @@ use skein_common::{
     access::{Caller, Digest, ReadScope, User},
 };
 use skein_master_state::ClusterState;
+use tonic::{Request, metadata::MetadataValue};
+
+/// Header that marks a forwarded call.
+pub const MARK: &str = "skein-handed-on";
+/// Header with the original caller of a forwarded call, as JSON. Trusted only on connections between masters.
+pub const CALLER: &str = "skein-caller";
+/// The same for the caller's address and token ID.
+pub const ORIGIN: &str = "skein-origin";
 
 tokio::task_local! {
     static CALL: Arc<CallContext>;
@@ -127,4 +135,18 @@ pub fn record(change: impl FnOnce(&mut CallDetails)) {
 #[must_use]
 pub fn origin() -> CallOrigin {
     CALL.try_with(|call| call.origin).unwrap_or(CallOrigin { address: None, token: None, is_master: true })
+}
+
+/// Marks a call as forwarded on behalf of the current caller.
+pub fn forwarded_request<T>(body: T) -> Request<T> {
+    let mut request = Request::new(body);
+    request.metadata_mut().insert(MARK, MetadataValue::from_static("1"));
+    // Without this header, the leader rejects the call.
+    if let Some(caller) = serde_json::to_string(&caller()).ok().and_then(|text| text.parse().ok()) {
+        request.metadata_mut().insert(CALLER, caller);
+    }
+    if let Some(origin) = serde_json::to_string(&origin()).ok().and_then(|text| text.parse().ok()) {
+        request.metadata_mut().insert(ORIGIN, origin);
+    }
+    request
 }

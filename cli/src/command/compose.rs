@@ -2,6 +2,7 @@
 //!
 //! Invariant: a project is a stack, so every other command works on it too.
 
+mod activity;
 mod build;
 mod config;
 mod containers;

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
 use super::BackupManager;
-use crate::grpc::request::forward_to_leader::forwarded_request;
+use crate::current_call::forwarded_request;
 
 const CHECK_EVERY: Duration = Duration::from_mins(5);
 const RESPONSE_WITHIN: Duration = Duration::from_secs(10);

@@ -17,10 +17,14 @@ use tonic::{Request, Response, transport::Endpoint};
 
 use super::{
     Api, RpcResult,
-    request::{decode, forward_to_leader::forwarded_request, read, write::RequestValidator},
+    request::{decode, read, write::RequestValidator},
     response::view,
 };
-use crate::{blocking, current_call, status::CallError};
+use crate::{
+    blocking,
+    current_call::{self, forwarded_request},
+    status::CallError,
+};
 
 /// Timeout for the status of another master.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);

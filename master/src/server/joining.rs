@@ -24,7 +24,7 @@ use tonic::{Code, transport::Endpoint};
 
 use super::{MasterConfig, StartError};
 use crate::{
-    grpc::request::forward_to_leader::forwarded_request,
+    current_call::forwarded_request,
     security::{KEY_FILE, KeyFiles, MASTERS_FILE, TLS_ONLY_FILE},
 };
 

@@ -393,7 +393,7 @@ fn reverted_setting(state: &ClusterState, service: ServiceId, held: &HeldInstanc
 }
 
 /// Whether a user has created or updated the service during the recovery.
-pub(crate) fn was_deployed(state: &ClusterState, service: &Service) -> bool {
+fn was_deployed(state: &ClusterState, service: &Service) -> bool {
     let changed = service.rollout.as_ref().map_or(Revision::default(), |rollout| rollout.since);
     state.recovery().is_some_and(|open| service.created_revision.max(changed) > open.since)
 }

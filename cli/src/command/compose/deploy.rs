@@ -17,8 +17,9 @@ use skein_output::service::{is_run, name, state};
 use skein_proto::v1::{DeployStackRequest, Deployment, JobPhase, JobRun, RunState, Service};
 
 use super::{
+    activity::is_active,
     lifecycle::{has_exited, now},
-    project::{Project, is_scaled_to_zero},
+    project::Project,
     pull,
 };
 use crate::{
@@ -146,12 +147,6 @@ pub fn not_selected(key: &str) -> Failure {
 
 pub fn find<'a>(deployed: &'a [Service], wanted: &str) -> Option<&'a Service> {
     deployed.iter().find(|service| name(service) == wanted)
-}
-
-/// Whether the cluster runs the service or keeps trying to, even if no container is running at this moment.
-pub fn is_active(service: &Service) -> bool {
-    let has_finished = service.exited || state(service) == RunState::Completed;
-    !(service.stopped || has_finished || spec_of(service).is_some_and(|spec| is_scaled_to_zero(&spec)))
 }
 
 /// Gives the stack its files and images, and returns the services that it has in the cluster.

@@ -24,7 +24,7 @@ pub use self::{
     args::{DownArgs, KillArgs, RestartArgs, RmArgs, StartArgs, StopArgs},
     older_masters::{has_exited, now},
 };
-use super::{deploy::is_active, project::Project};
+use super::{activity::is_active, project::Project};
 use crate::{
     app::App,
     command::{

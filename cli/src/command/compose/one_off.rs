@@ -15,9 +15,10 @@ use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service, StopStackRe
 
 use self::overrides::ServiceOverrides;
 use super::{
+    activity::{is_active, is_scaled_to_zero},
     containers::TerminalArgs,
-    deploy::{self, DeployArgs, find, is_active},
-    project::{Project, is_scaled_to_zero},
+    deploy::{self, DeployArgs, find},
+    project::Project,
     pull,
 };
 use crate::{

@@ -6,7 +6,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_common::service::ServiceSpec;
 use skein_compose::{
     ComposeInput, ComposeSource, PROFILES_VARIABLE, STACK_LABEL, Stack,
     diagnostic::suggest,
@@ -99,10 +98,6 @@ fn logical_directory(app: &App, args: &ProjectArgs, files: &[PathBuf]) -> Option
         .ancestors()
         .find(|path| is_discovered && path.canonicalize().is_ok_and(|path| path == directory));
     Some(above.map_or_else(|| paths::normalize(&current.join(directory)), Path::to_owned))
-}
-
-pub fn is_scaled_to_zero(spec: &ServiceSpec) -> bool {
-    spec.replicas() == Some(0) && spec.autoscale.is_none()
 }
 
 impl Project {

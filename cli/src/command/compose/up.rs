@@ -20,7 +20,8 @@ use tokio::time::sleep;
 
 use self::no_recreate::KeptServices;
 use super::{
-    deploy::{self, DeployArgs, find, is_active},
+    activity::is_active,
+    deploy::{self, DeployArgs, find},
     lifecycle::{self, has_exited},
     logs,
     project::Project,

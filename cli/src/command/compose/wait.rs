@@ -6,7 +6,7 @@ use skein_output::{instance::has_terminated, service::name};
 use skein_proto::v1::Instance;
 use tokio::time::sleep;
 
-use super::{deploy::is_active, lifecycle, project::Project, ps};
+use super::{activity::is_active, lifecycle, project::Project, ps};
 use crate::{app::App, command::exec, failure::Failure};
 
 const POLL: Duration = Duration::from_millis(300);

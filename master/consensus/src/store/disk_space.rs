@@ -225,6 +225,7 @@ mod tests {
             (2, false, false),
             // The others are also full, and have returned the leadership.
             (3, true, false),
+            (4, true, false),
             (30, true, false),
             (31, false, false),
             (32, true, false),

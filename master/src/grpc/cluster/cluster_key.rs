@@ -24,12 +24,10 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status, transport::Endpoint};
 
 use crate::{
+    current_call::forwarded_request,
     grpc::{
         Api, RpcResult,
-        request::{
-            forward_to_leader::forwarded_request,
-            write::{MAX_TURNS, WriteResult},
-        },
+        request::write::{MAX_TURNS, WriteResult},
     },
     security::{KeyChangeError, Security},
     status::CallError,

@@ -42,10 +42,10 @@ use crate::{
         StreamOpenError,
         exec::{AgentExec, AgentExecMessage, ExecStreams, QUEUE},
     },
-    current_call,
+    current_call::{self, forwarded_request},
     grpc::request::{
         audit_details,
-        forward_to_leader::{Forwarder, ServedBy, forwarded_request},
+        forward_to_leader::{Forwarder, ServedBy},
         read,
     },
     sessions::registry::{Mailbox, SessionRegistry},

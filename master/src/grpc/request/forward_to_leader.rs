@@ -18,23 +18,18 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{
     Code, Request, Response, Status,
     codegen::http::HeaderMap,
-    metadata::{MetadataMap, MetadataValue},
+    metadata::MetadataMap,
     transport::{Channel, Endpoint},
 };
 use tonic_types::StatusExt as _;
 
 use crate::{
-    current_call::{self, CallOrigin},
+    current_call::{self, CALLER, CallOrigin, MARK, ORIGIN, forwarded_request},
     leadership::{LeaderHandle, LeaderServices},
     security::Security,
     status::CallError,
 };
 
-const MARK: &str = "skein-handed-on";
-/// Header with the original caller of a forwarded call, as JSON. Trusted only on connections between masters.
-const CALLER: &str = "skein-caller";
-/// The same for the caller's address and token ID.
-const ORIGIN: &str = "skein-origin";
 /// Timeout for an election, the same as for commands (`store.propose`).
 const LEADER_WITHIN: Duration = Duration::from_millis(1500);
 /// Delay between attempts while no other leader is known.
@@ -262,24 +257,6 @@ pub fn caller(headers: &HeaderMap) -> Option<Caller> {
 #[must_use]
 pub fn origin(headers: &HeaderMap) -> Option<CallOrigin> {
     serde_json::from_slice(headers.get(ORIGIN)?.as_bytes()).ok()
-}
-
-/// Marks a call as forwarded on behalf of the current caller.
-pub fn forwarded_request<T>(body: T) -> Request<T> {
-    let mut request = Request::new(body);
-    request.metadata_mut().insert(MARK, MetadataValue::from_static("1"));
-    // Without this header, the leader rejects the call.
-    if let Some(caller) =
-        serde_json::to_string(&current_call::caller()).ok().and_then(|text| text.parse().ok())
-    {
-        request.metadata_mut().insert(CALLER, caller);
-    }
-    if let Some(origin) =
-        serde_json::to_string(&current_call::origin()).ok().and_then(|text| text.parse().ok())
-    {
-        request.metadata_mut().insert(ORIGIN, origin);
-    }
-    request
 }
 
 /// Whether the connection to the leader broke, or it is no longer the leader. The leader's own errors have a reason.

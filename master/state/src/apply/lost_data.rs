@@ -15,7 +15,6 @@ use skein_common::{
 
 use super::{ApplyContext, volume_backups::put};
 use crate::{
-    recovery::was_deployed,
     state::{ClusterSettings, ClusterState, DataRecord, Service},
     volume_backups::{ReplicaBackups, StopCause},
 };
@@ -146,7 +145,7 @@ pub(super) fn on_node_joined(step: &mut ApplyContext<'_>, node: &Node) {
 pub(super) fn await_unknown_data(step: &mut ApplyContext<'_>) {
     let state = step.state.clone();
     let Some(open) = state.recovery().filter(|_| state.guards_data()) else { return };
-    for service in state.services().filter(|one| was_deployed(&state, one)) {
+    for service in state.services().filter(|one| one.user_revision > open.since) {
         let has_policy = service.spec.backup.is_some() && !service.spec.mode.is_job();
         for slot in (1..=service.spec.replicas().filter(|_| has_policy).unwrap_or(0)).map(Slot::Number) {
             if state.data_node(service.id, slot).is_none()

@@ -8,7 +8,7 @@ use skein_proto::v1::Service;
 
 use crate::{
     app::App,
-    command::compose::project::{Project, is_scaled_to_zero},
+    command::compose::{activity::is_scaled_to_zero, project::Project},
     failure::Failure,
 };
 

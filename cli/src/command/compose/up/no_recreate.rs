@@ -11,9 +11,10 @@ use skein_proto::v1::Service;
 use crate::{
     app::App,
     command::compose::{
-        deploy::{DeployArgs, find, is_active},
+        activity::{is_active, is_scaled_to_zero},
+        deploy::{DeployArgs, find},
         lifecycle,
-        project::{Project, is_scaled_to_zero},
+        project::Project,
     },
     failure::Failure,
     images::spec_of,
