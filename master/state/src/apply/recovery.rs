@@ -14,16 +14,16 @@ use skein_common::{
     NodeId, Revision, ServiceId,
     event::{EventSeverity, EventSubject},
     instance::{DesiredState, Instance, InstanceHistory, InstancePhase, Slot},
-    node::Node,
+    node::{Liveness, Node},
     service::{ServiceMode, ServiceSpec},
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, completions, data_locations, job, lost_data, maintenance, networks,
-    node_data, pool_verification, stops, volume_tasks,
+    ApplyCommandResult, ApplyContext, check_etag, completions, data_locations, job, lost_data, maintenance,
+    networks, node_data, pool_verification, stops, volume_tasks,
 };
 use crate::{
-    command::{AdoptedInstance, CommandOutcome, RecoveryCommand, UNKNOWN_VERSION},
+    command::{AdoptedInstance, CommandOutcome, ObjectKind, RecoveryCommand, Rejection, UNKNOWN_VERSION},
     feature_level::FeatureLevel,
     recovery::unaccounted_runs,
     state::{AutoscaleState, ClusterSettings, Recovery, Service},
@@ -53,7 +53,9 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
         RecoveryCommand::MarkSaved { node, revision } => {
             _ = step.state.saved_revisions.insert(*node, *revision);
         }
-        RecoveryCommand::ResetIncarnation { node, drawn_from } => reset_incarnation(step, *node, *drawn_from),
+        RecoveryCommand::ResetIncarnation { node, drawn_from } => {
+            reset_incarnation(step, *node, *drawn_from)?
+        }
         RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}
         RecoveryCommand::ResetTime { to } => {
             let message = format!(
@@ -91,8 +93,19 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
     Ok(CommandOutcome::Done)
 }
 
-fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revision) {
-    let Some(known) = step.state.node(id).filter(|node| node.modified_revision == drawn_from) else { return };
+/// The agent registers next, so a reset that is skipped without an error would let the rollback pass for a reboot.
+fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revision) -> Result<(), Rejection> {
+    let is_guarded = step.state.guards_data();
+    let Some(known) = step.state.node(id).filter(|node| is_guarded || node.modified_revision == drawn_from)
+    else {
+        return Ok(());
+    };
+    // The agent may be a clone of a node that has returned in the meantime.
+    check_etag(
+        ObjectKind::Node,
+        (known.liveness == Liveness::Ready).then_some(drawn_from),
+        known.modified_revision,
+    )?;
     let node = Node { incarnation: 0, ..Node::clone(known) };
     let message = format!(
         "node {} has returned from a snapshot or copy, so its volumes may be outdated and their backups are \
@@ -103,6 +116,7 @@ fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revisi
     step.state.saved_revisions.remove(&id);
     lost_data::suspend_backups(step, id);
     step.node_event(EventSeverity::Warning, "NodeRolledBack", &node, message);
+    Ok(())
 }
 
 /// Returns whether the instance was adopted.

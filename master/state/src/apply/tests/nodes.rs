@@ -152,6 +152,20 @@ fn a_node_is_rolled_back_only_if_it_has_lost_a_revision_that_it_had_saved() {
 }
 
 #[test]
+fn the_reset_of_a_restored_node_is_applied_or_rejected() {
+    let mut cluster = Cluster::new(1);
+    cluster.state.level = FeatureLevel::NEWEST;
+    let node = cluster.node("n1");
+    let drawn_from = cluster.state.node(node).unwrap().modified_revision;
+    let reset = CommandKind::Recovery(RecoveryCommand::ResetIncarnation { node, drawn_from });
+    cluster.judge(node, Liveness::Unknown);
+    cluster.accept(reset.clone());
+    assert_eq!(cluster.state.node(node).unwrap().incarnation, 0);
+    cluster.judge(node, Liveness::Ready);
+    assert!(cluster.apply(reset).outcome.is_err());
+}
+
+#[test]
 fn a_lost_instance_is_given_up_only_once_its_successor_is_placed() {
     let mut cluster = Cluster::new(1);
     cluster.state.level = FeatureLevel::NEWEST;
