@@ -133,7 +133,7 @@ fn of_declared(
             gone.because(ProgressState::Superseded, "Superseded", message)
         };
     };
-    let readiness = readiness::readiness(state, service);
+    let readiness = readiness::for_deployment(state, service);
     let done = ServiceProgress::done(id, name, summary::summary(state, service, &readiness));
     if service.lifecycle.stop.is_some_and(|stop| stop.since > deployment.revision) {
         return done.because(ProgressState::Superseded, "Superseded", format!("{name} has been stopped"));

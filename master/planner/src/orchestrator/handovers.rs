@@ -11,7 +11,7 @@ use super::{draft::PlanDraft, readiness};
 pub(super) fn advance(draft: &mut PlanDraft<'_>, service: &Service) {
     let state = draft.state;
     if state.handovers_to(service.id).next().is_none()
-        || readiness::readiness(state, service).obstacle.is_some()
+        || readiness::for_deployment(state, service).obstacle.is_some()
     {
         return;
     }

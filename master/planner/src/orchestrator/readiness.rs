@@ -131,6 +131,23 @@ impl ServiceReadiness {
 
 #[must_use]
 pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
+    assess(state, service, RequiredReplicas::All)
+}
+
+/// Like [`readiness`], but without the replicas that only the autoscaler wants and that wait for capacity. These must not
+/// fail a deployment at peak load.
+#[must_use]
+pub fn for_deployment(state: &ClusterState, service: &Service) -> ServiceReadiness {
+    assess(state, service, RequiredReplicas::Requested)
+}
+
+#[derive(Clone, Copy)]
+enum RequiredReplicas {
+    All,
+    Requested,
+}
+
+fn assess(state: &ClusterState, service: &Service, required: RequiredReplicas) -> ServiceReadiness {
     let obstacle = if state.recovery().is_some() {
         let message = "a recovery is in progress: no instances will be started or stopped until you run skein recovery finish";
         obstacle(ObstacleCause::RecoveryOpen, message.to_owned())
@@ -158,7 +175,7 @@ pub fn readiness(state: &ClusterState, service: &Service) -> ServiceReadiness {
         rollout_obstacle(service)
             .or_else(|| dependencies(state, service))
             .or_else(|| exited(state, service))
-            .or_else(|| instances(state, service))
+            .or_else(|| instances(state, service, required))
             .or_else(|| monitoring_obstacle(service))
     };
     ServiceReadiness { obstacle }
@@ -257,7 +274,11 @@ fn exited(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> 
 }
 
 /// Fewer instances than desired are Ready with the current spec.
-fn instances(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> {
+fn instances(
+    state: &ClusterState,
+    service: &Service,
+    required: RequiredReplicas,
+) -> Option<ReadinessObstacle> {
     let all = state.instances_of(service.id).map(AsRef::as_ref);
     let current: Vec<&Instance> = all
         .filter(|i| i.desired == DesiredState::Run && !state.is_out_of_reach(i) && state.is_current(i))
@@ -277,7 +298,12 @@ fn instances(state: &ClusterState, service: &Service) -> Option<ReadinessObstacl
             let completed = &service.lifecycle.completed;
             let others = current.iter().filter(|one| serves(state, one) && !completed.contains(&one.slot));
             let ready = completed.len() + others.count();
-            (ready, required_replicas(state, service, replicas, &current))
+            match required {
+                RequiredReplicas::All => (ready, replicas as usize),
+                RequiredReplicas::Requested => {
+                    (ready, requested_replicas(state, service, replicas, &current))
+                }
+            }
         }
         ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::Job { .. } => {
             on_nodes(state, service, &current)
@@ -298,7 +324,12 @@ fn instances(state: &ClusterState, service: &Service) -> Option<ReadinessObstacl
 
 /// The replicas that must be ready. Those that only the autoscaler wants, and that have never had a node, may wait for
 /// capacity as long as the load lasts.
-fn required_replicas(state: &ClusterState, service: &Service, replicas: u32, current: &[&Instance]) -> usize {
+fn requested_replicas(
+    state: &ClusterState,
+    service: &Service,
+    replicas: u32,
+    current: &[&Instance],
+) -> usize {
     let all = replicas as usize;
     let Some((policy, scaling)) =
         service.spec.autoscale.as_ref().zip(service.autoscale.as_ref()).filter(|_| service.is_autoscaled())

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::Violations;
 use skein_master_planner::{
-    orchestrator::readiness::{DeploymentStatus, readiness, summary},
+    orchestrator::readiness::{DeploymentStatus, for_deployment, summary},
     storage_admission::StorageIntent,
 };
 use skein_master_state::{
@@ -171,7 +171,7 @@ fn is_known(state: &ClusterState, stack: &str) -> bool {
 fn progress(state: &ClusterState, stack: &str) -> v1::GetStackProgressResponse {
     let (mut pending, mut failures) = (Vec::new(), Vec::new());
     for service in state.services().filter(|one| one.owner.is_none() && one.spec.stack() == stack) {
-        let readiness = readiness(state, service);
+        let readiness = for_deployment(state, service);
         let list = match readiness.deployment_status() {
             DeploymentStatus::Healthy if summary::stopping(state, service) == 0 => continue,
             DeploymentStatus::Healthy | DeploymentStatus::Converging => &mut pending,

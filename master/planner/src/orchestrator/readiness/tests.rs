@@ -11,7 +11,7 @@ use skein_common::{
 };
 use skein_master_state::{CommandKind, command::AgentInstanceReport};
 
-use super::{DeploymentStatus, ObstacleCause, readiness};
+use super::{DeploymentStatus, ObstacleCause, for_deployment, readiness};
 use crate::testing::{Cluster, Planning, global, replicated, reserving, with_image};
 
 fn of(cluster: &Cluster, service: ServiceId) -> (DeploymentStatus, Option<ObstacleCause>, String) {
@@ -223,13 +223,17 @@ fn replicas_that_only_the_autoscaler_wants_may_wait_for_capacity() {
         ..reserving(replicated("web", given), 1_500, 0)
     };
     let web = cluster.create(scaled(4));
+    let deployed = |cluster: &Cluster| {
+        for_deployment(&cluster.state, cluster.state.service(web).unwrap()).deployment_status()
+    };
     // A later spec changes what the user has requested, but not the count.
     for (given, expected) in [(3, DeploymentStatus::Converging), (1, DeploymentStatus::Healthy)] {
         cluster.update(web, scaled(given));
         cluster.settle();
-        assert_eq!((look(&cluster, web).0, cluster.state.pending().count()), (expected, 2));
+        assert_eq!((deployed(&cluster), cluster.state.pending().count()), (expected, 2));
+        assert_eq!(look(&cluster, web).0, DeploymentStatus::Converging);
     }
     cluster.scale(web, 5);
     cluster.settle();
-    assert_eq!(look(&cluster, web).0, DeploymentStatus::Converging);
+    assert_eq!(deployed(&cluster), DeploymentStatus::Converging);
 }
