@@ -341,12 +341,13 @@ impl SimCluster {
         if !self.calm {
             self.heal();
         }
-        // An overload takes a minute to be noticed, and may then need another machine.
+        // An overload takes a minute to be noticed, and may then need a move or another machine.
         for _ in 0..LATE_MACHINES {
             self.converge();
-            let machines = self.nodes.len();
+            let (machines, commits) = (self.nodes.len(), self.raft.log.len());
             self.wait(STAYS);
-            if self.nodes.len() == machines || self.raft.state.overloaded_nodes().next().is_none() {
+            let grows = self.nodes.len() > machines && self.raft.state.overloaded_nodes().next().is_some();
+            if !grows && !self.raft.log[commits..].iter().any(sizing::records_overload) {
                 break;
             }
         }

@@ -9,7 +9,7 @@ use skein_common::{
     InstanceId, NodeId, Resources, ServiceId, Timestamp, instance::Instance, metric::usage::InstanceUsage,
 };
 use skein_master_planner::{PlanScope, plan};
-use skein_master_state::{ClusterState, command::Plan};
+use skein_master_state::{ClusterState, Command, CommandKind, command::Plan, sizing::SizingChange};
 
 use super::{SimCluster, SimLeader, engine::storage_of, user::is_bad};
 use crate::{coverage::Excuse, promise::Promise, story::AUTOSCALED};
@@ -20,6 +20,11 @@ const CPU_PER_DEMAND: u64 = 300;
 pub const OVERLOAD_PERCENT: u64 = 82;
 /// After this many seconds, the masters know a container's usage: a report, a pass and their commits.
 const MEASURED_AFTER: u64 = 10;
+
+pub(super) fn records_overload(command: &Command) -> bool {
+    let is_overload = |change: &SizingChange| matches!(change, SizingChange::Pressure { pressure, .. } if pressure.shortage.is_some());
+    matches!(&command.kind, CommandKind::Sizing(changes) if changes.iter().any(is_overload))
+}
 
 /// Whether a full pass at this time would move an instance, or place one that waits for measured memory.
 pub(super) fn has_moves(state: &ClusterState, at: Timestamp) -> bool {
