@@ -106,8 +106,21 @@ fn of_pruned(
         );
     }
     let is_held = state.is_held_for_handover(id) || state.recovery().is_some();
+    if !is_held && has_only_remains(state, deployment, service, now) {
+        return ServiceProgress::done(id, name, "stopped, but its containers are not removed yet".to_owned());
+    }
     let waits = if is_held { ProgressState::Waiting } else { ProgressState::Converging };
     ServiceProgress::done(id, name, summary.clone()).because(waits, ObstacleCause::Deleting.name(), summary)
+}
+
+/// Whether a pruned service has stopped, and is still there at its progress deadline. A broken Docker daemon can keep an
+/// exited container indefinitely, which is no reason to wait or to roll back.
+fn has_only_remains(state: &ClusterState, deployment: &Deployment, service: &Service, now: Timestamp) -> bool {
+    let deadline = service.spec.update.progress_deadline;
+    !deadline.is_zero()
+        && now.since(deployment.created_at) >= deadline
+        && state.runs_of(service.id).next().is_none()
+        && state.instances_of(service.id).all(|one| one.occupies().is_none() || state.is_out_of_reach(one))
 }
 
 fn of_declared(

@@ -358,6 +358,20 @@ fn a_removed_project_keeps_its_digests_until_its_images_are_removed() {
 }
 
 #[test]
+fn an_exited_container_that_cannot_be_removed_does_not_block_a_deployment() {
+    let mut test = Test::deployed(stack([sized("web", 1), sized("api", 1)]));
+    let old = test.cluster.live(test.service("web").id)[0].id;
+    test.deploy(stack([sized("api", 1)])).unwrap();
+    test.cluster.plan_out();
+    test.cluster.report(old, InstancePhase::Stopped);
+    let outcomes = [590, 20].map(|seconds| {
+        test.cluster.pass(Duration::from_secs(seconds));
+        test.judge.pass(&test.cluster.state, test.cluster.now, 0).pop().map(|draft| draft.verdict.result.outcome)
+    });
+    assert_eq!(outcomes, [None, Some(Succeeded)]);
+}
+
+#[test]
 fn a_deployment_fails_if_a_surplus_or_pruned_container_does_not_stop() {
     for next in [stack([sized("web", 1), sized("api", 1)]), stack([sized("api", 1)])] {
         let mut test = Test::deployed(stack([sized("web", 2), sized("api", 1)]));
