@@ -115,7 +115,12 @@ fn of_pruned(
 
 /// Whether a pruned service has stopped, and is still there at its progress deadline. A broken Docker daemon can keep an
 /// exited container indefinitely, which is no reason to wait or to roll back.
-fn has_only_remains(state: &ClusterState, deployment: &Deployment, service: &Service, now: Timestamp) -> bool {
+fn has_only_remains(
+    state: &ClusterState,
+    deployment: &Deployment,
+    service: &Service,
+    now: Timestamp,
+) -> bool {
     let deadline = service.spec.update.progress_deadline;
     !deadline.is_zero()
         && now.since(deployment.created_at) >= deadline

@@ -54,7 +54,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             _ = step.state.saved_revisions.insert(*node, *revision);
         }
         RecoveryCommand::ResetIncarnation { node, drawn_from } => {
-            reset_incarnation(step, *node, *drawn_from)?
+            reset_incarnation(step, *node, *drawn_from)?;
         }
         RecoveryCommand::ResetTime { to } if *to >= step.state.time => {}
         RecoveryCommand::ResetTime { to } => {

@@ -366,7 +366,10 @@ fn an_exited_container_that_cannot_be_removed_does_not_block_a_deployment() {
     test.cluster.report(old, InstancePhase::Stopped);
     let outcomes = [590, 20].map(|seconds| {
         test.cluster.pass(Duration::from_secs(seconds));
-        test.judge.pass(&test.cluster.state, test.cluster.now, 0).pop().map(|draft| draft.verdict.result.outcome)
+        test.judge
+            .pass(&test.cluster.state, test.cluster.now, 0)
+            .pop()
+            .map(|draft| draft.verdict.result.outcome)
     });
     assert_eq!(outcomes, [None, Some(Succeeded)]);
 }
