@@ -19,9 +19,7 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, history, precondition, rollout,
-    service::{self, SpecOrigin},
-    stops,
+    ApplyCommandResult, ApplyContext, generation::SpecOrigin, history, precondition, rollout, service, stops,
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, validation},

@@ -6,11 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::{
-    ServiceId,
-    instance::DesiredState,
-    service::{JobPhase, rollout::Rollout},
-};
+use skein_common::{ServiceId, instance::DesiredState};
 
 use super::{ApplyContext, history};
 use crate::{
@@ -77,25 +73,9 @@ fn is_ready(state: &ClusterState, deployment: &Deployment) -> bool {
         });
         match service {
             Some(service) if is_only_monitored(state, service) => is_monitored = true,
-            Some(service) if is_settled(state, service) => {}
+            Some(service) if history::is_settled(state, service) => {}
             _ => return false,
         }
     }
     is_monitored
-}
-
-pub(super) fn is_settled(state: &ClusterState, service: &Service) -> bool {
-    if service.waits || service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
-        return false;
-    }
-    if let Some(run) = &service.job {
-        return run.phase == JobPhase::Completed;
-    }
-    let reachable = state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
-    let wanted: Vec<_> = reachable.filter(|one| one.desired == DesiredState::Run).collect();
-    let replicas = service.spec.replicas().unwrap_or_default() as usize;
-    service.spec.schedule.is_some()
-        || wanted.iter().all(|one| one.is_ready() || one.has_completed())
-            && wanted.iter().filter(|one| one.is_ready()).count() + service.lifecycle.completed.len()
-                >= replicas
 }

@@ -17,6 +17,14 @@ use crate::{
     state::{GenerationOrigin, Service},
 };
 
+/// Why a service gets a spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SpecOrigin {
+    User,
+    /// The spec has run before, so it does not wait, and its job and `pre_start` steps are not repeated.
+    Rollback,
+}
+
 /// Returns the service with a new generation that has this spec.
 pub(super) fn begin(
     step: &ApplyContext<'_>,

@@ -8,11 +8,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use skein_common::{
     ServiceId,
     event::{EventSeverity, EventSubject},
-    service::Generation,
+    instance::DesiredState,
+    service::{Generation, JobPhase, rollout::Rollout},
 };
 
 use crate::{
-    apply::{ApplyContext, early_success},
+    apply::ApplyContext,
     deployments::{
         DeployStack, DeployedService, Deployment, DeploymentInfo, DeploymentOutcome, DeploymentResult,
         KEPT_DEPLOYMENTS, ServiceChange,
@@ -52,7 +53,23 @@ fn was_repaired(state: &ClusterState, latest: &Deployment) -> bool {
         && !state.changed_by_hand(&latest.stack).is_empty()
         && state
             .services_of_stack(&latest.stack)
-            .all(|one| early_success::is_settled(state, one) && state.handovers_to(one.id).next().is_none())
+            .all(|one| is_settled(state, one) && state.handovers_to(one.id).next().is_none())
+}
+
+pub(super) fn is_settled(state: &ClusterState, service: &Service) -> bool {
+    if service.waits || service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
+        return false;
+    }
+    if let Some(run) = &service.job {
+        return run.phase == JobPhase::Completed;
+    }
+    let reachable = state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
+    let wanted: Vec<_> = reachable.filter(|one| one.desired == DesiredState::Run).collect();
+    let replicas = service.spec.replicas().unwrap_or_default() as usize;
+    service.spec.schedule.is_some()
+        || wanted.iter().all(|one| one.is_ready() || one.has_completed())
+            && wanted.iter().filter(|one| one.is_ready()).count() + service.lifecycle.completed.len()
+                >= replicas
 }
 
 /// Adds a deployment to the history, and marks the earlier ones that it supersedes or undoes.

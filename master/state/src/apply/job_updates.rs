@@ -10,7 +10,7 @@ use skein_common::{
     service::{JobPhase, JobRun, ServiceMode, ServiceSpec},
 };
 
-use super::service::SpecOrigin;
+use super::{ApplyContext, generation::SpecOrigin};
 use crate::{
     deployments::{DeploymentOutcome, ServiceChange},
     state::{ClusterState, Service, completions::keeps_results},
@@ -68,6 +68,19 @@ pub(super) fn discards_failure(
                 .flat_map(|one| &one.services)
                 .any(|one| (one.id, one.generation, one.change) == repetition)
         }
+    }
+}
+
+/// Gives the owner's new spec to the runs that still wait for their dependencies. Otherwise, the runs of a release whose
+/// migration has failed would start once another release, or a rollback, has completed that job.
+pub(super) fn update_waiting_runs(step: &mut ApplyContext<'_>, owner: &Service) {
+    let waiting = step.state.active_runs(owner.id).filter(|run| run.waits && step.state.guards_data());
+    let unplaced = waiting.filter(|run| step.state.instances_of(run.id).all(|one| one.node.is_none()));
+    for run in unplaced.cloned().collect::<Vec<_>>() {
+        let name = run.spec.name.clone();
+        let spec = Arc::new(ServiceSpec { name, schedule: None, ..ServiceSpec::clone(&owner.spec) });
+        let deleting = owner.spec.schedule.is_none();
+        step.put_service(Service { spec, deleting, ..Service::clone(&run) });
     }
 }
 

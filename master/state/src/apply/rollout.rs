@@ -17,8 +17,10 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, early_success, generation, precondition, scheduled_jobs,
-    service::{SpecOrigin, changeable, check_no_run, check_republished, job_run, retry_failed_step},
+    ApplyCommandResult, ApplyContext, early_success,
+    generation::{self, SpecOrigin},
+    job_updates, precondition,
+    service::{changeable, check_no_run, check_republished, job_run, retry_failed_step},
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
@@ -146,7 +148,7 @@ fn roll_back_to(
     }
     step.put_service(back.clone());
     step.service_event(EventSeverity::Warning, "RolloutRolledBack", &back, message);
-    scheduled_jobs::update_waiting_runs(step, &back);
+    job_updates::update_waiting_runs(step, &back);
     Ok(CommandOutcome::Service(service.id))
 }
 

@@ -112,19 +112,6 @@ fn begin(step: &mut ApplyContext<'_>, owner: &Service, id: ServiceId, at: Timest
     run
 }
 
-/// Gives the owner's new spec to the runs that still wait for their dependencies. Otherwise, the runs of a release whose
-/// migration has failed would start once another release, or a rollback, has completed that job.
-pub(super) fn update_waiting_runs(step: &mut ApplyContext<'_>, owner: &Service) {
-    let waiting = step.state.active_runs(owner.id).filter(|run| run.waits && step.state.guards_data());
-    let unplaced = waiting.filter(|run| step.state.instances_of(run.id).all(|one| one.node.is_none()));
-    for run in unplaced.cloned().collect::<Vec<_>>() {
-        let name = run.spec.name.clone();
-        let spec = Arc::new(ServiceSpec { name, schedule: None, ..ServiceSpec::clone(&owner.spec) });
-        let deleting = owner.spec.schedule.is_none();
-        step.put_service(Service { spec, deleting, ..Service::clone(&run) });
-    }
-}
-
 pub(super) fn new_run(
     step: &ApplyContext<'_>,
     owner: &Service,

@@ -17,22 +17,15 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, autoscale, check_etag, completions, config, early_success, generation,
-    job_updates, networks, precondition, scheduled_jobs, sizing, stops,
+    ApplyCommandResult, ApplyContext, autoscale, check_etag, completions, config, early_success,
+    generation::{self, SpecOrigin},
+    job_updates, networks, precondition, sizing, stops,
 };
 use crate::{
     command::{Actor, CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     command_runs::PendingSteps,
     state::{ClusterState, Service, completions::is_same_work},
 };
-
-/// Why a service gets a spec.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SpecOrigin {
-    User,
-    /// The spec has run before, so it does not wait, and its job and `pre_start` steps are not repeated.
-    Rollback,
-}
 
 pub(super) fn create(
     step: &mut ApplyContext<'_>,
@@ -180,7 +173,7 @@ pub(super) fn replace(
     }
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, "ServiceUpdated", &service, message);
-    scheduled_jobs::update_waiting_runs(step, &service);
+    job_updates::update_waiting_runs(step, &service);
     true
 }
 

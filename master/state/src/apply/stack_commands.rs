@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use skein_common::event::EventSeverity;
 
 use super::{
-    ApplyCommandResult, ApplyContext, removals, scheduled_jobs,
-    service::{self, SpecOrigin},
-    stops,
+    ApplyCommandResult, ApplyContext, generation::SpecOrigin, removals, scheduled_jobs, service, stops,
 };
 use crate::{
     command::{Actor, CommandOutcome, DependencyRelease, ObjectKind, Rejection},
