@@ -26,7 +26,7 @@ pub(super) fn new_directory(content: &Path, mut now: Timestamp) -> PathBuf {
     }
 }
 
-/// Where a file from a takeover is kept for good, next to the directory of this `update`; `None` = an earlier version
+/// Where a file from a takeover is retained, next to the directory of this `update`; `None` = an earlier version
 /// is in the way.
 pub(super) fn permanent_place(update: &Path, path: &OsStr) -> Option<PathBuf> {
     let top = update.with_file_name(TAKEOVER);
