@@ -2,18 +2,21 @@
 //!
 //! Invariant: this calls no code of the scheduler, and reads none of its explanations.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use skein_common::{
     NodeId,
     instance::{DesiredState, Instance, Slot},
     node::{Availability, Node},
-    service::{MountKind, PortPublishing, ServiceSpec},
+    service::{Mount, MountKind, PortPublishing, ServiceSpec},
 };
 use skein_master_state::{ClusterState, command::Plan, volume_backups::StopCause};
 
 use super::{SimCluster, engine::storage_of, rules, sizing::memory_of};
-use crate::{coverage::Excuse, story::VOLUME_IMAGE};
+use crate::{
+    coverage::Excuse,
+    story::{NETWORK_SHARE, VOLUME_IMAGE},
+};
 
 /// A victim's priority is lower by at least this.
 const PREEMPTION_GAP: u8 = 10;
@@ -25,6 +28,8 @@ const MARGIN_PERCENT: u64 = 115;
 const DATA_WAIT: u64 = 120_000;
 /// The same during a rolling reboot.
 const REBOOT_WAIT: u64 = 17 * 60_000;
+/// The host paths for which not even a project's only replica waits.
+const SCRATCH_TREES: [&str; 4] = ["/tmp", "/var/cache", "/var/log", "/var/tmp"];
 
 fn occupants(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Arc<Instance>> {
     state.instances_on(node).filter(|one| one.occupies().is_some())
@@ -73,6 +78,21 @@ fn admits(state: &ClusterState, node: &Node, spec: &ServiceSpec) -> bool {
             .ports
             .iter()
             .any(|one| matches!(one.publish, PortPublishing::Host { port } if is_taken(port)))
+}
+
+/// Whether the replica waits indefinitely for unnamed storage on a dead machine.
+fn waits_for_only_copy(spec: &ServiceSpec) -> bool {
+    let is_data = |mount: &Mount| {
+        mount.kind == MountKind::Bind
+            && !mount.read_only
+            && mount.source != NETWORK_SHARE
+            && !SCRATCH_TREES.iter().any(|tree| Path::new(&mount.source).starts_with(tree))
+    };
+    spec.is_in_project()
+        && spec.replicas() == Some(1)
+        && spec.autoscale.is_none()
+        && spec.data.as_ref().is_none_or(|policy| policy.failover_after.is_none())
+        && (spec.container.image == VOLUME_IMAGE || spec.container.mounts.iter().any(is_data))
 }
 
 /// Whether a pending instance of a higher priority needs the victim's node, and fits there only after preemptions.
@@ -141,10 +161,9 @@ impl SimCluster {
         let has_rebooted = machine.system.rebooted_at.is_some_and(|at| self.is_within(at, REBOOT_WAIT));
         let limit = if machine.system.is_in_maintenance() || has_rebooted { REBOOT_WAIT } else { DATA_WAIT };
         let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
-        let has_data = spec.container.image == VOLUME_IMAGE
-            || spec.container.mounts.iter().any(|mount| mount.kind == MountKind::Bind);
-        let is_only_copy = spec.is_in_project() && has_data && spec.replicas() == Some(1);
-        !is_named && !is_only_copy && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
+        !is_named
+            && !waits_for_only_copy(spec)
+            && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
     }
 
     fn takes(&self, index: usize, instance: &Instance, spec: &ServiceSpec, count: usize) -> bool {
