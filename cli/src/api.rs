@@ -113,6 +113,14 @@ fn missing(what: &str) -> Failure {
     Failure::Failed(format!("the master's response has no {what}"))
 }
 
+/// Masters take a route without rules for one whose rules an older client has dropped.
+fn with_rules(mut spec: ServiceSpec) -> ServiceSpec {
+    for route in &mut spec.routes {
+        route.rules.get_or_insert_default();
+    }
+    spec
+}
+
 impl ApiClient {
     pub fn new(masters: FailoverClient, stale: bool) -> Self {
         let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
@@ -124,7 +132,7 @@ impl ApiClient {
         spec: ServiceSpec,
         validate_only: bool,
     ) -> Result<ApplyServiceResponse, Failure> {
-        let request = write_request!(ApplyServiceRequest { spec: Some(spec), validate_only });
+        let request = write_request!(ApplyServiceRequest { spec: Some(with_rules(spec)), validate_only });
         call!(self, RetrySafety::Write, services.apply_service(request))
     }
 
@@ -141,7 +149,8 @@ impl ApiClient {
 
     /// Applies the spec if the service is still at `etag`; an empty `etag` applies it to any version.
     pub async fn apply_at(&self, spec: ServiceSpec, etag: &str) -> Result<ApplyServiceResponse, Failure> {
-        let request = write_request!(ApplyServiceRequest { spec: Some(spec), etag: etag.to_owned() });
+        let request =
+            write_request!(ApplyServiceRequest { spec: Some(with_rules(spec)), etag: etag.to_owned() });
         call!(self, RetrySafety::Write, services.apply_service(request))
     }
 

@@ -31,7 +31,7 @@ tokio::task_local! {
 pub struct CallContext {
     pub caller: Caller,
     pub origin: CallOrigin,
-    /// The master's latest state, for [`hide_names`].
+    /// The master's latest state.
     state: Option<Arc<ArcSwap<ClusterState>>>,
     details: Mutex<CallDetails>,
 }
@@ -111,6 +111,12 @@ pub fn hide_names(message: String) -> String {
         Ok(Some(state)) if scope.is_restricted() => state.load().hide_names(&scope, &message),
         _ => message,
     }
+}
+
+/// The master's latest state; `None` outside a call.
+#[must_use]
+pub fn state() -> Option<Arc<ClusterState>> {
+    CALL.try_with(|call| call.state.as_ref().map(|state| state.load_full())).ok().flatten()
 }
 
 /// The calling node; `None` if the caller is not a node with a known key.

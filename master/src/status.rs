@@ -409,7 +409,8 @@ fn rejected(rejection: &Rejection) -> ErrorParts {
             ErrorParts::new(Code::Aborted, "STALE_ETAG").with("kind", kind).with("etag", current)
         }
         Rejection::RequestIdReused { id } => ErrorParts::new(Code::InvalidArgument, "REQUEST_ID_REUSED")
-            .with("request_id", id)
+            // The master's own suffixes follow this separator.
+            .with("request_id", id.split('\u{1f}').next().unwrap_or_default())
             .violations(&[skein_common::FieldViolation {
                 field: "request_id".to_owned(),
                 description: "was already used with a different request body; use a new ID for each write"

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use skein_common::{InstanceId, Revision, ServiceId, service::ServiceSpec};
 use skein_master_consensus::store::Store;
 use skein_master_planner::{
-    data_warnings::data_warnings, network_warnings::network_warnings, spec_warnings::spec_warnings,
-    storage_admission::StorageIntent,
+    address_warnings::address_warnings, data_warnings::data_warnings, network_warnings::network_warnings,
+    spec_warnings::spec_warnings, storage_admission::StorageIntent,
 };
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::foreign_name_warnings,
@@ -100,21 +100,19 @@ impl ServiceService for Api {
         &self,
         request: Request<v1::ApplyServiceRequest>,
     ) -> RpcResult<v1::ApplyServiceResponse> {
+        // A client that sends rules, even empty ones, has not dropped them as an unknown field.
+        let knows_rules =
+            request.get_ref().spec.iter().flat_map(|spec| &spec.routes).any(|route| route.rules.is_some());
         let (spec, expected, write) = decode::apply_service(request.into_inner()).map_err(CallError::from)?;
         let before =
             if expected.is_some() { self.linearizable_state().await? } else { read::snapshot(&self.store) };
         let is_retry = write.original_outcome(&self.store.snapshot()).is_some();
-        let present = before.service_by_name(&spec.name).filter(|_| !is_retry);
-        let removal = match present.and_then(|one| check_rules_are_kept(&one.spec, &spec).err()) {
-            // Only a client that has read the spec can have lost a part of it.
-            Some(rejection) if expected.is_some() => return Err(CallError::from(rejection).into()),
-            Some(_) => Some("spec.routes: this removes auth and allow_from from all routes".to_owned()),
-            None => None,
-        };
+        let present = before.service_by_name(&spec.name).filter(|_| !is_retry && !knows_rules);
+        present.map_or(Ok(()), |one| check_rules_are_kept(&one.spec, &spec)).map_err(CallError::from)?;
         let written = apply(self, &spec, expected, &write).await?;
         let service = shown(&written)?;
         let result = apply_result(&service, written.revision).into();
-        let warnings = removal.into_iter().chain(write_warnings(&self.store, &written, &spec)).collect();
+        let warnings = write_warnings(&self.store, &written, &spec);
         Ok(Response::new(v1::ApplyServiceResponse { service: Some(service), result, warnings }))
     }
 
@@ -270,6 +268,7 @@ pub(super) fn warnings(store: &Store, state: &ClusterState, spec: &ServiceSpec) 
     [
         spec_warnings(state, spec),
         network_warnings(state, spec),
+        address_warnings(state, spec),
         data_warnings(state, spec),
         foreign_name_warnings(state, spec),
         reserved::warnings(store, state, spec),

@@ -28,7 +28,8 @@ pub(in crate::grpc) fn check_rules_are_kept(
         return Ok(());
     }
     let description = "the update would remove auth and allow_from from all routes: upgrade the client, or, \
-                       if that is intended, deploy the stack or list routes in update_mask";
+                       if that is intended, deploy the stack, list routes in update_mask, or give ApplyService \
+                       empty rules";
     Err(Rejection::Invalid {
         violations: vec![FieldViolation {
             field: "spec.routes".to_owned(),

@@ -125,8 +125,21 @@ impl RequestValidator {
         }
         let request =
             (!request_id.is_empty()).then(|| RequestKey { id: request_id, fingerprint: fingerprint(body) });
+        let request = match (current_call::caller(), current_call::state()) {
+            (Caller::User(user), Some(state)) => request.map(|key| key_of_user(&state, &user.name, key)),
+            _ => request,
+        };
         self.found.into_result(WriteOptions { request, validate_only })
     }
+}
+
+/// Gives each user separate request IDs. A master of version 0.4 does not, and may have received the first attempt.
+fn key_of_user(state: &ClusterState, user: &str, key: RequestKey) -> RequestKey {
+    let is_retry = state.request(&key.id).is_some_and(|recorded| recorded.fingerprint == key.fingerprint);
+    if is_retry || !state.guards_data() {
+        return key;
+    }
+    RequestKey { id: format!("{}\u{1f}@{user}", key.id), ..key }
 }
 
 /// Removes the spec's access to its nodes, unless the cluster allows it.
@@ -419,6 +432,9 @@ pub async fn wait_applied(store: &Store, revision: Revision) -> Result<(), CallE
 
 #[cfg(test)]
 mod tests {
+    use skein_common::ClusterId;
+    use skein_master_state::{FeatureLevel, testing::Cluster};
+
     use super::*;
 
     #[test]
@@ -442,6 +458,18 @@ mod tests {
         assert_eq!(of(&("scale", 3)), of(&("scale", 3)));
         assert_ne!(of(&("scale", 3)), of(&("scale", 4)));
         assert_ne!(of(&("scale", 3)), of(&("delete", 3)));
+    }
+
+    #[test]
+    fn users_have_separate_request_ids_after_the_upgrade() {
+        let mut cluster = Cluster::new(0);
+        let key = |fingerprint| RequestKey { id: "release".to_owned(), fingerprint };
+        assert_eq!(key_of_user(&cluster.state, "shop", key(1)), key(1));
+        let (id, level) = (ClusterId::from_random(1), FeatureLevel::NEWEST);
+        cluster.apply_as(Some(key(1)), CommandKind::FormCluster { id, level, routed: false });
+        assert_eq!(key_of_user(&cluster.state, "shop", key(1)), key(1), "a retry across the upgrade");
+        let [shop, blog] = ["shop", "blog"].map(|user| key_of_user(&cluster.state, user, key(2)).id);
+        assert_ne!(shop, blog);
     }
 
     #[test]
