@@ -8,7 +8,7 @@ use crate::{
     InstanceId, ServiceId,
     instance::Slot,
     node::Node,
-    service::{ContainerSpec, ServiceSpec},
+    service::{ContainerSpec, MountKind, ServiceSpec},
 };
 
 /// Docker's names, and our names for the same values.
@@ -117,6 +117,20 @@ pub fn fill_service(container: &mut ContainerSpec, id: ServiceId, name: &str) {
             ".Service.ID" => Some(id.to_string()),
             ".Service.Name" => Some(name.to_owned()),
             ".Instance.Name" => Some(format!("{name}.1")),
+            _ => None,
+        });
+    }
+}
+
+/// Fills in the name and ID of a scheduled job in the names of its volumes, so that all its runs use the same ones.
+pub fn fill_volume_names(spec: &mut ServiceSpec, id: ServiceId) {
+    let (name, slot) =
+        (&spec.name, if spec.mode.is_per_node() { "{{.Node.Name}}" } else { "{{.Instance.Slot}}" });
+    for mount in spec.container.mounts.iter_mut().filter(|mount| mount.kind == MountKind::Volume) {
+        mount.source = replace(&mount.source, |placeholder| match placeholder {
+            ".Service.ID" => Some(id.to_string()),
+            ".Service.Name" => Some(name.clone()),
+            ".Instance.Name" => Some(format!("{name}.{slot}")),
             _ => None,
         });
     }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use skein_common::{
     ServiceId,
     instance::{DesiredState, Instance, InstancePhase, Slot},
-    service::{RestartCondition, ServiceSpec},
+    service::{JobPhase, JobRun, RestartCondition, ServiceSpec},
 };
 
 use super::ApplyContext;
 use crate::{
+    deployments::DeployedService,
     lifecycle::Lifecycle,
     state::{
         ClusterState, Service,
@@ -89,7 +90,7 @@ pub(super) fn inherited(
     if lifecycle.finished().next().is_some() && !before.is_some_and(|old| keeps_results(&old.spec, spec)) {
         lifecycle.forget_results(|_| true);
     }
-    if is_rollback && state.had_completed(spec) {
+    if is_rollback && !spec.mode.is_job() && state.had_completed(spec) {
         lifecycle.failed.clear();
         lifecycle.completed = match spec.replicas() {
             Some(replicas) => (1..=replicas).map(Slot::Number).collect(),
@@ -112,6 +113,56 @@ pub(super) fn follow_change(state: &mut ClusterState, after: &mut Service) {
         if has_completed || (before.lifecycle.failed.is_empty() && !before.has_failed(state)) {
             set_version(state, &before.spec, has_completed);
         }
+    }
+}
+
+/// Keeps the result of a deployed job whose TTL has expired. In a project, every `up` repeats a finished job anyway.
+pub(super) fn record_expiry(state: &mut ClusterState, job: &Service) {
+    let is_deployed =
+        job.owner.is_none() && !job.spec.is_in_project() && is_rollback_target(state, &job.spec);
+    if is_deployed && state.guards_data() {
+        let has_completed = state.has_completed(job);
+        set_version(state, &job.spec, has_completed);
+    }
+}
+
+/// Gives a job that a deployment has created again the result that it had when it expired. That result is used only
+/// once, and ends with the stack's last service.
+pub(super) fn restore_expired(
+    step: &mut ApplyContext<'_>,
+    before: &ClusterState,
+    deployed: &DeployedService,
+) {
+    let name = &deployed.spec.name;
+    let Some(versions) = step.state.completed_versions.get(name).cloned() else { return };
+    let (expired, others): (Vec<_>, Vec<_>) = versions.into_iter().partition(|one| one.mode.is_job());
+    if others.is_empty() {
+        step.state.completed_versions.remove(name);
+    } else {
+        step.state.completed_versions.insert(name.clone(), others);
+    }
+    let Some(job) = step.state.service(deployed.id).filter(|one| one.runs_now()).cloned() else { return };
+    let is_same = |old: &Arc<ServiceSpec>| {
+        let may_repeat = old.job.backoff_limit > 0 && old.container.configs != job.spec.container.configs;
+        is_same_work(old, &job.spec) && !may_repeat && is_rollback_target(before, old)
+    };
+    if before.service_by_name(name).is_none()
+        && expired.iter().any(is_same)
+        && before.services_of_stack(job.spec.stack()).next().is_some()
+    {
+        let (at, reason) = (step.state.time, "it completed earlier, and has not changed".to_owned());
+        let run = JobRun {
+            phase: JobPhase::Completed,
+            reason,
+            finished_at: Some(at),
+            ..JobRun::begin(job.generation, at)
+        };
+        step.put_service(Service {
+            job: Some(run),
+            waits: false,
+            pending_steps: None,
+            ..Service::clone(&job)
+        });
     }
 }
 

@@ -19,7 +19,8 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, generation::SpecOrigin, history, precondition, rollout, service, stops,
+    ApplyCommandResult, ApplyContext, completions, generation::SpecOrigin, history, precondition, rollout,
+    service, stops,
 };
 use crate::{
     command::{CommandOutcome, Precondition, Rejection, validation},
@@ -81,6 +82,7 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
     }
     let mut services = store_services(step, deploy, &mut ids)?;
     for service in &mut services {
+        completions::restore_expired(step, before, service);
         start_or_stop(step, before, deploy, service);
     }
     files::roll_out_secrets(step, deploy, &changed_files);
@@ -170,6 +172,7 @@ fn store_service(
     origin: SpecOrigin,
 ) -> Result<DeployedService, Rejection> {
     let mut spec = service::resolve(step.state, spec)?;
+    release_name(step, &spec)?;
     // A service that is still stopping after it was pruned continues with the instances that it has left.
     let known = step.state.service_by_name(&spec.name).filter(|one| !one.deleting || one.pruned).cloned();
     let id = known.as_ref().map_or(new_id, |service| service.id);
@@ -208,6 +211,22 @@ fn store_service(
     }
     let spec = if stored.spec == spec { stored.spec.clone() } else { spec };
     Ok(DeployedService { id, generation: stored.generation, spec, change })
+}
+
+/// A pruned service cannot continue in another mode, so it is deleted now if its containers have exited. Their agents
+/// remove containers that are no longer assigned.
+fn release_name(step: &mut ApplyContext<'_>, spec: &ServiceSpec) -> Result<(), Rejection> {
+    let pruned = step.state.service_by_name(&spec.name).filter(|one| one.pruned && step.state.guards_data());
+    let other_mode = pruned.filter(|one| service::check_same_identity(&one.spec, spec).is_err());
+    let Some(id) = other_mode.map(|one| one.id) else { return Ok(()) };
+    let remains: Vec<_> = step.state.instances_of(id).filter(|one| !one.lost).cloned().collect();
+    if remains.iter().all(|one| one.occupies().is_none()) && !step.state.is_held_for_handover(id) {
+        for one in remains {
+            step.drop_instance(one.id);
+        }
+        super::plan::finish(step, id);
+    }
+    step.state.service(id).map_or(Ok(()), |_| Err(service::being_deleted(&spec.name)))
 }
 
 /// The service without the marks of earlier deployments. An automatic rollback is no failure of the new one.

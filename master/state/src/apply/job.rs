@@ -95,6 +95,7 @@ pub(super) fn expire(step: &mut ApplyContext<'_>, id: ServiceId) {
     if !over || service.deleting {
         return;
     }
+    super::completions::record_expiry(step.state, &service);
     let service = Service { deleting: true, ..Service::clone(&service) };
     let message =
         format!("job {} is being deleted: it has finished and is no longer retained", service.spec.name);

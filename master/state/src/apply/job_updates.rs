@@ -10,7 +10,7 @@ use skein_common::{
     service::{JobPhase, JobRun, ServiceMode, ServiceSpec},
 };
 
-use super::{ApplyContext, generation::SpecOrigin};
+use super::{ApplyContext, generation::SpecOrigin, scheduled_jobs::spec_of_run};
 use crate::{
     deployments::{DeploymentOutcome, ServiceChange},
     state::{ClusterState, Service, completions::keeps_results},
@@ -77,8 +77,7 @@ pub(super) fn update_waiting_runs(step: &mut ApplyContext<'_>, owner: &Service) 
     let waiting = step.state.active_runs(owner.id).filter(|run| run.waits && step.state.guards_data());
     let unplaced = waiting.filter(|run| step.state.instances_of(run.id).all(|one| one.node.is_none()));
     for run in unplaced.cloned().collect::<Vec<_>>() {
-        let name = run.spec.name.clone();
-        let spec = Arc::new(ServiceSpec { name, schedule: None, ..ServiceSpec::clone(&owner.spec) });
+        let spec = spec_of_run(step.state, owner, run.spec.name.clone());
         let deleting = owner.spec.schedule.is_none();
         step.put_service(Service { spec, deleting, ..Service::clone(&run) });
     }

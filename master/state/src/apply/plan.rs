@@ -270,7 +270,7 @@ fn explain(step: &mut ApplyContext<'_>, explanation: &PendingExplanation) {
 
 /// Instances that were lost with their node can outlive their service. They are removed when the node comes back or is
 /// deleted.
-fn finish(step: &mut ApplyContext<'_>, id: ServiceId) {
+pub(super) fn finish(step: &mut ApplyContext<'_>, id: ServiceId) {
     let Some(service) = step.state.service(id).cloned() else { return };
     let left =
         step.state.instances_of(id).any(|instance| !instance.lost) || step.state.runs_of(id).next().is_some();

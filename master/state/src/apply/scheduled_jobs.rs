@@ -12,6 +12,7 @@ use std::sync::Arc;
 use skein_common::{
     Revision, ServiceId, Timestamp,
     event::EventSeverity,
+    placeholder,
     service::{
         ConcurrencyPolicy, Generation, JobPhase, JobRun, Schedule, ScheduleState, ServiceSpec,
         rollout::Rollout,
@@ -28,7 +29,7 @@ use crate::{
         CommandOutcome, DependencyRelease, MOST_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
     },
     lifecycle::Lifecycle,
-    state::Service,
+    state::{ClusterState, Service},
 };
 
 /// Maximum number of concurrent runs of one schedule.
@@ -106,10 +107,18 @@ fn emit_missed_event(step: &mut ApplyContext<'_>, owner: &Service, due: &Schedul
 /// Creates a run with the current spec of the owner.
 fn begin(step: &mut ApplyContext<'_>, owner: &Service, id: ServiceId, at: Timestamp) -> Service {
     let name = free_name(step, &owner.spec.name, at);
-    let spec = Arc::new(ServiceSpec { name, schedule: None, ..ServiceSpec::clone(&owner.spec) });
-    let run = new_run(step, owner, id, spec, at);
+    let run = new_run(step, owner, id, spec_of_run(step.state, owner, name), at);
     step.put_service(run.clone());
     run
+}
+
+/// A job from version 0.4 may rely on getting new volumes for each run.
+pub(super) fn spec_of_run(state: &ClusterState, owner: &Service, name: String) -> Arc<ServiceSpec> {
+    let mut spec = ServiceSpec::clone(&owner.spec);
+    if state.guards_data() && !state.predates_guards(owner) {
+        placeholder::fill_volume_names(&mut spec, owner.id);
+    }
+    Arc::new(ServiceSpec { name, schedule: None, ..spec })
 }
 
 pub(super) fn new_run(

@@ -3,7 +3,7 @@
 use skein_common::{
     ServiceId,
     node::{Availability, Liveness},
-    service::{JobPhase, RestartCondition},
+    service::{JobPhase, Mount, MountKind, MountOptions, RestartCondition},
 };
 use skein_master_state::lifecycle::StackAction;
 
@@ -179,4 +179,45 @@ fn an_automatic_rollback_lets_a_one_shot_finish() {
         test.run(60);
     }
     assert_eq!(test.outcomes(), [Succeeded, Failed, Succeeded]);
+}
+
+#[test]
+fn the_runs_of_a_schedule_share_a_volume_that_is_named_after_the_service() {
+    for (level, is_shared) in [(FeatureLevel::NEWEST, true), (FeatureLevel::FOURTH, false)] {
+        let (mut test, mut spec) = (Test::at(level), rollbacks::yearly(false));
+        spec.container.mounts.push(Mount {
+            kind: MountKind::Volume,
+            source: "{{.Service.Name}}-{{.Instance.Name}}".to_owned(),
+            target: "/data".to_owned(),
+            read_only: false,
+            options: MountOptions::default(),
+        });
+        let id = test.cluster.create(spec);
+        test.cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
+        let run = ServiceId::from_random(test.cluster.bits());
+        test.cluster.accept(CommandKind::RunJob { id, expected: None, run });
+        let source = &test.cluster.state.service(run).unwrap().spec.container.mounts[0].source;
+        assert_eq!(source == "job-job.{{.Instance.Slot}}", is_shared, "{source}");
+    }
+}
+
+#[test]
+fn an_expired_job_runs_again_only_if_it_has_changed_or_failed() {
+    let expiring = |image| {
+        let mut spec = job(image);
+        spec.job.ttl_after_finished = TTL;
+        spec
+    };
+    let mut test = Test::new();
+    let outcomes = ["v1", "v1", "v1", "v2", "v1", BROKEN, BROKEN].map(|image| {
+        let outcome = test.finish(stack([expiring(image), service("web", "v1")]));
+        assert!(test.cluster.state.service_by_name("job").is_none());
+        outcome
+    });
+    assert_eq!(outcomes[..5], [Succeeded; 5]);
+    assert_eq!(test.runs, ["v1", "v2", "v1", BROKEN, BROKEN]);
+
+    let mut alone = Test::deployed(stack([expiring("v1")]));
+    alone.finish(stack([expiring("v1")]));
+    assert_eq!(alone.runs.len(), 2, "the stack was gone");
 }

@@ -413,3 +413,17 @@ fn the_only_replica_waits_for_a_predecessor_with_another_number() {
     test.cluster.settle();
     assert!(test.cluster.live(web)[0].is_ready());
 }
+
+#[test]
+fn a_pruned_service_can_be_listed_again_while_its_exited_container_remains() {
+    for mode in [ServiceMode::Replicated { replicas: 1 }, ServiceMode::Global] {
+        let mut test = Test::deployed(stack([sized("web", 1), sized("api", 1)]));
+        let old = test.cluster.live(test.service("web").id)[0].id;
+        test.deploy(stack([sized("api", 1)])).unwrap();
+        test.cluster.plan_out();
+        let again = |mode| stack([ServiceSpec { mode, ..sized("web", 1) }, sized("api", 1)]);
+        assert!(test.deploy(again(ServiceMode::Global)).unwrap_err().to_string().contains("still stopping"));
+        test.cluster.report(old, InstancePhase::Stopped);
+        assert_eq!(test.finish(again(mode)), Succeeded);
+    }
+}
