@@ -105,7 +105,8 @@ pub struct BackupArgs {
     /// Service, or a replica such as db.1
     #[arg(add = ArgValueCompleter::new(completion::services_and_instances))]
     pub target: String,
-    /// Back up new volumes even though backups of earlier data exist; retention then also deletes those
+    /// Back up new volumes even though backups of earlier data exist; retention then also deletes those. After
+    /// a rebuild, this resumes all backups
     #[arg(long)]
     pub fresh_start: bool,
 }

@@ -206,7 +206,7 @@ pub const MASTERS: &[MetricDefinition] = &[
     gauge("skein_service_instances_out", Count, SERVICE, "Instances that at least one balancer has ejected."),
     gauge("skein_service_backup_last_success_timestamp_seconds", Seconds, SERVICE, "Start time of the last successful volume backup, as Unix time; the oldest across replicas. Absent while a replica has no backup."),
     gauge("skein_service_backup_overdue_timestamp_seconds", Seconds, SERVICE, "Unix time at which the last successful volume backup becomes stale: when the second backup after it is due."),
-    gauge("skein_service_backup_suspended", Truth, SERVICE, "1 = the volumes of a replica have no backup, and the attempt to take one failed or was rejected."),
+    gauge("skein_service_backup_suspended", Truth, SERVICE, "1 = data of a replica has no backup after a failed attempt, or a rebuild is unconfirmed."),
     gauge("skein_service_restore_failed", Truth, SERVICE, "1 = the last restore of a replica failed. Only for services that use volume backups."),
     gauge("skein_volume_verification_failed", Truth, "", "1 = the last verification of the volume backups failed."),
     gauge("skein_volume_verification_timestamp_seconds", Seconds, "", "When the last verification of the volume backups finished, as Unix time."),

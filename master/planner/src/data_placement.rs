@@ -9,7 +9,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
     time::Duration,
 };
 
@@ -22,12 +21,10 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataRecord, Service},
+    state::{DataKind, DataRecord, Service, backup_gaps::is_dispensable},
 };
 
 const FIRST: Slot = Slot::Number(1);
-/// Logs, caches and temporary files are not worth an outage.
-const DISPENSABLE_TREES: [&str; 4] = ["/tmp", "/var/cache", "/var/log", "/var/tmp"];
 /// Replicas that are stopped together report it within their grace period and this time.
 const STOP_REPORTED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -123,7 +120,7 @@ impl<'a> Replica<'a> {
         let is_current = |one: &DataRecord| {
             matches!(one.kind, DataKind::AnonymousVolume | DataKind::BindMount)
                 && (one.node, one.instance) == (node.id, latest.instance)
-                && !DISPENSABLE_TREES.iter().any(|tree| Path::new(&one.source).starts_with(tree))
+                && !is_dispensable(&one.source)
         };
         node.liveness == Liveness::Down
             && (node.availability != Availability::Drained || node.is_drained_for_reboot())

@@ -9,6 +9,7 @@
 mod access;
 mod address;
 mod autoscale;
+pub mod backup_gaps;
 mod certificates;
 pub mod completions;
 mod data_release;
@@ -176,6 +177,9 @@ pub struct ClusterSettings {
     /// The global services that had data on a node which was removed during a recovery, until a node takes its name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lost_global_replicas: BTreeMap<String, BTreeSet<ServiceId>>,
+    /// The cluster was rebuilt, and no user has confirmed that the original has stopped using its volume backups.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_share_backups: bool,
 }
 
 /// A network that an operator has created.
@@ -191,6 +195,9 @@ pub struct Recovery {
     pub backup_created_at: Timestamp,
     /// When the recovery was opened. Everything newer was done during it.
     pub since: Revision,
+    /// A node was removed, so nothing is known of what it has run since the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_nodes: bool,
 }
 
 /// Indexes that are derived from the objects, so that lookups need no search.
@@ -323,6 +330,9 @@ pub struct GenerationOrigin {
     pub at: Timestamp,
     /// As in events.
     pub actor: String,
+    /// Its spec was changed in place afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub amended: bool,
 }
 
 /// The stored response, returned when the request is retried.

@@ -148,7 +148,7 @@ const PACK: &[DefaultRuleRow] = &[
      "Two consecutive scheduled backups of a replica are missing. See: skein events --subject {{ $labels.service }}"),
     ("VolumeBackupSuspended", "skein_service_backup_suspended == 1", 15, "warning",
      "Service {{ $labels.service }} has volumes that are not being backed up",
-     "The first backup failed, or the volumes are new and must be restored or confirmed. See: skein events --subject {{ $labels.service }}"),
+     "The first backup failed, backups omit data, or new volumes or a rebuild must be confirmed. See: skein events --subject {{ $labels.service }}"),
     ("VolumeBackupNotRestorable", "skein_volume_verification_failed == 1", 90, "warning",
      "The volume backups failed their verification",
      "A backup is corrupt, or the repository cannot be read. See: skein volume tasks"),

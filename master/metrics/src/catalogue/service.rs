@@ -62,7 +62,8 @@ fn write_backups(
         return;
     }
     let live = state.instances_of(service.id).filter(|instance| instance.is_live());
-    let known: Vec<_> = live.map(|instance| state.backups_of(service.id, instance.slot)).collect();
+    let slots: Vec<_> = live.map(|instance| instance.slot).collect();
+    let known: Vec<_> = slots.iter().map(|slot| state.backups_of(service.id, *slot)).collect();
     if known.iter().any(|one| *one != Default::default()) {
         let has_failed = known.iter().any(|one| one.incomplete || one.failed_restore.is_some());
         samples.put_bool("skein_service_restore_failed", labels, has_failed);
@@ -70,7 +71,11 @@ fn write_backups(
     let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
         return;
     };
-    let is_suspended = known.iter().any(|one| one.last.is_none() && one.failure.is_some());
+    let is_suspended = state.settings().may_share_backups
+        || slots.iter().zip(&known).any(|(slot, one)| {
+            one.failure.is_some()
+                && (one.last.is_none() || !state.missing_from_backups(service, *slot).is_empty())
+        });
     samples.put_bool("skein_service_backup_suspended", labels, is_suspended);
     let seconds = |at: Timestamp| at.unix_ms() / 1_000;
     let last = known.iter().map(|one| one.last).min().flatten();

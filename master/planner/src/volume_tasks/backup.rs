@@ -15,6 +15,8 @@ use super::{
     ReplicaKey, Transition, VolumePlanner,
     catalog::{Snapshot, unrestored},
     change,
+    coverage::incompleteness,
+    shortened,
 };
 
 impl VolumePlanner {
@@ -42,10 +44,17 @@ impl VolumePlanner {
         snapshots: &[Snapshot],
     ) -> Transition {
         if task.step == TaskStep::Saving {
-            let effects = self.end_backup(task, replica, VolumeChange::BackedUp { at: task.created_at });
-            return self.enter(task, TaskStep::Succeeded, effects);
+            return self.finish_backup(task, replica);
         }
         if let Some(reason) = unrestored(&self.state, replica, snapshots).filter(|_| !fresh_start) {
+            return self.fail(task, &reason);
+        }
+        if self.state.may_share_backups() && !fresh_start {
+            let reason = format!(
+                "this cluster was rebuilt, and the original may still use these backups. If it is gone, run skein volume \
+                 backup {} --fresh-start; in a rehearsal, set another volume_backups.location",
+                task.target
+            );
             return self.fail(task, &reason);
         }
         if self.policy(replica.0).is_none_or(|policy| policy.method != BackupMethod::Stop) {
@@ -84,6 +93,16 @@ impl VolumePlanner {
         }
         let stop = |replica| change(replica, VolumeChange::Stop { cause: StopCause::Backup });
         self.enter(task, TaskStep::Stopping, replicas.into_iter().map(stop).collect())
+    }
+
+    /// An incomplete backup is still the latest one, so it is not retried before the next scheduled time.
+    fn finish_backup(&self, task: &VolumeTask, replica: ReplicaKey) -> Transition {
+        let mut effects = self.end_backup(task, replica, VolumeChange::BackedUp { at: task.created_at });
+        let Some(problem) = incompleteness(&self.state, replica).as_deref().map(shortened) else {
+            return self.enter(task, TaskStep::Succeeded, effects);
+        };
+        effects.push(change(replica, VolumeChange::BackupFailed { reason: problem.clone() }));
+        self.enter(&VolumeTask { problem, ..task.clone() }, TaskStep::Failed, effects)
     }
 
     /// The other replicas that a backup with `stop` must stop, because they can write to the volumes that it saves.

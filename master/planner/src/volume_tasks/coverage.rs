@@ -12,13 +12,22 @@ use skein_master_state::{
 use super::{ReplicaKey, VolumePlanner, catalog::Snapshot, sharers};
 use crate::{data_placement::Replica, node_loss::awaiting_node};
 
-/// Everything that the replica has written to since its last start.
 fn current_data(state: &ClusterState, (id, slot): ReplicaKey) -> Vec<&DataRecord> {
-    let Some(service) = state.service(id) else { return Vec::new() };
-    let home = state.data_node(id, slot);
-    let records = state.data_records(service, slot).iter().filter(|one| Some(one.node) == home);
-    let latest = records.clone().map(|one| one.instance).max();
-    records.filter(|one| Some(one.instance) == latest).collect()
+    state.service(id).map(|service| state.data_in_use(service, slot)).unwrap_or_default()
+}
+
+/// Why a backup that was saved does not count as a success.
+pub(super) fn incompleteness(state: &ClusterState, (id, slot): ReplicaKey) -> Option<String> {
+    let missing = state.missing_from_backups(state.service(id)?, slot);
+    let describe = |one: &&DataRecord| format!("{} ({} {})", one.target, one.kind, one.source);
+    let paths: Vec<_> = missing.iter().map(describe).collect();
+    (!paths.is_empty()).then(|| {
+        format!(
+            "the named volumes were saved, but the backup does not contain {}: keep that data in a named volume, list \
+             the path in x-skein.data.disposable, or, if it is outside them, select them in x-skein.backup.volumes",
+            paths.join(", ")
+        )
+    })
 }
 
 /// Describes the replica's data that a backup of its named volumes does not contain.

@@ -117,6 +117,9 @@ impl VolumePlanner {
             return None;
         }
         self.state.settings().config.volume_backups.location.as_ref()?;
+        if self.state.may_share_backups() {
+            return self.due_verification();
+        }
         let prune = self.state.services().find_map(|service| self.due_prune(service));
         prune.or_else(|| self.due_prune_of_copies()).or_else(|| self.due_verification())
     }

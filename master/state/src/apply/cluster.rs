@@ -112,7 +112,14 @@ pub(super) fn configure(
     }
     network_mode::check(step.state, &config.networking)?;
     let modified_revision = step.state.revision;
-    step.put_settings(ClusterSettings { config, modified_revision, ..ClusterSettings::clone(&before) });
+    let (old, new) = (&before.config.volume_backups, &config.volume_backups);
+    let may_share_backups = before.may_share_backups && old.location == new.location;
+    step.put_settings(ClusterSettings {
+        config,
+        modified_revision,
+        may_share_backups,
+        ..ClusterSettings::clone(&before)
+    });
     readdress(step);
     network_mode::follow(step, &before.config.networking);
     let message = "cluster settings updated".to_owned();

@@ -9,12 +9,13 @@ use skein_common::{
     },
 };
 
-use super::{ApplyContext, completions};
+use super::{ApplyContext, completions, config};
 use crate::{
     command_runs::PendingSteps,
+    deployments::is_same_definition,
     feature_level::FeatureLevel,
     rollout_readiness::is_only_monitored,
-    state::{GenerationOrigin, Service},
+    state::{ClusterState, GenerationOrigin, Service},
 };
 
 /// Why a service gets a spec.
@@ -106,8 +107,28 @@ pub(super) fn record_origin(step: &ApplyContext<'_>, service: &mut Service) {
     let is_new = step.state.service(service.id).is_none_or(|before| before.generation != generation);
     if is_new && service.owner.is_none() && step.state.level >= FeatureLevel::FOURTH {
         service.origins.retain(|origin| service.kept.contains(&origin.generation));
-        service.origins.push(GenerationOrigin { generation, at: step.state.time, actor: step.actor_name() });
+        let (at, actor) = (step.state.time, step.actor_name());
+        service.origins.push(GenerationOrigin { generation, at, actor, amended: false });
     }
+}
+
+/// The service's origins after it has got `spec` in place. Scaling, a rotated secret, and the settings of rollouts
+/// themselves are nothing that a user would roll back.
+pub(super) fn amended_origins(
+    state: &ClusterState,
+    service: &Service,
+    spec: &ServiceSpec,
+) -> Vec<GenerationOrigin> {
+    let old = config::resolve(state, &service.spec).unwrap_or_else(|_| service.spec.clone());
+    let mut old = ServiceSpec { mode: spec.mode, ..ServiceSpec::clone(&old) };
+    old.update.clone_from(&spec.update);
+    old.rollback.clone_from(&spec.rollback);
+    let is_amended = state.guards_data() && service.job.is_none() && !is_same_definition(&old, spec);
+    let mut origins = service.origins.clone();
+    for origin in origins.iter_mut().filter(|origin| origin.generation == service.generation) {
+        origin.amended |= is_amended;
+    }
+    origins
 }
 
 /// Returns `after` with the schedule and the run that its spec needs. `before` is the service before the change.

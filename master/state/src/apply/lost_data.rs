@@ -15,7 +15,7 @@ use skein_common::{
 
 use super::{ApplyContext, volume_backups::put};
 use crate::{
-    state::{ClusterSettings, ClusterState, DataRecord, Service},
+    state::{ClusterSettings, ClusterState, DataRecord, Recovery, Service},
     volume_backups::{ReplicaBackups, StopCause},
 };
 
@@ -94,6 +94,10 @@ pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node) {
         return;
     }
     let (name, is_recovery) = (&lost.description.name, step.state.recovery().is_some());
+    if let Some(open) = step.state.settings.recovery {
+        let recovery = Some(Recovery { has_lost_nodes: true, ..open });
+        step.put_settings(ClusterSettings { recovery, ..ClusterSettings::clone(&step.state.settings) });
+    }
     let select = if is_recovery { replicas_with_data } else { sole_copies_with_backups };
     for (service, slot) in select(step.state, lost.id) {
         hold(step, &service, slot, lost.id, &format!("they were lost with {name}"));

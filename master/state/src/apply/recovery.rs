@@ -39,8 +39,8 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             maintenance::cancel_all(step);
             // The stacks may have been deployed again since the backup.
             step.state.removals.clear();
-            let recovery = Recovery { backup_created_at: *backup_created_at, since: step.state.revision };
-            let recovery = Some(recovery);
+            let (backup_created_at, since) = (*backup_created_at, step.state.revision);
+            let recovery = Some(Recovery { backup_created_at, since, has_lost_nodes: false });
             step.put_settings(ClusterSettings { recovery, nodes_ahead: BTreeMap::new(), ..settings });
         }
         RecoveryCommand::MarkAhead { node, common } => {
@@ -84,7 +84,8 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             }
             lost_data::await_unknown_data(step);
             pool_verification::on_restore(step);
-            step.put_settings(ClusterSettings { recovery: None, ..settings });
+            let may_share_backups = step.state.may_share_backups();
+            step.put_settings(ClusterSettings { recovery: None, may_share_backups, ..settings });
             completions::record_all(step);
             let message = format!("recovery finished; instances adopted: {count}");
             step.event(EventSeverity::Info, "RecoveryFinished", EventSubject::Cluster, message);

@@ -38,8 +38,8 @@ pub(super) fn control(
     let service = changeable(step.state, id, expected)?;
     check_no_run(step.state, &service)?;
     let name = &service.spec.name;
-    if let RolloutControl::Undo { to } = control {
-        let to = to.or_else(|| step.state.service_rollback_target(&service)).ok_or_else(|| {
+    if let RolloutControl::Undo { to: requested } = control {
+        let to = requested.or_else(|| step.state.service_rollback_target(&service)).ok_or_else(|| {
             precondition(
                 Precondition::NoEarlierGeneration,
                 match service.failed.last() {
@@ -48,6 +48,9 @@ pub(super) fn control(
                 },
             )
         })?;
+        if requested.is_none() {
+            check_single_change(step.state, &service, to)?;
+        }
         return roll_back_to(step, &service, to, None);
     }
     let Some(rollout) = service.rollout.clone().filter(Rollout::is_in_progress) else {
@@ -83,6 +86,24 @@ pub(super) fn control(
     step.put_service(service.clone());
     step.service_event(EventSeverity::Info, reason, &service, message);
     Ok(CommandOutcome::Service(id))
+}
+
+/// A user who wants to undo a change in place must not also lose the working release before it.
+fn check_single_change(state: &ClusterState, service: &Service, to: Generation) -> Result<(), Rejection> {
+    let mut undone = service.origins.iter().filter(|one| one.generation > to);
+    let amended = undone.find(|one| one.amended && !service.failed.contains(&one.generation));
+    let is_working = service.rolls_out_from().is_none() && !service.has_failed(state);
+    let Some(amended) = amended.filter(|_| is_working) else { return Ok(()) };
+    let undo = match service.spec.stack() {
+        "" => "update the service".to_owned(),
+        stack => format!("run skein stack rollback {stack}"),
+    };
+    let message = format!(
+        "service {} was changed in place after generation {} was deployed: to undo only that change, {undo}; to undo \
+         both, add --to {to}",
+        service.spec.name, amended.generation
+    );
+    Err(precondition(Precondition::NoEarlierGeneration, message))
 }
 
 /// `failure`: the reason for an automatic rollback; `None` = a user requested it.

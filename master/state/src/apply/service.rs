@@ -152,7 +152,8 @@ pub(super) fn replace(
     let (updated, message) = if is_in_place && !discards_failure {
         let message = format!("service {} updated in place: {}", spec.name, wanted(spec));
         let waits = service.waits && !(spec.depends_on.is_empty() && spec.pre_start.is_empty());
-        (Service { spec: spec.clone(), waits, updated_at: at, ..service.clone() }, message)
+        let origins = generation::amended_origins(step.state, &service, spec);
+        (Service { spec: spec.clone(), waits, origins, updated_at: at, ..service.clone() }, message)
     } else {
         let mut next = generation::begin(step, &service, spec.clone(), origin == SpecOrigin::Rollback);
         if step.state.guards_data() && origin == SpecOrigin::User {
@@ -420,7 +421,7 @@ fn exists(name: &str) -> Rejection {
     Rejection::AlreadyExists { kind: ObjectKind::Service, name: name.to_owned() }
 }
 
-fn being_deleted(name: &str) -> Rejection {
+pub(super) fn being_deleted(name: &str) -> Rejection {
     precondition(
         Precondition::BeingDeleted,
         format!("service {name} is being deleted: its instances are still stopping"),

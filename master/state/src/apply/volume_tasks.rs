@@ -9,7 +9,7 @@ use skein_common::event::{EventSeverity, EventSubject};
 use super::{ApplyCommandResult, ApplyContext, precondition, volume_backups};
 use crate::{
     command::{CommandOutcome, Precondition, Rejection},
-    state::VolumeRecord,
+    state::{ClusterSettings, VolumeRecord},
     volume_backups::ReplicaBackups,
     volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
 };
@@ -74,6 +74,12 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
             VolumeWork::Restore(RestoreWork { volumes, .. }) | VolumeWork::Extract { volumes, .. },
             TaskStep::Writing,
         ) => step.state.forget_origins(task.node, volumes),
+        (VolumeWork::Backup { fresh_start: true, .. }, TaskStep::Saving)
+            if step.state.settings.may_share_backups =>
+        {
+            let settings = ClusterSettings::clone(&step.state.settings);
+            step.put_settings(ClusterSettings { may_share_backups: false, ..settings });
+        }
         (VolumeWork::Copy(copy), TaskStep::Writing) => {
             step.state.forget_origins(copy.to, std::slice::from_ref(&copy.new_volume));
         }

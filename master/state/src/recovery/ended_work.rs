@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use skein_common::{
     ServiceId,
     instance::{DesiredState, ObservedVolume, Slot},
-    service::JobPhase,
+    node::Liveness,
+    service::{JobPhase, ServiceMode},
 };
 
 use super::{HeldInstance, RecoveryAction, RecoveryComparison, RecoveryDifference};
@@ -33,16 +34,37 @@ pub(super) fn is_single_attempt(state: &ClusterState, service: &Service) -> bool
         && !matches!(service.purpose, Some(RunPurpose::PreStart { .. }))
 }
 
-/// Fails the single attempts that no node has, or that have lost one of the `forgotten` slots.
+/// Whether the job has a slot that no node has, and whose turn may have come. Slots start in ascending order.
+fn may_have_started_a_slot(state: &ClusterState, job: &Service) -> bool {
+    let (ServiceMode::Job { completions, parallelism }, Some(run)) = (job.spec.mode, &job.job) else {
+        return false;
+    };
+    let placed = |number| {
+        let instances = state.instances_in(job.id, Slot::Number(number));
+        instances.filter(move |one| one.node.is_some() && one.generation == run.generation)
+    };
+    let missing =
+        (1..=completions).find(|number| !run.done.contains(number) && placed(*number).next().is_none());
+    missing.is_some_and(|missing| {
+        let running = (1..missing).filter(|number| placed(*number).any(|one| one.is_live()));
+        parallelism == 0 || running.count() < parallelism as usize
+    })
+}
+
+/// Fails the single attempts that no node has, that have lost one of the `forgotten` slots, or that may have run a slot
+/// on a node which has not reported.
 pub(crate) fn unaccounted_runs(
     state: &ClusterState,
     forgotten: &BTreeSet<(ServiceId, Slot)>,
 ) -> Vec<JobStep> {
+    let lacks_reports = state.recovery().is_some_and(|open| open.has_lost_nodes)
+        || state.nodes().any(|node| node.liveness != Liveness::Ready);
     let fail = |service: &Service| {
         let placed = state.instances_of(service.id).filter(|one| one.node.is_some());
         let placed: BTreeSet<_> = placed.map(|one| one.slot).collect();
         let is_missing = placed.is_empty()
-            || forgotten.iter().any(|(id, slot)| *id == service.id && !placed.contains(slot));
+            || forgotten.iter().any(|(id, slot)| *id == service.id && !placed.contains(slot))
+            || (lacks_reports && may_have_started_a_slot(state, service));
         let (generation, reason) = (service.job.as_ref()?.generation, MAY_HAVE_RUN.to_owned());
         is_missing.then_some(JobStep { service: service.id, generation, verdict: JobVerdict::Fail, reason })
     };

@@ -527,6 +527,27 @@ fn a_single_attempt_is_not_repeated_unless_a_node_still_runs_it() {
 }
 
 #[test]
+fn a_single_attempt_does_not_repeat_the_slot_of_a_removed_node() {
+    for (parallelism, is_removed, fails) in [(0, true, true), (0, false, false), (1, true, false)] {
+        let (mut backup, mut spec) = (Cluster::new(2), replicated("bill", 1));
+        backup.state.level = FeatureLevel::FIFTH;
+        spec.mode = ServiceMode::Job { completions: 2, parallelism };
+        (spec.restart.condition, spec.job.backoff_limit) = (RestartCondition::None, 0);
+        let id = backup.create(spec);
+        backup.settle();
+        let kept = backup.state.instances_in(id, Slot::Number(1)).find_map(|one| one.node).unwrap();
+        let (mut restored, mut held) = (restore(&backup, &backup), held(&backup));
+        if is_removed {
+            let lost = nodes(&backup.state).into_iter().find(|node| *node != kept).unwrap();
+            restored.accept(CommandKind::DeleteNode { id: lost, expected: None, force: true });
+            held.retain(|one| one.node == kept);
+        }
+        finish_with(&mut restored, &held);
+        assert_eq!(restored.state.service(id).unwrap().runs_now(), !fails);
+    }
+}
+
+#[test]
 fn the_data_of_an_unknown_stopped_container_requires_confirmation() {
     let backup = Cluster::new(1);
     let mut now = backup.clone();

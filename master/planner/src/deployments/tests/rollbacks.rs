@@ -261,3 +261,19 @@ fn a_service_that_became_global_is_rolled_back_in_that_mode() {
     assert_eq!(test.running(), ["db=v1", "web=v1", "web=v1"]);
     assert!(test.latest().info.warnings.concat().contains("web keeps its current mode"));
 }
+
+#[test]
+fn a_service_rollback_does_not_silently_skip_a_change_in_place() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    let mut web = service("web", "v2");
+    test.finish(stack([web.clone()]));
+    let id = test.service("web").id;
+    let undo = |to| CommandKind::ControlRollout { id, expected: None, control: RolloutControl::Undo { to } };
+    web.mode = ServiceMode::Replicated { replicas: 2 };
+    test.finish(stack([web.clone()]));
+    assert!(test.cluster.clone().apply(undo(None)).outcome.is_ok(), "scaling is not rolled back");
+    web.labels.insert("tier".to_owned(), "front".to_owned());
+    test.finish(stack([web]));
+    assert!(test.cluster.apply(undo(None)).outcome.unwrap_err().to_string().contains("add --to 1"));
+    test.cluster.accept(undo(test.service("web").kept.first().copied()));
+}

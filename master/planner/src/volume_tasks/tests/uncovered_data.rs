@@ -4,11 +4,12 @@ use skein_common::{
     instance::ObservedVolume,
     service::{DataPolicy, NodeLossRestore},
 };
+use skein_master_state::command::RecoveryCommand;
 
 use super::*;
 use crate::{
     node_loss::{lost_replicas, other_node},
-    testing::with_image,
+    testing::{node, with_image},
 };
 
 impl Leader {
@@ -231,6 +232,48 @@ fn a_backup_names_the_data_that_it_omits() {
     leader.complete(TaskStep::Opening);
     leader.complete(TaskStep::Saving);
     assert!(leader.has_event("the backup does not contain /data/base"));
+    let known = leader.0.state.backups_of(db, SLOT);
+    assert!(known.last.is_some() && known.failure.is_some() && leader.runs_on(db).is_some());
+}
+
+#[test]
+fn a_host_path_fails_a_backup_unless_it_has_logs_or_the_volumes_are_listed() {
+    for (path, is_listed, fails) in
+        [("/srv/up", false, true), ("/srv/up", true, false), ("/var/log/db", false, false)]
+    {
+        let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data", "uploads"]));
+        spec.backup = nightly("db", "data").backup;
+        spec.backup.as_mut().unwrap().volumes.extend(is_listed.then(|| "data".to_owned()));
+        let mount = &mut spec.container.mounts[1];
+        (mount.kind, mount.source) = (MountKind::Bind, path.to_owned());
+        leader.deploy(spec);
+        leader.complete(TaskStep::Opening);
+        leader.complete(TaskStep::Saving);
+        assert_eq!(leader.planner().tasks.all().any(|task| task.step == TaskStep::Failed), fails, "{path}");
+    }
+}
+
+#[test]
+fn a_rebuilt_cluster_neither_saves_nor_prunes_until_a_user_confirms() {
+    let mut leader = Leader::new();
+    let db = leader.0.create(nightly("db", "data"));
+    leader.0.accept(CommandKind::Recovery(RecoveryCommand::Open { backup_created_at: EPOCH }));
+    for name in ["n1", "n2", "n3"] {
+        assert!(!leader.0.state.may_share_backups());
+        leader.0.accept(CommandKind::DeleteNode { id: leader.0.node(name), expected: None, force: true });
+    }
+    let new = leader.0.add_node(node("n1"));
+    let (adopt, specs, forget, moves) = Default::default();
+    leader.0.accept(CommandKind::Recovery(RecoveryCommand::Finish { adopt, specs, forget, moves }));
+    leader.restore(db, new).unwrap();
+    leader.complete(TaskStep::Writing);
+    leader.0.pass(Duration::from_hours(24));
+    assert!(!leader.settle().contains(&"prune deleting".to_owned()));
+    assert!(!leader.complete(TaskStep::Opening).contains(&"backup saving".to_owned()));
+    assert!(leader.has_event("the original may still use these backups"));
+    leader.submit(VolumeWork::Backup { service: db, slot: SLOT, fresh_start: true }, new).unwrap();
+    assert!(leader.complete(TaskStep::Opening).contains(&"backup saving".to_owned()));
+    assert!(!leader.0.state.may_share_backups());
 }
 
 #[test]

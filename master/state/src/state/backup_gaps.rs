@@ -1,0 +1,70 @@
+//! Queries about what keeps volume backups from protecting a replica: data that they omit, and a repository that
+//! another cluster may still use.
+
+use std::path::Path;
+
+use skein_common::{
+    instance::Slot,
+    node::{Liveness, Node},
+    service::BackupMethod,
+};
+
+use super::{ClusterState, DataKind, DataRecord, Service};
+
+/// Whether the path is for logs, caches or temporary files.
+#[must_use]
+pub fn is_dispensable(path: &str) -> bool {
+    ["/tmp", "/var/cache", "/var/log", "/var/tmp"].iter().any(|tree| Path::new(path).starts_with(tree))
+}
+
+impl ClusterState {
+    /// Everything that the replica has written to since its last start.
+    #[must_use]
+    pub fn data_in_use(&self, service: &Service, slot: Slot) -> Vec<&DataRecord> {
+        let home = self.data_node(service.id, slot);
+        let records = self.data_records(service, slot).iter().filter(|one| Some(one.node) == home);
+        let latest = records.clone().map(|one| one.instance).max();
+        records.filter(|one| Some(one.instance) == latest).collect()
+    }
+
+    /// The data outside named volumes that a user must expect in the replica's backups. A service that lists its volumes,
+    /// or that version 0.4 has backed up, expects only what appears to be inside one of them.
+    #[must_use]
+    pub fn missing_from_backups(&self, service: &Service, slot: Slot) -> Vec<&DataRecord> {
+        let policy = service.spec.backup.as_deref();
+        let is_dump = policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. }));
+        if is_dump || !(self.guards_data() && service.spec.has_local_volumes()) {
+            return Vec::new();
+        }
+        let listed = policy.map(|policy| policy.volumes.as_slice()).unwrap_or_default();
+        let expects_all = listed.is_empty() && !self.predates_guards(service);
+        let is_nested = |one: &DataRecord| {
+            let mut saved = service
+                .spec
+                .local_volumes()
+                .filter(|mount| listed.is_empty() || listed.contains(&mount.source));
+            one.kind == DataKind::AnonymousVolume
+                && saved.any(|mount| Path::new(&one.target).starts_with(&mount.target))
+        };
+        let mut data = self.data_in_use(service, slot);
+        data.retain(|one| {
+            one.kind != DataKind::Volume
+                && !(is_dispensable(&one.source) || is_dispensable(&one.target))
+                && (expects_all || is_nested(one))
+        });
+        data
+    }
+
+    /// Whether this may be a rehearsal of a rebuild, whose original still saves volume backups under the same ID. Any
+    /// node that has returned from before the restore shows that it is not.
+    #[must_use]
+    pub fn may_share_backups(&self) -> bool {
+        let is_rebuild = self.recovery().is_some_and(|open| {
+            let is_new = |node: &Node| node.created_revision > open.since;
+            self.nodes().all(|node| is_new(node) || node.liveness != Liveness::Ready)
+                && (open.has_lost_nodes || self.nodes().any(|node| is_new(node)))
+        });
+        self.settings.may_share_backups
+            || (is_rebuild && self.guards_data() && self.settings.config.volume_backups.location.is_some())
+    }
+}
