@@ -11,6 +11,8 @@ use crate::Violations;
 
 /// Keeps specs small.
 const MAX_DEPENDENCIES: usize = 64;
+/// A service label: the dependencies that it waits for only until they fail, separated by commas.
+const OPTIONAL_LABEL: &str = "io.skein.optional-dependencies";
 
 /// Another service and the condition that it must meet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +32,20 @@ pub enum DependencyCondition {
     Healthy,
     /// The job has completed.
     CompletedSuccessfully,
+}
+
+impl ServiceSpec {
+    /// Whether the service starts without this dependency once that has failed.
+    #[must_use]
+    pub fn can_start_without(&self, dependency: &str) -> bool {
+        self.labels.get(OPTIONAL_LABEL).is_some_and(|list| list.split(',').any(|name| name == dependency))
+    }
+
+    pub fn set_optional_dependencies(&mut self, names: &[String]) {
+        if !names.is_empty() {
+            self.labels.insert(OPTIONAL_LABEL.to_owned(), names.join(","));
+        }
+    }
 }
 
 pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {

@@ -68,6 +68,18 @@ pub fn read(
     found
 }
 
+/// The names in the cluster of the active dependencies with `required: false`.
+pub fn optional(field: &Field<'_>, names: &ServiceNameResolver<'_>) -> Vec<String> {
+    // `read` reports the errors.
+    let report = &mut DiagnosticReport::default();
+    let Some(section) = field.map() else { return Vec::new() };
+    let optional = section.all().filter(|(name, field)| {
+        let required = field.map().and_then(|part| part.get("required"));
+        names.services.contains(*name) && required.and_then(|field| field.boolean(report)) == Some(false)
+    });
+    optional.map(|(name, _)| names.full(name)).collect()
+}
+
 /// `docker stack deploy` ignores the order, so its files may depend on services that do not exist.
 fn is_known(
     field: &Field<'_>,

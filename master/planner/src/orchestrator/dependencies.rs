@@ -11,7 +11,10 @@ use skein_common::{
     instance::{DesiredState, Instance, InstancePhase},
     service::{Dependency, DependencyCondition, JobPhase, ServiceMode, rollout::RolloutPhase},
 };
-use skein_master_state::state::{ClusterState, Service};
+use skein_master_state::{
+    state::{ClusterState, Service},
+    status::RunState,
+};
 
 /// The dependencies that the service is still waiting for; `None` = all are satisfied.
 pub(super) fn missing(state: &ClusterState, service: &Service) -> Option<String> {
@@ -22,12 +25,31 @@ pub(super) fn missing(state: &ClusterState, service: &Service) -> Option<String>
         let mut returning = service.spec.depends_on.iter().filter(|each| is_returning(state, each));
         return returning.find_map(|each| unmet(state, each)).map(|what| format!("waiting for {what}"));
     }
-    let unmet = service.spec.depends_on.iter().filter_map(|each| unmet(state, each));
+    let awaited = service.spec.depends_on.iter().filter(|each| !is_waived(state, service, each));
+    let unmet = awaited.filter_map(|each| unmet(state, each));
     let sharers = state.pruned_sharers(&service.spec).map(|other| {
         format!("{} to release its volumes", state.name_for_readers_of(service.id, &other.spec))
     });
     let missing: Vec<_> = unmet.chain(sharers).collect();
     (!missing.is_empty()).then(|| format!("waiting for {}", missing.join(" and ")))
+}
+
+/// As with Docker Compose, a dependency with `required: false` is awaited only until it fails.
+fn is_waived(state: &ClusterState, service: &Service, dependency: &Dependency) -> bool {
+    let has_failed = |other: &Service| {
+        let is_failing = |one: &Instance| {
+            matches!(RunState::of(state, one), RunState::Failing | RunState::Exited)
+                && !state.lacks_data(one.service, one.slot)
+        };
+        has_failed_step(state, other)
+            || has_failed_dependency(state, other)
+            || match latest_run(state, other) {
+                Some(phase) => phase == JobPhase::Failed || other.is_stopped(),
+                None => !other.lifecycle.failed.is_empty() || current(state, other).any(is_failing),
+            }
+    };
+    service.spec.can_start_without(&dependency.service)
+        && state.service_by_name(&dependency.service).is_none_or(|other| other.deleting || has_failed(other))
 }
 
 /// Whether the service waits only to keep the order of a stack's rollback. Meanwhile, it runs the unwanted version.
@@ -118,10 +140,11 @@ pub(super) fn has_failed_dependency(state: &ClusterState, service: &Service) -> 
     if is_ordered_rollback(service) {
         return service.blocked_by.is_some();
     }
-    let must_complete =
-        service.spec.depends_on.iter().filter(|one| one.condition != DependencyCondition::Started);
+    let required =
+        || service.spec.depends_on.iter().filter(|one| !service.spec.can_start_without(&one.service));
+    let must_complete = required().filter(|one| one.condition != DependencyCondition::Started);
     let mut jobs = must_complete.filter_map(|one| state.service_by_name(&one.service));
-    let mut all = service.spec.depends_on.iter().filter_map(|one| state.service_by_name(&one.service));
+    let mut all = required().filter_map(|one| state.service_by_name(&one.service));
     service.blocked_by.is_some()
         || jobs.any(|job| latest_run(state, job) == Some(JobPhase::Failed))
         || all.any(|other| has_failed_step(state, other))

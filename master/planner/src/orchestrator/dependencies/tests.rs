@@ -86,6 +86,24 @@ fn in_a_project_a_dependency_that_has_failed_has_started() {
 }
 
 #[test]
+fn an_optional_dependency_is_awaited_until_it_fails() {
+    for (mut other, condition) in [(replicated("cache", 1), Healthy), (job("cache"), CompletedSuccessfully)] {
+        let mut cluster = Cluster::new(1);
+        (other.restart.condition, other.job.backoff_limit) =
+            (RestartCondition::None, if other.mode.is_job() { 0 } else { other.job.backoff_limit });
+        let other = cluster.create(other);
+        let mut web = after(replicated("web", 1), &[("cache", condition)]);
+        web.set_optional_dependencies(&["cache".to_owned()]);
+        let web = cluster.create(web);
+        let strict = cluster.create(after(replicated("strict", 1), &[("cache", condition)]));
+        cluster.plan_out();
+        assert!(!is_placed(&cluster, web));
+        report(&mut cluster, other, InstancePhase::Failed, Some(1));
+        assert!(is_placed(&cluster, web) && !is_placed(&cluster, strict), "{:?}", reasons(&cluster, web));
+    }
+}
+
+#[test]
 fn dependencies_block_only_the_initial_start() {
     let mut cluster = Cluster::new(2);
     let db = cluster.create(replicated("db", 1));
