@@ -132,6 +132,9 @@ pub fn read(
     });
     let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };
     spec.depends_on = depends_on.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
+    if let Some(field) = section.get("depends_on") {
+        spec.set_optional_dependencies(&depends_on::optional(&field, &names));
+    }
     Some(StackService {
         key: key.to_owned(),
         spec,
@@ -141,6 +144,7 @@ pub fn read(
         private_ports,
         inherited_overrides: environment::inherited_overrides(&section),
         volumes_from: Vec::new(),
+        has_default_restart: section.get("restart").is_none() && !has_restart_policy(&section),
         origins,
     })
 }
@@ -224,13 +228,17 @@ fn container(
     container
 }
 
+fn has_restart_policy(section: &Section<'_>) -> bool {
+    section
+        .get("deploy")
+        .and_then(|field| field.free_section(&mut DiagnosticReport::default()))
+        .is_some_and(|deploy| deploy.get("restart_policy").is_some())
+}
+
 /// Uses `restart` if `deploy.restart_policy` is absent, as `docker stack deploy` does.
 fn restart(section: &Section<'_>, is_project: bool, spec: &mut ServiceSpec, report: &mut DiagnosticReport) {
     let Some(field) = section.get("restart") else { return };
-    let has_policy = section
-        .get("deploy")
-        .and_then(|field| field.free_section(&mut DiagnosticReport::default()))
-        .is_some_and(|deploy| deploy.get("restart_policy").is_some());
+    let has_policy = has_restart_policy(section);
     let Some(text) = field.text(report) else { return };
     let attempts = text.strip_prefix("on-failure:").map(str::parse::<u32>);
     match (text.as_str(), attempts) {

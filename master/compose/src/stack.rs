@@ -10,7 +10,9 @@ pub(crate) mod print;
 pub(crate) mod project_paths;
 mod reinterpreted;
 mod relations;
+mod reserved_names;
 pub(crate) mod roles;
+mod scripts;
 pub mod stored_file;
 
 use std::{
@@ -65,6 +67,8 @@ pub struct Stack {
     scripts: Vec<(String, String)>,
     /// The project's files and directories that services mount.
     pub paths: Vec<ProjectPath>,
+    /// Those that only the services of inactive profiles mount. They are not sent.
+    pub inactive_paths: Vec<ProjectPath>,
     /// The names on the nodes of the declared volumes that are not external, and of the shared anonymous ones.
     pub volumes: Vec<String>,
     /// The external volumes of a project, which must exist. Swarm creates a missing one.
@@ -164,6 +168,9 @@ pub(crate) fn read_as(
                     whole.as_ref().unwrap_or(&stack).services.iter().map(|one| one.spec.clone()).collect();
                 data_groups::label(&mut stack.services, &all);
                 relations::add_inactive_links(&mut stack.services, &all);
+                scripts::limit_restarts(&mut stack.services, &all);
+                stack.inactive_paths = whole.map(|whole| whole.paths).unwrap_or_default();
+                stack.inactive_paths.retain(|path| stack.paths.iter().all(|own| own.name != path.name));
             }
             Ok(Stack { warnings, from_dotenv: variables.into_used_from_dotenv(), files, ..stack })
         }
@@ -250,6 +257,7 @@ fn read_into(
         external,
         scripts: Vec::new(),
         paths,
+        inactive_paths: Vec::new(),
         volumes: own_volumes,
         external_volumes: if variables.is_project { volumes::node_names(&volumes, true) } else { Vec::new() },
         is_project: variables.is_project,

@@ -11,6 +11,7 @@ mod multiple_files;
 mod networks;
 mod overlapping_paths;
 mod projects;
+mod relations;
 mod route_rules;
 mod routes;
 mod schema;

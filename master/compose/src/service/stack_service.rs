@@ -23,6 +23,8 @@ pub struct StackService {
     pub inherited_overrides: Vec<String>,
     /// The full names of the services whose volumes it mounts.
     pub volumes_from: Vec<String>,
+    /// The files say nothing about restarts.
+    pub has_default_restart: bool,
     pub origins: FieldOrigins,
 }
 
