@@ -27,6 +27,9 @@ pub use self::options::DeploymentOptions;
 use self::{reverted::report_reverted_changes, transaction::Submission};
 use crate::{app::App, completion, compose_files, deployment, failure::Failure, images, transfer};
 
+/// The feature level from which the masters keep a project's data on one node.
+const DATA_GROUPS_LEVEL: u32 = 5;
+
 /// Deploy a stack as stack deploy does, with an optional name
 ///
 /// skein reads the file the same way as `docker stack deploy`. Services are named STACK_SERVICE. The stack name is
@@ -118,9 +121,15 @@ pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, 
         app.terminal.print_stderr(&warning.to_string());
     }
     stack.keep_restarts(&deployed);
+    stack.reserve_names(&deployed);
     let running = known.iter().filter(|one| one.status.as_ref().is_some_and(|status| status.running > 0));
     let running = running.filter_map(images::spec_of).map(|spec| (spec.name.clone(), spec)).collect();
     stack.keep_volume_affinities(&running);
+    if stack.services.iter().any(|one| !one.volumes_from.is_empty())
+        && app.api.status().await?.level < DATA_GROUPS_LEVEL
+    {
+        stack.add_volume_affinities();
+    }
     stack.keep_script_modes(&running);
     if !known.is_empty() && stack.services.iter().any(|one| !one.spec.balance.loopback_ports.is_empty()) {
         let has_history = match app.api.deployments(&stack.name).await {
@@ -195,6 +204,9 @@ pub(super) async fn wait(
     options: &DeploymentOptions,
 ) -> Result<(), Failure> {
     deployment::wait(app, started, &options.wait).await?;
+    if !options.wait.detach {
+        Box::pin(transfer::check_source_files(app, stack)).await?;
+    }
     https::report(app, stack, &options.wait).await
 }
 

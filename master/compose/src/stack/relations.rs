@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use skein_common::{
     image::name_component,
     placement::{Affinity, AffinityKind, TopologyKey},
-    service::{DependencyCondition, MountKind, RestartCondition, ServiceMode, ServiceSpec},
+    service::{DependencyCondition, Mount, MountKind, RestartCondition, ServiceMode, ServiceSpec},
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
@@ -63,7 +63,9 @@ impl<'a> Relations<'a> {
         let mut aliases: BTreeMap<String, &str> =
             self.sections.keys().map(|key| ((*key).to_owned(), *key)).collect();
         // Disposable and shared mounts bind nothing.
-        let unbound = services.iter().filter(|one| one.spec.mode.is_per_node() || one.spec.data.is_some());
+        let unbound = services.iter().filter(|one| {
+            one.spec.mode.is_per_node() || one.spec.data.is_some() || shares_only_sockets(&one.spec)
+        });
         let unbound: Vec<_> = unbound.map(|one| one.key.clone()).collect();
         for service in services.iter_mut() {
             let Some((&key, _)) = self.sections.get_key_value(service.key.as_str()) else { continue };
@@ -167,9 +169,7 @@ impl<'a> Relations<'a> {
     }
 
     fn follow(&self, service: &mut StackService, other: &str, on_its_node: bool) {
-        let name = service_name(self.stack, other);
-        let rule =
-            Affinity { service: name, key: TopologyKey::Node, direction: AffinityKind::Near, weight: None };
+        let rule = on_node_of(service_name(self.stack, other));
         let rules = &mut service.spec.placement.affinities;
         if on_its_node && !rules.contains(&rule) {
             rules.push(rule);
@@ -238,12 +238,27 @@ impl<'a> Relations<'a> {
                     let own = &mut service.spec.container.mounts;
                     if own.iter().all(|own| own.target != mount.target) {
                         let read_only = mount.read_only || mode.as_deref() == Some("ro");
-                        own.push(skein_common::service::Mount { read_only, ..mount.clone() });
+                        own.push(Mount { read_only, ..mount.clone() });
                     }
                 }
             }
         }
     }
+}
+
+const fn on_node_of(service: String) -> Affinity {
+    Affinity { service, key: TopologyKey::Node, direction: AffinityKind::Near, weight: None }
+}
+
+/// A directory such as `/run/php` is no data, so nothing else keeps its users on one node.
+fn shares_only_sockets(spec: &ServiceSpec) -> bool {
+    let is_shared = |mount: &Mount| {
+        mount.kind == MountKind::Bind
+            && !mount.read_only
+            && !mount.source.ends_with("/docker.sock")
+            && ["/run/", "/var/run/", "/dev/shm"].iter().any(|tree| mount.source.starts_with(tree))
+    };
+    spec.data_mounts().next().is_none() && spec.container.mounts.iter().any(is_shared)
 }
 
 /// The name that a service's anonymous volume gets while another service uses it.
@@ -262,6 +277,16 @@ pub fn shared_volumes(services: &[StackService]) -> impl Iterator<Item = String>
 }
 
 impl Stack {
+    /// For masters before version 0.5, which do not keep the users of a project's data on one node.
+    pub fn add_volume_affinities(&mut self) {
+        for StackService { spec, volumes_from, .. } in &mut self.services {
+            let mut rules: Vec<_> = volumes_from.iter().cloned().map(on_node_of).collect();
+            rules.dedup();
+            rules.retain(|rule| !spec.placement.affinities.contains(rule));
+            spec.placement.affinities.extend(rules);
+        }
+    }
+
     /// # Errors
     /// When `volumes_from` would yield an empty volume, because a service that is not selected has not shared its own.
     pub fn check_volumes_from(&self, deployed: &DeployedSpecs) -> Result<(), Vec<Diagnostic>> {
