@@ -109,7 +109,12 @@ impl ServiceSpec {
     /// The mounts to which no container outside the cluster may write while the service runs.
     pub fn exclusive_mounts(&self) -> impl Iterator<Item = &Mount> {
         let is_shared = self.labels.get(FOREIGN_WRITERS_LABEL).is_some_and(|value| value == "true");
-        self.data_mounts().filter(move |mount| !is_shared && !mount.read_only)
+        self.data_mounts().chain(self.device_volumes()).filter(move |mount| !is_shared && !mount.read_only)
+    }
+
+    /// See [`Mount::is_device_volume`].
+    pub fn device_volumes(&self) -> impl Iterator<Item = &Mount> {
+        self.container.mounts.iter().filter(|mount| mount.is_device_volume() && self.protects(&mount.target))
     }
 
     /// Whether the service belongs to a Compose project.

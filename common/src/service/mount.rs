@@ -12,6 +12,9 @@ use crate::{Violations, image::is_pushed};
 /// The kernel's kinds of mount propagation, as Docker spells them.
 pub const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
 
+/// File systems that only one machine can mount.
+const LOCAL_TYPES: [&str; 8] = ["btrfs", "ext2", "ext3", "ext4", "overlay", "tmpfs", "xfs", "zfs"];
+
 /// A path in the container whose data is outside it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
@@ -92,6 +95,16 @@ impl Mount {
             && !self.source.is_empty()
             && matches!(self.options.driver.as_str(), "" | "local")
             && (self.options.driver_options.is_empty() || self.options.is_host_directory())
+    }
+
+    /// Whether the driver options mount a node's own disk or memory. Skein can neither back up nor move such a volume,
+    /// because it has content only while a container uses it.
+    #[must_use]
+    pub fn is_device_volume(&self) -> bool {
+        let MountOptions { driver, driver_options, .. } = &self.options;
+        !(self.is_local_volume() || self.source.is_empty() || driver_options.is_empty())
+            && matches!(driver.as_str(), "" | "local")
+            && driver_options.get("type").is_none_or(|kind| LOCAL_TYPES.contains(&kind.as_str()))
     }
 }
 

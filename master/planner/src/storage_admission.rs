@@ -154,7 +154,7 @@ impl<'a> StorageAdmission<'a> {
         let full_names = uses.iter().filter_map(|one| other_names::under_full_name(self, one)).collect();
         let dropped =
             self.new_specs().flat_map(|spec| changed_mounts::unverified(self.before, &spec)).collect();
-        [uses, full_names, dropped, empty_paths::added_readers(self)].concat()
+        [uses, full_names, dropped, empty_paths::added_readers(self), self.device_uses()].concat()
     }
 
     /// The specs that the command starts, each under the name that its data is recorded for.
@@ -168,6 +168,27 @@ impl<'a> StorageAdmission<'a> {
     /// The storage that the command may open.
     fn uses(self) -> Vec<StorageUse<'a>> {
         self.services().flat_map(|service| self.uses_of(service, false)).collect()
+    }
+
+    /// The volumes on a node's own device that the command may open. They are checked only for other writers.
+    fn device_uses(self) -> Vec<StorageUse<'a>> {
+        let mut uses = Vec::new();
+        for service in self.services() {
+            let own = || self.before.instances_of(data_owner(self.after, service).id);
+            let is_open = |mount: &Mount| {
+                let specs =
+                    own().filter(|one| one.occupies().is_some()).filter_map(|one| self.before.spec_of(one));
+                specs.flat_map(|spec| &spec.container.mounts).any(|open| open.source == mount.source)
+            };
+            let new = service.spec.device_volumes().filter(|mount| !is_open(mount));
+            uses.extend(new.map(|mount| StorageUse {
+                service,
+                slot: 1,
+                mount,
+                source: mount.source.clone(),
+            }));
+        }
+        uses
     }
 
     /// The volumes and host paths with which a deployment lets a project continue.
@@ -258,6 +279,11 @@ impl<'a> StorageAdmission<'a> {
             uses.iter().try_for_each(|one| self.check_conflicts(one, survey))?;
             first_use::locate(self, uses, survey, &mut admitted)?;
         }
+        self.device_uses().iter().try_for_each(|one| self.check_conflicts(one, survey))?;
+        for spec in self.new_specs().filter(|_| self.is_deployment()) {
+            let ignored = changed_mounts::ignored_options(self.before, &spec, self.intent, survey);
+            admitted.warnings.extend(ignored.into_iter().map(|text| (spec.name.clone(), text)));
+        }
         for one in &all {
             admitted.adopted.extend(empty_paths::prepared(self.after, one, survey, &admitted.adopted));
         }
@@ -284,8 +310,8 @@ impl<'a> StorageAdmission<'a> {
         // A rejection would block a host path that all nodes have, an old leftover, or an unrelated project.
         admitted.warnings.extend(findings(&others, |one| first_use::unused_copy(self, one, survey)));
         admitted.warnings.extend(findings(&all, |one| other_names::renamed_project(self, one, survey)));
-        for spec in self.new_specs() {
-            let ignored = changed_mounts::ignored_options(self.before, &spec);
+        for spec in self.new_specs().filter(|_| !self.is_deployment()) {
+            let ignored = changed_mounts::ignored_options(self.before, &spec, self.intent, survey);
             admitted.warnings.extend(ignored.into_iter().map(|text| (spec.name.clone(), text)));
         }
         if let Some(((node, _), one)) = survey.iter().find(|(_, reports)| reports.is_empty()).zip(all.first())

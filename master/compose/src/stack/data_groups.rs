@@ -11,8 +11,8 @@ use crate::StackService;
 /// `all` includes the services of inactive profiles.
 pub fn label(services: &mut [StackService], all: &[ServiceSpec]) {
     let all: Vec<_> = all.iter().filter(|spec| !spec.mode.is_per_node()).collect();
-    let written: BTreeSet<_> =
-        all.iter().flat_map(|spec| spec.data_mounts()).map(|mount| mount.source.as_str()).collect();
+    let written = all.iter().flat_map(|spec| spec.data_mounts().chain(spec.device_volumes()));
+    let written: BTreeSet<_> = written.map(|mount| mount.source.as_str()).collect();
     // The sources and the services of each group.
     let mut groups: Vec<(BTreeSet<&str>, BTreeSet<&str>)> = Vec::new();
     for source in written.into_iter().filter(|source| !source.contains("{{")) {

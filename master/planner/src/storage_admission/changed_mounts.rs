@@ -8,7 +8,7 @@ use skein_master_state::{
     state::{DataKind, DataRecord},
 };
 
-use super::{StorageSurvey, StorageUse, describe};
+use super::{StorageIntent, StorageSurvey, StorageUse, describe};
 
 /// Returns one sentence for each such path. `state` does not have the new spec yet.
 pub(super) fn find(state: &ClusterState, new: &ServiceSpec, survey: &StorageSurvey) -> BTreeSet<String> {
@@ -70,16 +70,26 @@ pub(super) fn find(state: &ClusterState, new: &ServiceSpec, survey: &StorageSurv
 }
 
 /// The engine applies driver options only when it creates a volume.
-pub(super) fn ignored_options(state: &ClusterState, new: &ServiceSpec) -> Vec<String> {
+pub(super) fn ignored_options(
+    state: &ClusterState,
+    new: &ServiceSpec,
+    intent: &StorageIntent,
+    survey: &StorageSurvey,
+) -> Vec<String> {
+    let is_deleted = |mount: &Mount| {
+        let mut reports = survey.values().filter_map(|all| all.get(&mount.source)).peekable();
+        reports.peek().is_some() && reports.all(|report| !report.exists)
+    };
     let current = state.service_by_name(&new.name).map(|one| one.spec.container.mounts.as_slice());
     let old = current.or_else(|| state.removed_mounts(&new.name)).unwrap_or_default();
     let changed = new.container.mounts.iter().filter(|mount| {
         let mut same = old.iter().filter(|one| !one.source.is_empty() && one.source == mount.source);
         same.any(|one| one.options.driver_options != mount.options.driver_options)
+            && !(intent.external.contains(&mount.source) || is_deleted(mount))
     });
     let describe = |mount: &Mount| {
         format!(
-            "volume {} keeps its earlier driver_opts on the nodes that have it: to apply the new ones, rename it",
+            "volume {} keeps its earlier driver_opts on the nodes that have it: to apply the new ones, rename or delete it",
             mount.source
         )
     };

@@ -210,7 +210,7 @@ fn two_stacks_can_have_unrelated_volumes_of_one_name() {
 }
 
 #[test]
-fn changed_driver_options_of_an_existing_volume_are_reported() {
+fn changed_driver_options_of_an_existing_volume_are_rejected() {
     let on_disk = |device: &str| {
         let mut spec = project("db", &["rows"]);
         let options =
@@ -220,6 +220,20 @@ fn changed_driver_options_of_an_existing_volume_are_reported() {
     };
     let mut site = SurveyedCluster::with_data(&[("n1", "rows")]);
     site.runs_on(on_disk("/old"), "n1");
+    site.rejects(on_disk("/new"), "keeps its earlier driver_opts");
+    site.intent.accepts_change = true;
     site.deploy(on_disk("/new")).unwrap();
     assert!(site.warnings.contains("keeps its earlier driver_opts"));
+}
+
+#[test]
+fn a_foreign_writer_blocks_a_volume_on_a_disk_but_not_shared_storage() {
+    for (kind, is_rejected) in [("ext4", true), ("nfs", false)] {
+        let mut spec = on("n1", project("db", &["rows"]));
+        spec.container.mounts[0].options.driver_options = [("type".to_owned(), kind.to_owned())].into();
+        let mut site = SurveyedCluster::with_data(&[("n1", "rows")]);
+        site.disks.values_mut().for_each(|report| report.foreign_writers.push("shop-db-1".to_owned()));
+        let error = site.deploy(spec).err().unwrap_or_default();
+        assert_eq!(error.contains("container shop-db-1 on n1"), is_rejected, "{error}");
+    }
 }
