@@ -1,9 +1,11 @@
 //! Gives the cluster what a project has only on this computer: its images, files and directories.
 
 mod local_node;
+mod originals;
 mod path_checks;
 mod renamed_directory;
 mod stale_copies;
+mod withheld_source;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +26,7 @@ use skein_output::text::{bytes, printable};
 use skein_proto::v1::Service;
 use tokio::task;
 
-pub use self::path_checks::check_paths;
+pub use self::{path_checks::check_paths, withheld_source::check_source_files};
 use crate::{
     app::App,
     failure::Failure,

@@ -3879,6 +3879,9 @@ pub struct RoutedService {
     /// While none of its instances serves, idle connections do not delay the stop of one.
     #[prost(bool, tag = "77")]
     pub skips_idle_connections: bool,
+    /// Names of the form NAME-N that do not mean one of its replicas.
+    #[prost(string, repeated, tag = "78")]
+    pub reserved_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4211,7 +4214,7 @@ pub struct NodeCondition {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
     /// Unreachable, Isolated, NetworkUnavailable, NetworkBroken, NameServerDown, DiskUnusable, Withdrawn, ClockSkew,
-    /// SharedNetworkInUse or Duplicate. Later versions may add types.
+    /// SharedNetworkInUse, EngineUnresponsive, PortInUse or Duplicate. Later versions may add types.
     #[prost(string, tag = "2")]
     pub r#type: ::prost::alloc::string::String,
     /// Whether requests fail because of it.
@@ -6456,6 +6459,10 @@ pub struct FoundStorage {
     /// The names of the containers outside the cluster that can write there.
     #[prost(string, repeated, tag = "4")]
     pub foreign_writers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The paths and anonymous volumes with content that Docker Compose's containers of the query's project, even stopped
+    /// ones, mount writable at its target.
+    #[prost(string, repeated, tag = "5")]
+    pub compose_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13708,6 +13715,9 @@ pub struct NodeChecks {
     /// As in ListNodeConditionsResponse.tunnels. Empty if the node has no tunnel.
     #[prost(string, tag = "57")]
     pub tunnel: ::prost::alloc::string::String,
+    /// The ports of services and routes on which another process listens.
+    #[prost(uint32, repeated, tag = "72")]
+    pub taken_ports: ::prost::alloc::vec::Vec<u32>,
 }
 /// A problem that a node has found on its own machine.
 #[derive(Debug)]
@@ -13723,6 +13733,9 @@ pub struct HostFault {
     /// How to fix it.
     #[prost(string, tag = "3")]
     pub remedy: ::prost::alloc::string::String,
+    /// The container engine is unresponsive, but its containers still run. `is_disk` is also set, for older masters.
+    #[prost(bool, tag = "4")]
+    pub is_engine: bool,
 }
 /// What a node's load balancer presents to TLS clients.
 #[derive(Debug)]

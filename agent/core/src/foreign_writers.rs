@@ -2,7 +2,10 @@
 
 use skein_common::service::{Mount, is_system_path, sources_overlap};
 
-/// A container outside the cluster that is running, or that the engine starts at its next boot.
+/// The length of the name that the engine gives an anonymous volume.
+const ANONYMOUS_NAME_BYTES: usize = 64;
+
+/// A container outside the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ForeignContainer {
     pub name: String,
@@ -10,6 +13,8 @@ pub struct ForeignContainer {
     pub project: String,
     pub service: String,
     pub writable: Vec<ForeignMount>,
+    /// It is not running, and the engine does not start it at its next boot. It writes nothing, but shows where data is.
+    pub is_stopped: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,18 +30,29 @@ impl ForeignContainer {
     /// `source` is the name of a volume or a path on the node. Monitoring tools that mount the whole machine do not count.
     #[must_use]
     pub fn writes_to(&self, source: &str) -> bool {
-        self.writable.iter().any(|mount| {
-            sources_overlap(&mount.volume, source)
-                || (!is_system_path(&mount.path) && sources_overlap(&mount.path, source))
-        })
+        !self.is_stopped
+            && self.writable.iter().any(|mount| {
+                sources_overlap(&mount.volume, source)
+                    || (!is_system_path(&mount.path) && sources_overlap(&mount.path, source))
+            })
     }
 
     /// Whether it writes to the local path that a project mounts at `target`, of which the cluster has or gets a copy.
     #[must_use]
     pub fn writes_to_project_path(&self, project: &str, target: &str) -> bool {
-        let is_original =
-            |mount: &ForeignMount| mount.volume.is_empty() && mount.target == target.trim_end_matches('/');
-        !project.is_empty() && self.project == project && self.writable.iter().any(is_original)
+        !self.is_stopped && self.original_at(project, target).is_some_and(|mount| mount.volume.is_empty())
+    }
+
+    /// The host path or anonymous volume that it mounts at `target`, if it belongs to the project. Unlike a named volume,
+    /// the cluster cannot find those by name.
+    #[must_use]
+    pub fn original_at(&self, project: &str, target: &str) -> Option<&ForeignMount> {
+        let is_unnamed = |name: &str| {
+            name.is_empty()
+                || (name.len() == ANONYMOUS_NAME_BYTES && name.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        };
+        let mount = self.writable.iter().find(|mount| mount.target == target.trim_end_matches('/'))?;
+        (!project.is_empty() && self.project == project && is_unnamed(&mount.volume)).then_some(mount)
     }
 
     /// Whether Docker Compose runs the same service here, on one of its `exclusive` sources or on the local path that
@@ -84,6 +100,17 @@ mod tests {
         let found = [("shop", "/db/"), ("blog", "/db"), ("shop", "/files")]
             .map(|(project, target)| writer("", "/srv/shop/data").writes_to_project_path(project, target));
         assert_eq!(found, [true, false, false]);
+    }
+
+    #[test]
+    fn a_stopped_container_shows_its_data_but_writes_nothing() {
+        for (volume, is_original) in
+            [(String::new(), true), ("a1".repeat(32), true), ("data".to_owned(), false)]
+        {
+            let stopped = ForeignContainer { is_stopped: true, ..writer(&volume, "/srv/db") };
+            assert_eq!(stopped.original_at("shop", "/db").is_some(), is_original);
+            assert!(!stopped.writes_to("/srv/db") && !stopped.writes_to_project_path("shop", "/db"));
+        }
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub trait VolumeRuntime: Send + Sync + 'static {
     /// Returns the owner of each volume that an agent has created.
     async fn volume_owners(&self) -> Result<Vec<Owner>, RuntimeError>;
 
-    /// Returns the containers outside the owner's cluster that can write to a volume or a host path.
+    /// Returns the containers outside the owner's cluster that have a writable volume or host path.
     async fn foreign_writers(&self, owner: Owner) -> Result<Vec<ForeignContainer>, RuntimeError>;
 
     /// Creates an empty volume for `owner`, and returns its directory. `moved_from` is the volume whose previous

@@ -46,11 +46,18 @@ fn inspect(
     let exists = volume.is_some() || path.as_ref().is_some_and(|path| path.try_exists().unwrap_or(true));
     let has_data = exists && content.is_some_and(|content| content.unwrap_or(true));
     let path = path.as_deref().map(resolved).unwrap_or_default();
+    let originals = writers.iter().filter_map(|one| one.original_at(&project, &target));
+    let compose_sources = originals
+        .filter(|mount| {
+            has_content(mount.path.as_ref()).unwrap_or_else(|error| error.kind() != ErrorKind::NotFound)
+        })
+        .map(|mount| if mount.volume.is_empty() { &mount.path } else { &mount.volume }.clone())
+        .collect();
     let writers = writers.iter().filter(|one| {
         one.writes_to(&source) || one.writes_to(&path) || one.writes_to_project_path(&project, &target)
     });
     let foreign_writers = writers.map(|one| one.name.clone()).collect();
-    v1::FoundStorage { source, exists, has_data, foreign_writers }
+    v1::FoundStorage { source, exists, has_data, foreign_writers, compose_sources }
 }
 
 /// Where the node stores the volume's content; `None` = it is on another machine.

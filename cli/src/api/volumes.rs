@@ -22,10 +22,25 @@ impl ApiClient {
         sources: Vec<String>,
     ) -> Result<Vec<v1::FoundStorage>, Failure> {
         let queries = sources.into_iter().map(|source| v1::StorageQuery { source, ..Default::default() });
-        let request =
-            v1::SurveyStorageRequest { queries: queries.collect(), node_ids: vec![node_id.to_owned()] };
-        let response = call!(self, RetrySafety::Resumable, volumes.survey_storage(request))?;
-        Ok(response.nodes.into_iter().flat_map(|node| node.found).collect())
+        let nodes = self.survey(vec![node_id.to_owned()], queries.collect()).await?;
+        Ok(nodes.into_iter().flat_map(|node| node.found).collect())
+    }
+
+    /// Returns nothing if the masters cannot survey nodes, or the user may not.
+    pub async fn survey(
+        &self,
+        node_ids: Vec<String>,
+        queries: Vec<v1::StorageQuery>,
+    ) -> Result<Vec<v1::NodeStorage>, Failure> {
+        let request = v1::SurveyStorageRequest { queries, node_ids };
+        match call!(self, RetrySafety::Resumable, volumes.survey_storage(request)) {
+            Err(Failure::Refused(why))
+                if matches!(why.code, tonic::Code::PermissionDenied | tonic::Code::Unimplemented) =>
+            {
+                Ok(Vec::new())
+            }
+            response => Ok(response?.nodes),
+        }
     }
 
     pub async fn remove_volume(&self, node: &str, name: &str) -> Result<(), Failure> {

@@ -10,13 +10,9 @@ use skein_compose::{ProjectPath, Stack, StackService};
 use skein_images::{PathRole, is_database, role_of_path};
 use skein_output::{service::is_run, text::printable};
 use skein_proto::v1::{FoundStorage, Service};
-use tonic::Code;
 
-use super::{local_node, renamed_directory, stale_copies, writer};
+use super::{local_node, originals, renamed_directory, stale_copies, writer};
 use crate::{app::App, failure::Failure, images::spec_of};
-
-/// File systems that only one machine can mount.
-const DISK_TYPES: [&str; 7] = ["btrfs", "ext2", "ext3", "ext4", "overlay", "xfs", "zfs"];
 
 /// `known` has the stack's deployed services. `prunes` and `accepts_change` are the flags of the deployment.
 pub async fn check_paths(
@@ -65,6 +61,9 @@ pub async fn check_paths(
     }
     problems.extend(Box::pin(renamed_directory::find(app, stack, &new_volumes)).await?);
     problems.extend(Box::pin(stale_copies::outdated_volumes(app, &new_volumes)).await?);
+    problems.extend(Box::pin(stale_copies::other_installations(app, stack)).await?);
+    problems.extend(Box::pin(originals::left_behind(app, stack, &deployed, &new_volumes)).await?);
+    warnings.extend(Box::pin(originals::unsent_paths(app, stack, &deployed)).await?);
     let unbound = unbound_disks(stack, &deployed);
     if !unbound.is_empty() && app.api.nodes().await?.len() > 1 {
         problems.extend(unbound);
@@ -83,22 +82,16 @@ pub async fn check_paths(
     Ok(())
 }
 
-/// The masters take every volume with driver options other than `o: bind` for shared storage, even a node's own disk.
+/// The masters do not bind a replica to the node of such a volume.
 fn unbound_disks(stack: &Stack, deployed: &[ServiceSpec]) -> Vec<String> {
     let is_new = |mount: &Mount| {
         deployed.iter().flat_map(|spec| &spec.container.mounts).all(|known| known.source != mount.source)
     };
-    let is_disk = |mount: &Mount| {
-        let options = &mount.options.driver_options;
-        !(mount.is_local_volume() || options.is_empty())
-            && mount.options.driver.is_empty()
-            && options.get("type").is_none_or(|kind| DISK_TYPES.contains(&kind.as_str()))
-    };
+    let is_disk = |mount: &Mount| mount.options.driver_options.get("type").is_none_or(|kind| kind != "tmpfs");
     let mut found = Vec::new();
     for StackService { key, spec, .. } in &stack.services {
         if spec.is_in_project() && !spec.mode.is_per_node() && spec.placement.constraints.is_empty() {
-            let mounts = spec.container.mounts.iter().filter(|one| spec.protects(&one.target));
-            found.extend(mounts.filter(|one| is_disk(one) && is_new(one)).map(|one| {
+            found.extend(spec.device_volumes().filter(|one| is_disk(one) && is_new(one)).map(|one| {
                 format!(
                     "{key} could start on any node, although the driver_opts of {} refer to one node's disk: choose \
                      the node with a placement constraint",
@@ -170,12 +163,7 @@ async fn check_no_local_writer(
     let Some(node) = local_node::find(&nodes) else { return Ok(()) };
     let own = paths.iter().flat_map(|path| [path.local.display().to_string(), path.name.clone()]);
     let sources = own.chain(paths.first().copied().map(next_to_project)).collect();
-    let found = match app.api.survey_node(&node.id, sources).await {
-        Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
-            Vec::new()
-        }
-        found => found?,
-    };
+    let found = app.api.survey_node(&node.id, sources).await?;
     paths.iter().find_map(|path| local_writer(path, &found)).map_or(Ok(()), |text| Err(Failure::Failed(text)))
 }
 

@@ -9,16 +9,17 @@ use std::{
 use skein_common::service::{Mount, MountKind, is_system_path};
 use skein_compose::{ProjectPath, Stack};
 use skein_images::{PathRole, is_database, role_of_path};
+use skein_proto::v1::{Liveness, StorageQuery, Volume};
 use tonic::Code;
 
 use super::local_node;
 use crate::{app::App, failure::Failure};
 
-fn physical(path: &Path) -> PathBuf {
+pub(super) fn physical(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-fn may_be_data(path: &ProjectPath) -> bool {
+pub(super) fn may_be_data(path: &ProjectPath) -> bool {
     path.key != "./" && !role_of_path(&path.project, &path.local).is_ok_and(|role| role == PathRole::Source)
 }
 
@@ -59,15 +60,9 @@ pub(super) async fn outdated_volumes(app: &App, new: &[&ProjectPath]) -> Result<
     if paths.is_empty() || local_node::find(&app.api.nodes().await?).is_none() {
         return Ok(Vec::new());
     }
-    let volumes = match app.api.volumes().await {
-        Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
-            Vec::new()
-        }
-        listed => listed?.volumes,
-    };
+    let volumes = visible_volumes(app).await?;
     let describe = |path: &ProjectPath| {
-        let copies = volumes.iter().filter(|volume| volume.name == path.name);
-        let created = copies.filter_map(|volume| Some(volume.created_at.as_ref()?.seconds)).min()?;
+        let created = created_at(&volumes, path)?;
         let users = [fs::metadata(&path.project).ok()?.uid(), rustix::process::geteuid().as_raw()];
         let file = written_by_container(&path.local, created, &users)?;
         Some(format!(
@@ -81,14 +76,83 @@ pub(super) async fn outdated_volumes(app: &App, new: &[&ProjectPath]) -> Result<
     Ok(paths.into_iter().copied().filter_map(describe).collect())
 }
 
+/// Returns a sentence for each path that has its own recent data on this node, while containers write to its volume on
+/// another one. Two servers can have unrelated projects of one name.
+pub(super) async fn other_installations(app: &App, stack: &Stack) -> Result<Vec<String>, Failure> {
+    let is_candidate = |path: &&ProjectPath| {
+        path.holds_data && path.reference.is_none() && path.local.exists() && may_be_data(path)
+    };
+    let mut paths: Vec<_> = stack.paths.iter().filter(is_candidate).collect();
+    let nodes = if paths.is_empty() { Vec::new() } else { app.api.nodes().await? };
+    let Some(local) = local_node::find(&nodes).filter(|_| nodes.len() > 1) else { return Ok(Vec::new()) };
+    let own = app.api.survey_node(&local.id, paths.iter().map(|path| path.name.clone()).collect()).await?;
+    paths.retain(|path| own.iter().any(|found| found.source == path.name && !found.exists));
+    if paths.is_empty() {
+        return Ok(Vec::new());
+    }
+    let query = |path: &&ProjectPath| StorageQuery {
+        source: path.name.clone(),
+        project: stack.name.clone(),
+        target: String::new(),
+    };
+    let ready = nodes.iter().filter(|node| node.liveness() == Liveness::Ready).map(|node| node.id.clone());
+    let survey = app.api.survey(ready.collect(), paths.iter().map(query).collect()).await?;
+    let reports = || survey.iter().flat_map(|node| &node.found);
+    paths.retain(|path| reports().any(|found| found.source == path.name && found.has_data));
+    let volumes = if paths.is_empty() { Vec::new() } else { visible_volumes(app).await? };
+    let describe = |path: &ProjectPath| {
+        let file = changed_data(path, created_at(&volumes, path)?)?;
+        Some(format!(
+            "{} would continue with the data in volume {} on another node, although {} is newer than that volume: if \
+             this is another installation, choose another name with -p; otherwise, move the local data out of the project",
+            path.key,
+            path.name,
+            file.display()
+        ))
+    };
+    Ok(paths.into_iter().filter_map(describe).collect())
+}
+
+async fn visible_volumes(app: &App) -> Result<Vec<Volume>, Failure> {
+    match app.api.volumes().await {
+        Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
+            Ok(Vec::new())
+        }
+        listed => Ok(listed?.volumes),
+    }
+}
+
+/// The Unix time at which the oldest copy of the path's volume was created.
+fn created_at(volumes: &[Volume], path: &ProjectPath) -> Option<i64> {
+    let copies = volumes.iter().filter(|volume| volume.name == path.name);
+    copies.filter_map(|volume| Some(volume.created_at.as_ref()?.seconds)).min()
+}
+
+/// A file that has changed after this Unix time, and that no new clone has.
+fn changed_data(path: &ProjectPath, since: i64) -> Option<PathBuf> {
+    let root = physical(&path.local);
+    changed_file(&root, since, |file, _| {
+        let is_hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        let in_project =
+            path.local.iter().chain(file.strip_prefix(&root).unwrap_or(file)).collect::<PathBuf>();
+        !is_hidden
+            && role_of_path(&path.project, &in_project)
+                .is_ok_and(|role| role == PathRole::Data || (role == PathRole::Unknown && is_database(file)))
+    })
+}
+
 /// A file that has changed after this Unix time, and that none of the `users` is likely to have edited.
 fn written_by_container(root: &Path, since: i64, users: &[u32]) -> Option<PathBuf> {
+    changed_file(root, since, |path, found| is_database(path) || !users.contains(&found.uid()))
+}
+
+fn changed_file(root: &Path, since: i64, counts: impl Fn(&Path, &fs::Metadata) -> bool) -> Option<PathBuf> {
     let mut open = vec![physical(root)];
     while let Some(path) = open.pop() {
         let Ok(found) = path.symlink_metadata() else { continue };
         if found.is_dir() {
             open.extend(fs::read_dir(path).into_iter().flatten().flatten().map(|child| child.path()));
-        } else if found.mtime() > since && (is_database(&path) || !users.contains(&found.uid())) {
+        } else if found.mtime() > since && counts(&path, &found) {
             return Some(path);
         }
     }
@@ -131,6 +195,21 @@ mod tests {
         }
         let file = ProjectPath { is_directory: false, ..stack.paths[1].clone() };
         assert_eq!(other_views(&stack, &file).len(), 1);
+    }
+
+    #[test]
+    fn only_a_recent_ignored_file_suggests_another_installation() {
+        let directory = tempfile::tempdir().unwrap();
+        let (project, local) = (directory.path().to_owned(), directory.path().join("data"));
+        fs::create_dir(&local).unwrap();
+        fs::write(project.join(".gitignore"), "data/*\n!README.md\n").unwrap();
+        let path = read("services: { db: { image: a, volumes: ['./data:/d'] } }".to_owned()).paths.remove(0);
+        let path = ProjectPath { project, local, ..path };
+        for (name, is_data) in [(".gitkeep", false), ("README.md", false), ("rows", true)] {
+            fs::write(path.local.join(name), "1").unwrap();
+            assert_eq!(changed_data(&path, 0).is_some(), is_data, "{name}");
+        }
+        assert!(changed_data(&path, i64::MAX).is_none());
     }
 
     #[test]

@@ -104,10 +104,11 @@ impl VolumeRuntime for DockerRuntime {
                 })
                 .collect();
             let is_foreign = labels::owner(&labels).is_none_or(|other| other.cluster != owner.cluster);
-            if is_foreign && !writable.is_empty() && (is_running || self.starts_at_boot(&id).await?) {
+            if is_foreign && !writable.is_empty() {
+                let is_stopped = !(is_running || self.starts_at_boot(&id).await?);
                 let [project, service] = ["project", "service"]
                     .map(|key| labels.remove(&format!("com.docker.compose.{key}")).unwrap_or_default());
-                found.push(ForeignContainer { name, project, service, writable });
+                found.push(ForeignContainer { name, project, service, writable, is_stopped });
             }
         }
         Ok(found)
