@@ -53,7 +53,7 @@ pub async fn a_pull_reaches_runs_first_and_services_with_the_next_up() -> Result
         second != first && cluster.skein(&["service", "inspect", run.trim()]).await?.contains(second.trim())
     );
     ensure!(image_after("rollback").await? == first && image_after("up -d").await? == first);
-    compose("down").await?;
+    compose("down --remove-orphans").await?;
     compose("pull").await?;
     ensure!(image_after("up -d").await? == second);
 

@@ -199,6 +199,50 @@ async fn restart_includes_a_sidecar_that_would_stay_down_and_reports_an_edited_c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restart_fails_if_it_does_not_apply_an_edited_config() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    let write = |content: &str| {
+        let text = format!(
+            "{{ services: {{ db: {{ configs: [own] }} }}, configs: {{ own: {{ content: {content} }} }} }}"
+        );
+        fs::write(shop.directory.path().join("compose.override.yaml"), text)
+    };
+    write("old")?;
+    shop.succeeds("compose up -d").await?;
+    shop.succeeds("compose restart").await?;
+    write("new")?;
+    shop.fails("compose restart", "not with your file").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn down_lets_a_command_finish() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }, web: { image: 'a:1' }").await?;
+    let run = shop.succeeds("compose run -d web export").await?;
+    shop.cluster.ready(run.trim(), 1).await?;
+    shop.succeeds("compose down").await?;
+    let left = shop.succeeds("service ls").await?;
+    assert!(left.contains("shop_web") && !left.contains("shop_db"), "{left}");
+    shop.cluster.containers_running(1).await?;
+    shop.succeeds("compose down --remove-orphans").await?;
+    shop.cluster.containers_running(0).await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_script_runs_again_only_with_the_next_command() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.write("db: { image: 'a:1' }, seed: { image: 'a:1', command: seed }")?;
+    let engine = shop.cluster.engine("n1")?;
+    engine.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(200), 7)));
+    shop.fails("compose up seed", "seed").await?;
+    assert!(shop.succeeds("service ps shop_seed").await?.contains("gave up after 0 restarts"));
+    engine.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(200), 0)));
+    shop.succeeds("compose up seed").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_name_with_capitals_is_converted_unless_its_stack_exists() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1' }").await?;
     fs::remove_file(shop.directory.path().join(".env"))?;

@@ -3,6 +3,7 @@
 //! Invariant: only `down --volumes` deletes data, and never that of a project's directory.
 
 mod args;
+mod edited_files;
 mod older_masters;
 mod selection;
 
@@ -27,10 +28,7 @@ pub use self::{
 use super::{activity::is_active, project::Project};
 use crate::{
     app::App,
-    command::{
-        apply::transaction::{self, Submission},
-        stack,
-    },
+    command::stack,
     failure::Failure,
     images::{docker, spec_of},
     progress::{self, WaitArgs, WaitGoal},
@@ -87,7 +85,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
         )));
     }
     transfer::files(app, &mut stack).await?;
-    Box::pin(warn_of_edited_files(app, &stack)).await;
+    let edited = Box::pin(edited_files::find(app, &stack)).await;
     let started = request_start(app, &stack, &services).await?;
     let seconds = if args.wait_timeout == 0 { u32::MAX } else { args.wait_timeout };
     let wait = WaitArgs {
@@ -99,7 +97,9 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
     follow(app, &started, "starting", &wait).await?;
     // An earlier command may have started the others, and been interrupted.
     let others = services.iter().filter(|one| args.wait && started.iter().all(|new| new.id != one.id));
-    progress::wait(app, others.map(WaitGoal::running).collect(), &wait).await
+    progress::wait(app, others.map(WaitGoal::running).collect(), &wait).await?;
+    Box::pin(transfer::check_source_files(app, &stack)).await?;
+    edited_files::check(&stack, &started, &edited)
 }
 
 /// Returns the services that were not running. The files of `stack` must have been sent.
@@ -128,27 +128,6 @@ fn warn_of_missing_replicas(app: &App, stack: &Stack, deployed: &[Service], star
                 spec.name, written.key
             ));
         }
-    }
-}
-
-/// Only a deployment changes a config or secret, so that a rollback can undo it.
-async fn warn_of_edited_files(app: &App, stack: &Stack) {
-    let mut files = stack.clone();
-    files.withhold_unused_secrets();
-    let mounts = || stack.services.iter().flat_map(|one| &one.spec.container.configs);
-    files.configs.retain(|config| mounts().any(|mount| mount.config == config.spec.name));
-    if files.secrets.is_empty() && files.configs.is_empty() {
-        return;
-    }
-    files.select(&[], false);
-    // A deployment without services must prune. The user may not be allowed to deploy at all.
-    let request = v1::DeployStackRequest { validate_only: true, prune: true, ..Default::default() };
-    let Ok(Submission::Accepted(response)) = transaction::send(app, &files, request).await else { return };
-    for file in response.deployment.iter().flat_map(|one| &one.files).filter(|file| file.version > 0) {
-        app.terminal.print_stderr(&format!(
-            "warning: {} differs from the deployed version, which the containers keep: apply it with skein compose up -d",
-            file.name
-        ));
     }
 }
 
@@ -181,7 +160,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
         return Ok(());
     }
     transfer::files(app, &mut stack).await?;
-    Box::pin(warn_of_edited_files(app, &stack)).await;
+    let edited = Box::pin(edited_files::find(app, &stack)).await;
     let request = v1::RestartStackRequest {
         stack: project.stack.clone(),
         services: names(&services),
@@ -197,11 +176,13 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     };
     warn_of_missing_replicas(app, &stack, &services, &restarted);
     let wait = WaitArgs { until_ready: true, ..wait_for_stops(&services, args.timeout) };
-    follow(app, &restarted, "restarting", &wait).await
+    follow(app, &restarted, "restarting", &wait).await?;
+    Box::pin(transfer::check_source_files(app, &stack)).await?;
+    edited_files::check(&stack, &restarted, &edited)
 }
 
 pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), Failure> {
-    let SelectedServices { deployed: services, orphans } =
+    let SelectedServices { deployed: mut services, orphans } =
         select(app, project, &args.names, args.remove_orphans).await?;
     // A request without services removes the whole stack.
     let keys = if orphans.is_empty() { args.names.clone() } else { project.own_keys()?.unwrap_or_default() };
@@ -239,12 +220,11 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
             }
         }
     }
-    // Docker Compose would let the commands of `run` finish.
-    for run in app.api.services(&[(STACK_LABEL, &project.stack)]).await? {
-        if !run.deleting && is_active(&run) && services.iter().any(|owner| owner.id == run.owner_id) {
-            app.terminal
-                .print_stderr(&format!("warning: terminating {}, which is still running", name(&run)));
+    if Box::pin(spare_commands(app, project, args, &mut services)).await? {
+        if services.is_empty() {
+            return Ok(());
         }
+        request.services = names(&services);
     }
     stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await?;
     // The next `up` would send these instead of building them.
@@ -254,6 +234,38 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         }
     }
     Ok(())
+}
+
+/// As with Docker Compose, the commands of `run` may finish. They would be removed with their services, so those are only
+/// stopped, and taken out of `services`. Returns whether there are any.
+async fn spare_commands(
+    app: &App,
+    project: &Project,
+    args: &DownArgs,
+    services: &mut Vec<Service>,
+) -> Result<bool, Failure> {
+    let mut busy = Vec::new();
+    for run in app.api.services(&[(STACK_LABEL, &project.stack)]).await? {
+        let owner = services.iter().find(|owner| owner.id == run.owner_id);
+        let Some(owner) = owner.filter(|_| !run.deleting && is_active(&run)) else { continue };
+        let is_command = run.pre_start_run.is_none() && owner.schedule.is_none();
+        let is_running = run.status.as_ref().is_some_and(|status| status.running > 0);
+        app.terminal.print_stderr(&if is_command && is_running && !(args.remove_orphans || args.volumes) {
+            busy.push(run.owner_id.clone());
+            format!(
+                "warning: {} is only stopped, because {} is still running: repeat down later, or add --remove-orphans",
+                name(owner),
+                name(&run)
+            )
+        } else {
+            format!("warning: terminating {}, which is still running", name(&run))
+        });
+    }
+    if !busy.is_empty() {
+        stop(app, project, &args.names, args.timeout).await?;
+        services.retain(|one| !busy.contains(&one.id));
+    }
+    Ok(!busy.is_empty())
 }
 
 pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failure> {

@@ -57,7 +57,7 @@ pub struct StartArgs {
     grace_seconds: Option<u32>,
 }
 
-/// Send the project's files again, and replace the containers
+/// Send the project's mounted paths again, and replace the containers
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein compose restart proxy")]
 pub struct RestartArgs {
@@ -88,7 +88,7 @@ pub struct DownArgs {
     /// Also remove images from the cluster, and named builds from the local Docker, so that the next up builds or resolves them again
     #[arg(long, value_name = "WHICH")]
     pub rmi: Option<RemovedImages>,
-    /// Include the services that are not in the files
+    /// Include the services that are not in the files, and terminate the commands of run
     #[arg(long)]
     pub remove_orphans: bool,
 }
