@@ -492,8 +492,13 @@ impl NodeState {
                 record.forget_closed_route(now);
             }
         }
-        // The start includes the `post_start` hooks, and the container is not ready before they have finished.
-        let has_hooks = assignment.is_some_and(|own| !own.container.options().post_start.is_empty());
+        // The start includes the `post_start` hooks, and the container is not ready before they have finished. A hook may
+        // connect to its service's name, which leads to an unready container only in a routed project.
+        let has_hooks = assignment.is_some_and(|own| {
+            !own.container.options().post_start.is_empty()
+                && own.container.is_in_project()
+                && own.network.address().is_some()
+        });
         if has_hooks && record.phase() == InstancePhase::Starting && self.busy.contains(&instance) {
             return;
         }

@@ -9,6 +9,7 @@ use skein_common::{
         DesiredState, InstancePhase,
         assignment::{Assignment, ReportedFacts},
     },
+    routed::InstanceNetwork,
     service::{ProcessOverrides, PullPolicy, RestartCondition, RestartPolicy},
 };
 
@@ -348,22 +349,29 @@ fn only_failures_and_immediate_exits_increase_the_backoff() {
 }
 
 #[test]
-fn a_container_is_not_ready_before_its_hooks_have_finished() {
-    let mut world = TestNode::default();
-    let mut own = assignment(1, DesiredState::Run, RestartPolicy::default());
-    own.container.change_options(|options| options.post_start = vec![ProcessOverrides::default()]);
-    world.set(vec![own]);
-    world.list();
-    world.pass();
-    while world.progress(1).1 < InstancePhase::Starting {
-        world.step(0);
+fn readiness_waits_for_hooks_only_if_they_can_reach_their_own_service() {
+    let routed = InstanceNetwork::Routed([10, 0, 0, 2].into());
+    for (network, volume_epoch, waits) in
+        [(routed, Some(0), true), (routed, None, false), (InstanceNetwork::HostPorts, Some(0), false)]
+    {
+        let mut world = TestNode::default();
+        let mut own = Assignment { network, ..assignment(1, DesiredState::Run, RestartPolicy::default()) };
+        own.container.change_options(|options| {
+            (options.post_start, options.volume_epoch) = (vec![ProcessOverrides::default()], volume_epoch);
+        });
+        world.set(vec![own]);
+        world.list();
         world.pass();
+        while world.progress(1).1 < InstancePhase::Starting {
+            world.step(0);
+            world.pass();
+        }
+        let running = ContainerStatus::Running { health: ContainerHealth::Unchecked, started_at: world.now };
+        world.engine.containers.values_mut().for_each(|one| one.status = running.clone());
+        world.list();
+        world.pass();
+        assert_eq!(world.progress(1) == (1, InstancePhase::Starting), waits, "{network:?} {volume_epoch:?}");
+        world.settle();
+        assert_eq!(world.progress(1), (1, InstancePhase::Ready));
     }
-    let running = ContainerStatus::Running { health: ContainerHealth::Unchecked, started_at: world.now };
-    world.engine.containers.values_mut().for_each(|one| one.status = running.clone());
-    world.list();
-    world.pass();
-    assert_eq!(world.progress(1), (1, InstancePhase::Starting));
-    world.settle();
-    assert_eq!(world.progress(1), (1, InstancePhase::Ready));
 }
