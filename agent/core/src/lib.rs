@@ -29,6 +29,7 @@ pub mod listening;
 pub mod log_archive;
 pub mod machine;
 pub mod memory_shortage;
+pub mod mount_points;
 pub mod names;
 pub mod probe;
 pub mod progress;

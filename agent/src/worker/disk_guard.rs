@@ -1,11 +1,13 @@
 //! Keeps containers from starting without a disk or a share that is mounted late, or not at all.
 //!
 //! Before a container is created, the agent records which mount holds each of its host paths, and which holds the
-//! engine's volumes. A path that was deleted from a mounted disk is not affected.
+//! engine's volumes. A path that was deleted from a mounted disk is not affected. It also records the engine's
+//! directories, because a new `data-root` leaves the volumes behind.
 //!
-//! Invariant: a path is accessed only after its mount has disappeared, because a network file system can hang.
+//! Invariant: no container starts on a disk before that is recorded. A host path is never accessed, because a
+//! network file system can hang.
 //!
-//! See `host_paths` in `agent/core` for paths without a record.
+//! See `mount_points` in `agent/core` for the decision, and `host_paths` for paths without a record.
 
 use std::{
     fs, io,
@@ -13,7 +15,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use skein_agent_core::{RuntimeError, balance};
+use skein_agent_core::{
+    RuntimeError, balance,
+    mount_points::{self, MountVerdict},
+};
 use skein_common::{
     instance::assignment::Assignment,
     service::{MountKind, is_system_path},
@@ -23,6 +28,9 @@ use tokio::task;
 
 /// Has a file with the mount point for each path that is not on the root file system.
 const DIRECTORY: &str = "mount-points";
+/// Lists the directories in which the engine has kept its volumes, one per line.
+const VOLUME_DIRECTORIES: &str = "volume-directories";
+const MOUNTS: &str = "/proc/self/mounts";
 /// Serializes the writes, because containers share paths.
 static RECORDS: Mutex<()> = Mutex::new(());
 
@@ -41,77 +49,105 @@ pub(super) async fn check(
 ) -> Result<(), RuntimeError> {
     let binds = assignment.container.mounts.iter().filter(|mount| mount.kind == MountKind::Bind);
     let paths = binds.filter(|mount| !is_system_path(&mount.source));
-    let volumes = engine.is_absolute().then(|| Storage::Volumes(engine.join("volumes")));
+    let directory = engine.is_absolute().then(|| engine.join("volumes"));
+    let volumes = directory.clone().map(Storage::Volumes);
+    let named = assignment.container.mounts.iter().filter(|mount| mount.is_local_volume());
+    let names = named.map(|mount| &mount.source).chain(assignment.anonymous_volumes.values());
+    let names = Vec::from_iter(names.cloned());
     let all: Vec<_> =
         paths.map(|mount| Storage::HostPath(PathBuf::from(&mount.source))).chain(volumes).collect();
-    if all.is_empty() {
+    if all.is_empty() || !cfg!(target_os = "linux") {
         return Ok(());
     }
     let records = data_dir.join(DIRECTORY);
     let checked = task::spawn_blocking(move || {
-        let mounts = String::from_utf8_lossy(&fs::read("/proc/self/mounts").ok()?).into_owned();
-        all.iter().find_map(|storage| storage.problem(&records, &mounts))
-    });
-    match checked.await.ok().flatten() {
-        None => Ok(()),
-        // Another node may be able to run it.
-        Some(problem) if assignment.exclusive_sources.is_empty() => Err(RuntimeError::Rejected(problem)),
-        Some(problem) => Err(RuntimeError::MissingFile(problem)),
+        check_all(&all, &records, Path::new(MOUNTS))?;
+        directory.map_or(Ok(()), |current| check_left_behind(&records, &current, &names))
+    })
+    .await;
+    checked.unwrap_or_else(|panicked| Err(panicked.to_string())).map_err(|problem| {
+        match assignment.exclusive_sources.is_empty() {
+            // Another node may be able to run it.
+            true => RuntimeError::Rejected(problem),
+            false => RuntimeError::MissingFile(problem),
+        }
+    })
+}
+
+/// Blocks.
+fn check_all(all: &[Storage], records: &Path, mounts: &Path) -> Result<(), String> {
+    let mounts = fs::read(mounts).map_err(|error| failed("read", mounts, &error))?;
+    let mounts = String::from_utf8_lossy(&mounts);
+    all.iter().try_for_each(|storage| storage.check(records, &mounts))
+}
+
+/// Fails if one of these volumes exists only in an earlier directory of the engine. Blocks.
+fn check_left_behind(records: &Path, current: &Path, names: &[String]) -> Result<(), String> {
+    if names.is_empty() {
+        return Ok(());
     }
+    let (file, writing) = (records.join(VOLUME_DIRECTORIES), RECORDS.lock());
+    let known = read_record(&file)?.unwrap_or_default();
+    if !known.lines().any(|line| Path::new(line) == current) {
+        write_record(records, VOLUME_DIRECTORIES, &format!("{known}{}\n", current.display()))?;
+    }
+    drop(writing);
+    let missing = names.iter().filter(|name| !current.join(name).exists());
+    let mut earlier = missing.flat_map(|name| known.lines().map(move |line| Path::new(line).join(name)));
+    let Some(left) = earlier.find(|path| path.exists()) else { return Ok(()) };
+    Err(format!(
+        "Docker's data-root has changed, and {} was left behind: move it to {} and restart Docker, or delete {} to \
+         start without its data",
+        left.display(),
+        current.display(),
+        file.display()
+    ))
+}
+
+fn read_record(file: &Path) -> Result<Option<String>, String> {
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| failed("read", file, &error)),
+    }
+}
+
+/// The caller holds [`RECORDS`].
+fn write_record(records: &Path, name: &str, text: &str) -> Result<(), String> {
+    fs::create_dir_all(records)
+        .and_then(|()| durable_file::replace(records, name, text.as_bytes()))
+        .map_err(|error| failed("write", &records.join(name), &error))
+}
+
+fn failed(verb: &str, file: &Path, error: &io::Error) -> String {
+    format!(
+        "cannot check that the container's disks are mounted: failed to {verb} {}: {error}",
+        file.display()
+    )
 }
 
 impl Storage {
-    /// Explains which mount is missing, or else updates the record. Blocks.
-    fn problem(&self, records: &Path, mounts: &str) -> Option<String> {
-        let (Self::HostPath(path) | Self::Volumes(path)) = self;
+    /// Explains which mount is missing, or else updates the record.
+    fn check(&self, records: &Path, mounts: &str) -> Result<(), String> {
+        let (path, remedy) = match self {
+            Self::HostPath(path) => (path, "mount it"),
+            Self::Volumes(path) => (path, "mount it and restart Docker"),
+        };
         let name = format!("{:016x}", balance::key(path.as_os_str().as_encoded_bytes()));
-        let (record, current) = (records.join(&name), mount_point(mounts, path)?);
-        let known = fs::read_to_string(&record).unwrap_or_else(|_| "/".to_owned());
-        if known == current {
-            return None;
-        }
-        // With content, the data has been moved off that disk.
-        if Path::new(&known).starts_with(&current) && self.is_empty() {
-            let remedy =
-                if matches!(self, Self::Volumes(_)) { "mount it and restart Docker" } else { "mount it" };
-            return Some(format!(
-                "{} was on {known}, which is not mounted: {remedy}, or delete {} to start without its data",
+        let record = records.join(&name);
+        let known = read_record(&record)?.unwrap_or_else(|| mount_points::ROOT.to_owned());
+        match mount_points::judge(mounts, path, &known) {
+            MountVerdict::Unchanged => Ok(()),
+            MountVerdict::Missing => Err(format!(
+                "{} was on {known}, which is not mounted: {remedy}, or delete {} if its data has moved or is gone",
                 path.display(),
                 record.display()
-            ));
-        }
-        let _writing = RECORDS.lock();
-        let written = fs::create_dir_all(records)
-            .and_then(|()| durable_file::replace(records, &name, current.as_bytes()));
-        if let Err(error) = written {
-            tracing::warn!(path = %path.display(), %error, "failed to record the mount point of a path");
-        }
-        None
-    }
-
-    fn is_empty(&self) -> bool {
-        let (Self::HostPath(path) | Self::Volumes(path)) = self;
-        // The engine keeps files of its own next to the volumes.
-        let is_data = |entry: fs::DirEntry| matches!(self, Self::HostPath(_)) || entry.path().is_dir();
-        match fs::read_dir(path) {
-            Ok(entries) => !entries.flatten().any(is_data),
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
+            )),
+            MountVerdict::Record(current) => {
+                let _writing = RECORDS.lock();
+                write_record(records, &name, &current)
+            }
         }
     }
-}
-
-/// Returns where the disk or share that holds `path` is mounted, or `None` if an access would mount it. `mounts` has the
-/// format of fstab(5). A tmpfs is ignored, because a boot empties it.
-fn mount_point(mounts: &str, path: &Path) -> Option<String> {
-    let above = Vec::from_iter(mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ');
-        let (device, point, kind) = (fields.next()?, fields.next()?.replace("\\040", " "), fields.next()?);
-        (kind != "tmpfs" && path.starts_with(&point)).then_some((device, point, kind))
-    }));
-    let (disk, _, kind) = above.iter().max_by_key(|(_, point, _)| point.len())?;
-    // Docker and the agent's sandbox bind directories within a disk, and these mounts come and go.
-    let points = above.iter().filter(|(device, ..)| device == disk).map(|(_, point, _)| point);
-    points.min_by_key(|point| point.len()).filter(|_| *kind != "autofs").cloned()
 }
 
 #[cfg(test)]
@@ -120,52 +156,44 @@ mod tests {
 
     const ROOT: &str = "/dev/vda / ext4 rw 0 0\n";
 
-    fn with_disk(point: &Path, kind: &str) -> String {
-        format!("{ROOT}/dev/vdb {} {kind} rw 0 0\n", point.display().to_string().replace(' ', "\\040"))
-    }
-
     #[test]
-    fn a_host_path_waits_for_its_disk_unless_its_data_has_moved() {
+    fn a_stray_file_does_not_end_the_wait_for_a_disk() {
         let directory = tempfile::tempdir().unwrap();
-        let (records, disk) = (directory.path().join("records"), directory.path().join("my disk"));
-        let (path, mounted) = (Storage::HostPath(disk.join("db")), with_disk(&disk, "ext4"));
-        for mounts in [ROOT, with_disk(&disk, "tmpfs").as_str(), ROOT, mounted.as_str(), mounted.as_str()] {
-            assert_eq!(path.problem(&records, mounts), None, "{mounts}");
-        }
-        assert!(path.problem(&records, ROOT).unwrap().contains("my disk, which is not mounted"));
-        fs::create_dir_all(disk.join("db")).unwrap();
-        assert!(path.problem(&records, ROOT).is_some(), "an empty directory is not the data");
-        assert_eq!(path.problem(&records, &mounted), None);
-
-        fs::write(disk.join("db/rows"), "").unwrap();
-        assert_eq!(path.problem(&records, ROOT), None);
-        fs::remove_dir_all(&disk).unwrap();
-        assert_eq!(path.problem(&records, ROOT), None);
-    }
-
-    #[test]
-    fn a_bind_mount_within_a_disk_and_an_idle_automount_are_not_disks() {
-        let (disk, auto) = ("/dev/vdb /mnt ext4\n", "systemd-1 /mnt autofs\n");
-        for (mounts, expected) in [
-            (format!("{ROOT}/dev/vda /mnt/db ext4"), Some("/")),
-            (format!("{ROOT}{disk}/dev/vdb /mnt/db ext4"), Some("/mnt")),
-            (format!("{ROOT}{auto}{disk}"), Some("/mnt")),
-            (format!("{ROOT}{auto}"), None),
-        ] {
-            assert_eq!(mount_point(&mounts, Path::new("/mnt/db/rows")).as_deref(), expected, "{mounts}");
+        let (records, disk) = (directory.path().join("records"), directory.path().join("disk"));
+        let mounted = format!("{ROOT}/dev/vdb {} ext4 rw 0 0\n", disk.display());
+        fs::create_dir_all(disk.join("stray")).unwrap();
+        for (storage, remedy) in
+            [(Storage::HostPath(disk.clone()), "mount it, or"), (Storage::Volumes(disk), "restart Docker")]
+        {
+            assert_eq!(storage.check(&records, &mounted), Ok(()));
+            assert!(storage.check(&records, ROOT).unwrap_err().contains(remedy));
+            assert_eq!(storage.check(&records, &mounted), Ok(()));
+            fs::remove_dir_all(&records).unwrap();
+            assert_eq!(storage.check(&records, ROOT), Ok(()));
         }
     }
 
     #[test]
-    fn an_engine_that_has_started_without_its_disk_is_not_used() {
+    fn a_new_data_root_does_not_replace_a_volume_with_an_empty_one() {
         let directory = tempfile::tempdir().unwrap();
-        let (records, engine) = (directory.path().join("records"), directory.path().join("docker"));
-        let volumes = Storage::Volumes(engine.join("volumes"));
-        assert_eq!(volumes.problem(&records, &with_disk(&engine, "xfs")), None);
-        fs::create_dir_all(engine.join("volumes")).unwrap();
-        fs::write(engine.join("volumes/metadata.db"), "").unwrap();
-        assert!(volumes.problem(&records, ROOT).unwrap().contains("restart Docker"));
-        fs::remove_dir_all(&records).unwrap();
-        assert_eq!(volumes.problem(&records, ROOT), None);
+        let [records, old, new] = ["records", "old", "new"].map(|name| directory.path().join(name));
+        let check = |current: &Path, name: &str| check_left_behind(&records, current, &[name.to_owned()]);
+        assert_eq!(check(&old, "db"), Ok(()));
+        fs::create_dir_all(old.join("db")).unwrap();
+        assert_eq!(check(&new, "other"), Ok(()));
+        assert!(check(&new, "db").unwrap_err().contains("was left behind"));
+        fs::create_dir_all(new.join("db")).unwrap();
+        assert_eq!(check(&new, "db"), Ok(()));
+    }
+
+    #[test]
+    fn a_container_waits_if_its_disk_cannot_be_checked_or_recorded() {
+        let directory = tempfile::tempdir().unwrap();
+        let (records, mounts) = (directory.path().join("records"), directory.path().join("mounts"));
+        let problem = || check_all(&[Storage::HostPath("/mnt/db".into())], &records, &mounts).unwrap_err();
+        assert!(problem().contains("failed to read"), "{}", problem());
+        fs::write(&mounts, format!("{ROOT}/dev/vdb /mnt ext4")).unwrap();
+        std::os::unix::fs::symlink("nowhere", &records).unwrap();
+        assert!(problem().contains("failed to write"), "{}", problem());
     }
 }
