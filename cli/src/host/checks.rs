@@ -59,11 +59,11 @@ pub async fn prerequisites(host: &Installation, roles: MachineRoles) -> Vec<Chec
     }
     results.extend(roles.units(host).map(|unit| disk(&unit.data_dir())));
     results.extend(roles.units(host).filter_map(open_files));
-    results.extend([time_sync(), firewall(roles)]);
+    let firewall = firewall(roles);
+    let filters_input = firewall.status == Warning;
+    results.extend([time_sync(), firewall]);
     if roles.node {
-        results
-            .extend(execute("iptables", &["-S", "DOCKER-USER"]).ok().and_then(|rules| docker_user(&rules)));
-        results.extend(neighbors::checks(host));
+        results.extend(neighbors::checks(host, filters_input));
     }
     results
 }
@@ -208,19 +208,6 @@ fn firewall(roles: MachineRoles) -> CheckResult {
     )
 }
 
-/// Docker forwards the packets for its published ports, whereas the balancer receives them.
-fn docker_user(rules: &str) -> Option<CheckResult> {
-    let restricts =
-        |rule: &str| rule.starts_with("-A ") && !rule.ends_with("-j RETURN") && !rule.ends_with("-j ACCEPT");
-    rules.lines().any(restricts).then(|| {
-        Warning.of(
-            "firewall",
-            "the rules in DOCKER-USER do not protect Skein's published ports and routes",
-            "restrict those ports in the INPUT chain (docs/operate/production.md)",
-        )
-    })
-}
-
 fn filters_input(rules: &str) -> bool {
     rules.lines().any(|rule| {
         ["-P INPUT DROP", "-j DROP", "-j REJECT", "table inet firewalld"]
@@ -279,11 +266,5 @@ mod tests {
         assert!(!filters_input("-P INPUT ACCEPT\ntype filter hook forward priority filter; policy drop;"));
         assert!(filters_input("-P INPUT DROP\n-A INPUT -j ufw-before-input"));
         assert!(filters_input("type filter hook input priority filter; policy drop;"));
-    }
-
-    #[test]
-    fn restrictions_in_docker_user_are_reported() {
-        assert!(docker_user("-N DOCKER-USER\n-A DOCKER-USER -j RETURN").is_none());
-        assert!(docker_user("-N DOCKER-USER\n-A DOCKER-USER -i eth0 -j DROP").is_some());
     }
 }

@@ -14,16 +14,21 @@ use skein_output::check::{
     CheckStatus::{self, Failed, Warning},
 };
 
-use super::unit::Installation;
+use super::unit::{Installation, execute};
 
 const DOCKER_CONFIG: &str = "/etc/docker/daemon.json";
 const DNS_PORT: u16 = 53;
+/// Matches of iptables rules that concern only the containers' own connections, such as those to a metadata service.
+const OUTGOING: [&str; 3] = [" -i docker", " -i br-", " -d 169.254."];
 /// No resolver chooses this address, so only one that listens on all addresses has a port there.
 const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 83, 75, 1);
 
-pub fn checks(host: &Installation) -> Vec<CheckResult> {
+/// `filters_input` is whether a firewall drops packets for the machine's own ports.
+pub fn checks(host: &Installation, filters_input: bool) -> Vec<CheckResult> {
     let (settings, is_new) = (&host.agent.settings, host.node_id().is_none());
-    let mut results = Vec::new();
+    let rules = execute("iptables", &["-S", "DOCKER-USER"]).unwrap_or_default();
+    let mut results =
+        Vec::from_iter(docker_user(&rules, if is_new && !filters_input { Failed } else { Warning }));
     if settings.get("ingress-address").is_none() {
         let config = fs::read_to_string(DOCKER_CONFIG).unwrap_or_default();
         results.extend(default_bind_address(&config, if is_new { Failed } else { Warning }));
@@ -33,6 +38,25 @@ pub fn checks(host: &Installation) -> Vec<CheckResult> {
         results.extend(dns_server(DNS_PORT));
     }
     results
+}
+
+/// Docker forwards the packets for its published ports, whereas the balancer receives them.
+fn docker_user(rules: &str, severity: CheckStatus) -> Option<CheckResult> {
+    let is_outgoing = |rule: &str| {
+        let has = |part: &&str| rule.match_indices(*part).any(|(at, _)| !rule[..at].ends_with('!'));
+        OUTGOING.iter().any(has)
+    };
+    let restricts = |rule: &str| {
+        let target = rule.split_once(" -j ").and_then(|(_, rest)| rest.split(' ').next());
+        target.is_some_and(|target| !["RETURN", "ACCEPT", "LOG"].contains(&target)) && !is_outgoing(rule)
+    };
+    rules.lines().any(restricts).then(|| {
+        severity.of(
+            "firewall",
+            "the rules in DOCKER-USER do not protect Skein's published ports and routes",
+            "restrict those ports in the INPUT chain (docs/operate/production.md)",
+        )
+    })
 }
 
 /// Administrators set Docker's `ip` to keep published ports private.
@@ -61,6 +85,22 @@ fn dns_server(port: u16) -> Option<CheckResult> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rules_that_protect_only_dockers_ports_are_a_conflict() {
+        for (rule, is_conflict) in [
+            ("-j RETURN", false),
+            ("-j LOG --log-prefix docker", false),
+            ("-d 169.254.169.254/32 -j DROP", false),
+            ("-i docker0 -j REJECT --reject-with icmp-port-unreachable", false),
+            ("! -i docker0 -j DROP", true),
+            ("! -s 192.0.2.0/24 -i eth0 -j DROP", true),
+            ("-j allowed-clients", true),
+        ] {
+            let found = docker_user(&format!("-N DOCKER-USER\n-A DOCKER-USER {rule}"), Failed);
+            assert_eq!(found.map(|result| result.status), is_conflict.then_some(Failed), "{rule}");
+        }
+    }
 
     #[test]
     fn a_default_address_for_dockers_ports_is_reported() {
