@@ -14,6 +14,8 @@ use skein_common::Timestamp;
 
 /// The engine may need this much time beyond the grace period until a killed container has exited.
 const SLACK: Duration = Duration::from_secs(10);
+/// The service manager logs a stop after it has sent the signal.
+const LOG_DELAY: Duration = Duration::from_secs(1);
 
 /// Why a container stopped, if it neither exited on its own nor was stopped by the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +40,26 @@ pub struct ExitEvidence {
     pub signalled_at: Option<Timestamp>,
     /// How long the container may take to exit after its stop signal.
     pub stop_grace: Duration,
+}
+
+/// From when the engine was ready until it was told to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EngineRun {
+    pub ready_at: Timestamp,
+    pub stopped_at: Timestamp,
+}
+
+impl ExitEvidence {
+    /// Whether one of the engine's earlier `runs` shows that it did not stop the container. A job would otherwise run
+    /// again only because the agent was away when it finished.
+    #[must_use]
+    pub fn precedes_shutdown(self, runs: &[EngineRun]) -> bool {
+        runs.iter().any(|run| {
+            self.engine_started_at.is_some_and(|started| run.stopped_at <= started)
+                && run.ready_at < self.finished_at
+                && self.finished_at + LOG_DELAY <= run.stopped_at
+        })
+    }
 }
 
 impl Interruption {
@@ -66,6 +88,24 @@ impl fmt::Display for Interruption {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_exit_during_an_earlier_run_precedes_the_shutdown() {
+        let at = |seconds: u64| Timestamp::from_unix_ms(seconds * 1_000);
+        let runs = [(10, 20), (30, 40), (50, 60)]
+            .map(|(ready, stopped)| EngineRun { ready_at: at(ready), stopped_at: at(stopped) });
+        for (finished, expected) in
+            [(5, false), (15, true), (20, false), (25, false), (35, true), (55, false)]
+        {
+            let end = ExitEvidence {
+                finished_at: at(finished),
+                engine_started_at: Some(at(56)),
+                signalled_at: None,
+                stop_grace: Duration::ZERO,
+            };
+            assert_eq!(end.precedes_shutdown(&runs), expected, "{finished}");
+        }
+    }
 
     #[test]
     fn normal_exit_is_not_an_interruption() {

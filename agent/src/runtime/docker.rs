@@ -14,6 +14,7 @@ mod connection;
 mod container_stream;
 mod cpu_weight;
 mod creation;
+mod earlier_runs;
 mod events;
 mod exec;
 mod exit_cause;
@@ -348,7 +349,7 @@ impl ContainerRuntime for DockerRuntime {
         self.check_sidecar(&mut view, network_owner).await?;
         self.check_interface(&mut view, routed_at).await?;
         let stop_grace = stop_grace.unwrap_or(DEFAULT_STOP_GRACE);
-        self.ends.fill_in_interruption(&self.connection, &mut view, stop_grace, &stop_signal).await?;
+        self.fill_in_interruption(&mut view, stop_grace, &stop_signal).await?;
         if let Some(watch) = &self.volume_watch {
             view.volumes = watch.observe(&self.connection, &view, mounted).await?;
         }

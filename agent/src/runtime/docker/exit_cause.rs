@@ -2,7 +2,7 @@
 //!
 //! The engine does not record this in the container's state. However, it keeps its last 256 events, which include every
 //! signal that it sent. It also recreates its default network at each start, so the network's age is the engine's
-//! uptime.
+//! uptime. See `earlier_runs` for an exit before that start.
 //!
 //! Invariant: no conclusion is drawn while the engine is unresponsive. The verdict for a given exit never changes.
 //!
@@ -22,8 +22,10 @@ use skein_common::Timestamp;
 use tokio::time;
 
 use super::{
-    super::{ContainerStatus, ContainerView, RuntimeError},
+    super::{ContainerRuntime as _, ContainerStatus, ContainerView, RuntimeError},
+    DockerRuntime,
     connection::EngineConnection,
+    earlier_runs::{self, EarlierRuns},
 };
 
 /// The engine's default network. It does not exist if the engine is configured to have none.
@@ -38,7 +40,10 @@ const PAST_WITHIN: Duration = Duration::from_secs(1);
 
 /// Cached exit causes, so that each exit is examined only once. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ExitCauseCache(Arc<Mutex<HashMap<String, CachedExitCause>>>);
+pub(super) struct ExitCauseCache {
+    causes: Arc<Mutex<HashMap<String, CachedExitCause>>>,
+    runs: EarlierRuns,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CachedExitCause {
@@ -60,10 +65,15 @@ impl ExitCauseCache {
         self.lock().retain(|id, _| ids.contains(id.as_str()));
     }
 
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, CachedExitCause>> {
+        self.causes.lock()
+    }
+}
+
+impl DockerRuntime {
     /// Determines why a container is no longer running.
     pub(super) async fn fill_in_interruption(
         &self,
-        connection: &EngineConnection,
         view: &mut ContainerView,
         stop_grace: Duration,
         stop_signal: &str,
@@ -71,27 +81,34 @@ impl ExitCauseCache {
         let ContainerStatus::Exited { finished_at, interruption, .. } = &mut view.status else {
             return Ok(());
         };
-        let known = self.lock().get(&view.id).copied();
+        let known = self.ends.lock().get(&view.id).copied();
         *interruption = match known {
             Some(CachedExitCause::Ours) => None,
             Some(CachedExitCause::Known(at, verdict)) if at == *finished_at => verdict,
             Some(CachedExitCause::Known(..)) | None => {
                 let end = ExitEvidence {
                     finished_at: *finished_at,
-                    engine_started_at: engine_started_at(connection).await?,
-                    signalled_at: signalled_at(connection, &view.id, stop_signal).await?,
+                    engine_started_at: engine_started_at(&self.connection).await?,
+                    signalled_at: signalled_at(&self.connection, &view.id, stop_signal).await?,
                     stop_grace,
                 };
-                let verdict = Interruption::of(end);
-                self.lock().insert(view.id.clone(), CachedExitCause::Known(*finished_at, verdict));
+                let mut verdict = Interruption::of(end);
+                if verdict == Some(Interruption::Shutdown) && Box::pin(self.had_exited(&view.id, end)).await?
+                {
+                    verdict = None;
+                }
+                self.ends.lock().insert(view.id.clone(), CachedExitCause::Known(*finished_at, verdict));
                 verdict
             }
         };
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, CachedExitCause>> {
-        self.0.lock()
+    /// Whether the container had exited on its own before a local engine restarted.
+    async fn had_exited(&self, id: &str, end: ExitEvidence) -> Result<bool, RuntimeError> {
+        Ok(self.connection.daemon_started_at().is_some()
+            && end.precedes_shutdown(&self.ends.runs.before(end.engine_started_at).await)
+            && earlier_runs::was_left_alone(&self.profile().await?.data_directory, id).await)
     }
 }
 
