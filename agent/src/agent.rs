@@ -189,13 +189,21 @@ impl Agent {
 /// Spawns the engine health monitor. The returned receiver holds whether the engine is responsive.
 fn spawn_engine_monitor(
     runtime: Arc<dyn ContainerRuntime>,
-    tracker: &TaskTracker,
-    stop: &CancellationToken,
-    span: &tracing::Span,
+    worker: &WorkerHandle,
+    checks: NodeChecks,
+    (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
 ) -> watch::Receiver<bool> {
-    let (answers, engine) = watch::channel(true);
-    let following = stop.clone().run_until_cancelled_owned(engine_health::monitor_engine(runtime, answers));
-    tracker.spawn(following.instrument(span.clone()).boxed());
+    let ((answers, engine), running) = (watch::channel(true), worker.running());
+    let running = move || -> engine_health::LastRunning {
+        running
+            .borrow()
+            .iter()
+            .filter_map(|one| Some((one.container.clone(), one.assignment.clone()?)))
+            .collect()
+    };
+    let report = move |serves| checks.set_serving_without_engine(serves);
+    let following = engine_health::monitor_engine(runtime, answers, running, report);
+    tracker.spawn(stop.clone().run_until_cancelled_owned(following).instrument(span.clone()).boxed());
     engine
 }
 
@@ -344,7 +352,7 @@ fn spawn_components(
     });
     let mut parts = SessionComponents {
         worker: handle.clone(),
-        engine: spawn_engine_monitor(Arc::clone(&runtime), &tracker, &stop, &span),
+        engine: spawn_engine_monitor(Arc::clone(&runtime), &handle, checks.clone(), tasks),
         checks,
         usage,
         heard: None,

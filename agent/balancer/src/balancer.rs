@@ -64,7 +64,7 @@ use super::{
 use crate::{
     host::{
         firewall_table::FirewallTable,
-        port_holders::PortHolders,
+        port_holders::{PortConflicts, PortHolders},
         socket_store::{ListeningPart, SocketStore},
     },
     service_port::client_filter::ClientFilter,
@@ -95,6 +95,7 @@ pub struct BalancerHandle {
     admission: watch::Sender<Admission>,
     certificates: watch::Receiver<ServedCertificates>,
     meter: Arc<LoadMeter>,
+    conflicts: Arc<PortConflicts>,
     /// Cancelled when the agent stops.
     stop: CancellationToken,
 }
@@ -179,6 +180,7 @@ pub struct Balancer {
     admission: watch::Receiver<Admission>,
     sockets: SocketStore,
     holders: PortHolders,
+    conflicts: Arc<PortConflicts>,
     served: BTreeMap<PortKey, ServedPort>,
     /// Like `served`, for UDP.
     datagrams: BTreeMap<PortKey, ServedPort>,
@@ -285,6 +287,7 @@ impl Balancer {
             admission: watch::Sender::default(),
             feed: Arc::clone(&feed),
             meter: Arc::clone(&meter),
+            conflicts: Arc::default(),
             stop: stop.clone(),
         };
         let balancer = Self {
@@ -300,6 +303,7 @@ impl Balancer {
             admission: handle.admission.subscribe(),
             sockets: SocketStore::default(),
             holders: PortHolders::default(),
+            conflicts: Arc::clone(&handle.conflicts),
             served: BTreeMap::new(),
             datagrams: BTreeMap::new(),
             shared_ports: SharedPortTable::new(CertificateCache::new(None)),
@@ -535,7 +539,7 @@ impl Balancer {
             self.shared.insert(port, listened);
         }
         // Routes come last in a pass.
-        self.holders.end_pass();
+        self.holders.end_pass(&self.conflicts);
         let served = self
             .shared_ports
             .served(services, |port| self.shared.get(&port)?.as_ref().err().map(ToString::to_string));

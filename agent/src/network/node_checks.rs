@@ -48,6 +48,7 @@ pub(crate) struct NodeChecks {
     pub(crate) machines: Arc<MachineWatch>,
     network: Option<NetworkHandle>,
     disk_fault: Arc<Mutex<Option<HostFault>>>,
+    serves_without_engine: Arc<Mutex<bool>>,
     leader_heard: Arc<Mutex<Option<Instant>>>,
     unsent: Arc<Mutex<v1::NodeChecks>>,
     requested: watch::Sender<Vec<PeerProbe>>,
@@ -81,6 +82,15 @@ impl NodeChecks {
         *self.disk_fault.lock() = fault;
     }
 
+    /// See `engine_health`.
+    pub(crate) fn set_serving_without_engine(&self, serves: bool) {
+        *self.serves_without_engine.lock() = serves;
+    }
+
+    pub(crate) fn serves_without_engine(&self) -> bool {
+        *self.serves_without_engine.lock()
+    }
+
     /// Returns the content of the next heartbeat. Each probe result is returned once.
     pub(crate) fn report(&self) -> v1::NodeChecks {
         let mut unsent = self.unsent.lock();
@@ -91,9 +101,17 @@ impl NodeChecks {
             from_service_id: from.to_string(),
             to_service_id: to.to_string(),
         });
-        let faults = [(false, self.network_fault()), (true, self.disk_fault.lock().clone())];
+        let is_engine = self.serves_without_engine();
+        let engine_fault = is_engine.then(|| {
+            HostFault::new(
+                "the container engine is not responding, but its containers still run",
+                "check journalctl -u docker on the node, then run systemctl restart docker",
+            )
+        });
+        let faults = [(false, self.network_fault()), (true, engine_fault.or(self.disk_fault.lock().clone()))];
         let faults = faults.into_iter().filter_map(|(is_disk, fault)| {
-            fault.map(|HostFault { cause, remedy }| v1::HostFault { is_disk, cause, remedy })
+            let is_engine = is_disk && is_engine;
+            fault.map(|HostFault { cause, remedy }| v1::HostFault { is_disk, cause, remedy, is_engine })
         });
         let container = self.network.as_ref().and_then(|network| network.probe().address());
         let tunnel = self.network.as_ref().and_then(NetworkHandle::tunnel_implementation);

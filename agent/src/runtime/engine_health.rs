@@ -3,12 +3,20 @@
 //! Invariant: an engine that responds again within [`SILENT_AFTER`] is never reported as unavailable, so that a Docker
 //! upgrade does not move instances. The masters decide how to react, as they do for a lost node.
 //!
+//! A lost node gets no traffic, which is an outage for a replica that cannot move. While such a replica and all other
+//! services still run, as with Docker's `live-restore`, the node therefore reports a fault and is only withdrawn.
+//!
 //! See `worker/engine_watch.rs` for how containers are observed.
 
 use std::{mem, sync::Arc, time::Duration};
 
+use skein_common::{
+    instance::assignment::Assignment,
+    service::{Mount, RestartCondition},
+};
 use tokio::{
     sync::watch,
+    task,
     time::{Instant, sleep, timeout},
 };
 
@@ -21,8 +29,17 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const ASK_EVERY: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Polls the engine forever, and publishes in `answers` whether it is responsive.
-pub(crate) async fn monitor_engine(runtime: Arc<dyn ContainerRuntime>, answers: watch::Sender<bool>) {
+/// The containers that ran when the engine last responded, by the engine's id.
+pub(crate) type LastRunning = Vec<(String, Arc<Assignment>)>;
+
+/// Polls the engine forever, and publishes in `answers` whether it is responsive. Before that, `report` gets whether it
+/// is unresponsive on a node that should keep serving.
+pub(crate) async fn monitor_engine(
+    runtime: Arc<dyn ContainerRuntime>,
+    answers: watch::Sender<bool>,
+    running: impl Fn() -> LastRunning,
+    report: impl Fn(bool),
+) {
     let mut last = Instant::now();
     loop {
         let left = Some(SILENT_AFTER.saturating_sub(last.elapsed())).filter(|left| !left.is_zero());
@@ -33,28 +50,93 @@ pub(crate) async fn monitor_engine(runtime: Arc<dyn ContainerRuntime>, answers: 
             last = Instant::now();
         }
         let is_there = last.elapsed() < SILENT_AFTER;
+        let serves = !is_there && {
+            let (runtime, running) = (Arc::clone(&runtime), running());
+            let check = move || should_keep_serving(&running, |id| !runtime.processes(id).is_empty());
+            task::spawn_blocking(check).await.unwrap_or_default()
+        };
+        report(serves);
         let has_changed = answers.send_if_modified(|known| mem::replace(known, is_there) != is_there);
         if has_changed && !is_there {
             let seconds = SILENT_AFTER.as_secs();
-            tracing::error!(
-                seconds,
-                "the container engine is not responding; the masters will replace this node's instances"
-            );
+            tracing::error!(seconds, keeps_serving = serves, "the container engine is not responding");
         }
         sleep(if is_answered { ASK_EVERY } else { ASK_AGAIN }).await;
     }
 }
 
+/// Jobs get no traffic, and may finish in the meantime.
+fn should_keep_serving(running: &[(String, Arc<Assignment>)], is_alive: impl Fn(&str) -> bool) -> bool {
+    let services = || running.iter().filter(|(_, assignment)| assignment.is_named);
+    let is_bound = |one: &Assignment| {
+        one.container.mounts.iter().any(Mount::is_local_volume)
+            || !one.exclusive_sources.is_empty()
+            || !one.anonymous_volumes.is_empty()
+            || one.restart.condition == RestartCondition::None
+    };
+    services().any(|(_, assignment)| is_bound(assignment)) && services().all(|(id, _)| is_alive(id))
+}
+
 #[cfg(test)]
 mod tests {
+    use skein_common::{
+        InstanceId, ServiceId,
+        instance::{DesiredState, assignment::ReportedFacts},
+        routed::InstanceNetwork,
+        service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
+    };
+
     use super::*;
     use crate::runtime::fake::FakeRuntime;
+
+    fn container(name: &str) -> (String, Arc<Assignment>) {
+        let assignment = Assignment {
+            instance: InstanceId::from_random(1),
+            service: ServiceId::from_random(1),
+            service_name: name.to_owned(),
+            stack: String::new(),
+            depends_on: Vec::new(),
+            slot: 1,
+            generation: Generation(1),
+            desired: DesiredState::Run,
+            container: ContainerSpec::new(name),
+            resources: ResourceRequirements::default(),
+            resizable: false,
+            restart: RestartPolicy::default(),
+            ports: Vec::new(),
+            network: InstanceNetwork::HostPorts,
+            is_named: name != "job",
+            fenced: false,
+            exclusive_sources: Vec::from_iter((name != "web").then(|| "/srv".to_owned())),
+            awaited_ports: None,
+            route_ports: Vec::new(),
+            anonymous_volumes: [].into(),
+            priority: None,
+            devices: Vec::new(),
+            attempt: 1,
+            known: ReportedFacts::default(),
+        };
+        (name.to_owned(), Arc::new(assignment))
+    }
+
+    #[test]
+    fn a_node_serves_without_its_engine_only_for_a_replica_that_cannot_move() {
+        for (names, exited, expected) in [
+            ("db web job", "job", true),
+            ("db web", "web", false),
+            ("db", "db", false),
+            ("web job", "", false),
+        ] {
+            let running = Vec::from_iter(names.split(' ').map(container));
+            assert_eq!(should_keep_serving(&running, |id| id != exited), expected, "{names}, {exited}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn hung_engine_is_detected_and_a_short_restart_is_tolerated() {
         let engine = FakeRuntime::new();
         let (sender, mut answers) = watch::channel(true);
-        let following = tokio::spawn(monitor_engine(Arc::new(engine.clone()), sender));
+        let following = tokio::spawn(monitor_engine(Arc::new(engine.clone()), sender, Vec::new, drop));
         let restart = |is_away: bool| {
             engine.set_faults(|faults| faults.unavailable = is_away.then(|| "it restarts".to_owned()));
         };

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 const FILE: &str = "revision";
-/// Without new assignments, a snapshot of this node must be about this old to be noticed.
+/// Without new assignments or a backup, a snapshot of this node must be about this old to be noticed.
 const SAVE_EVERY: Duration = Duration::from_mins(10);
 
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub(crate) struct SeenRevision {
     /// 0 until this run has written the file.
     saved: Arc<AtomicU64>,
     directory: Option<PathBuf>,
-    has_new_assignments: bool,
+    has_news: bool,
     /// The last write, and when it started.
     writing: Option<(JoinHandle<()>, Instant)>,
 }
@@ -49,17 +49,18 @@ impl SeenRevision {
         self.saved.load(Relaxed)
     }
 
-    pub(super) const fn note_assignments(&mut self) {
-        self.has_new_assignments = true;
+    /// Saves the next revision, so that a return to the time before this change is noticed.
+    pub(super) const fn note_change(&mut self) {
+        self.has_news = true;
     }
 
     pub(super) fn record(&mut self, revision: u64) {
         self.latest = revision;
-        let is_due = self.writing.as_ref().map_or(self.has_new_assignments, |(write, at)| {
-            write.is_finished() && (self.has_new_assignments || at.elapsed() >= SAVE_EVERY)
+        let is_due = self.writing.as_ref().map_or(self.has_news, |(write, at)| {
+            write.is_finished() && (self.has_news || at.elapsed() >= SAVE_EVERY)
         });
         let Some(directory) = self.directory.as_ref().filter(|_| is_due).cloned() else { return };
-        self.has_new_assignments = false;
+        self.has_news = false;
         let saved = Arc::clone(&self.saved);
         let write = spawn_blocking(move || {
             match durable_file::replace(&directory, FILE, revision.to_string().as_bytes()) {
@@ -82,7 +83,7 @@ mod tests {
     async fn the_revision_is_saved_after_assignments_and_periodically() {
         let directory = tempfile::tempdir().unwrap();
         let mut seen = SeenRevision::load(directory.path().to_owned());
-        seen.note_assignments();
+        seen.note_change();
         for (revision, expected) in [(1, 1), (2, 1), (3, 3)] {
             seen.record(revision);
             // Paused time advances only after the write.

@@ -430,11 +430,12 @@ impl SessionLoop<'_> {
     fn heartbeat(&mut self) -> v1::Heartbeat {
         let balancer = self.parts.balancer.as_ref();
         let load = balancer.map(|balancer| (&balancer.meter().report(now())).into());
-        let engine_silent = !*self.parts.engine.borrow();
+        let engine_silent = !*self.parts.engine.borrow() && !self.parts.checks.serves_without_engine();
         let network = self.parts.network.as_ref().map(|network| (&network.status()).into());
         let changed = self.certificates.as_mut().filter(|served| served.has_changed().unwrap_or(false));
         let certificates = changed.map(|served| served.borrow_and_update().clone());
-        let checks = Some(v1::NodeChecks { certificates, ..self.parts.checks.report() });
+        let taken_ports = balancer.iter().flat_map(|one| one.taken_ports()).map(u32::from).collect();
+        let checks = Some(v1::NodeChecks { certificates, taken_ports, ..self.parts.checks.report() });
         let (machine, saved_revision) = (self.machine.status(), self.parts.revision.saved());
         let usage = &mut self.parts.usage;
         if !usage.has_changed().unwrap_or(false) {
@@ -504,6 +505,8 @@ impl SessionLoop<'_> {
                 Ok(())
             }
             Message::StartVolumeTask(start) => {
+                // The data of an earlier snapshot must not supersede this backup.
+                self.parts.revision.note_change();
                 self.parts.volume_tasks.start(self.master, start);
                 Ok(())
             }
@@ -521,7 +524,7 @@ impl SessionLoop<'_> {
     }
 
     async fn assign(&mut self, update: AssignmentUpdate) -> Result<(), DisconnectReason> {
-        self.parts.revision.note_assignments();
+        self.parts.revision.note_change();
         self.check_term(update.term)?;
         if self.has_orphans {
             return Ok(());

@@ -32,7 +32,12 @@ pub struct NodeChecks {
     /// Another machine recently tried to connect with this node's identity.
     pub has_duplicate: bool,
     pub network_fault: Option<HostFault>,
+    /// Why the node cannot create containers.
     pub disk_fault: Option<HostFault>,
+    /// That fault is an unresponsive engine whose containers still run.
+    pub is_engine_silent: bool,
+    /// The ports of services and routes on which another process listens.
+    pub taken_ports: Vec<u32>,
     pub contact: PeerContact,
 }
 
@@ -64,8 +69,8 @@ pub fn conditions(
         conditions.push(NodeCondition::new(*node, kind, breaks_traffic, message, remedy));
     };
     for (node, latest) in checks {
-        for (kind, fault) in [("DiskUnusable", &latest.disk_fault), ("NetworkBroken", &latest.network_fault)]
-        {
+        let creation = if latest.is_engine_silent { "EngineUnresponsive" } else { "DiskUnusable" };
+        for (kind, fault) in [(creation, &latest.disk_fault), ("NetworkBroken", &latest.network_fault)] {
             if let Some(HostFault { cause, remedy }) = fault {
                 add(node, kind, true, cause.clone(), remedy);
             }
@@ -75,6 +80,12 @@ pub fn conditions(
             let remedy =
                 "on the node, bind other DNS servers to specific addresses; see ss -lnup 'sport = :53'";
             add(node, "NameServerDown", true, message, remedy);
+        }
+        for port in &latest.taken_ports {
+            let message = format!("another process has the published port {port}, and loses it if it stops");
+            let remedy =
+                format!("find it with ss -lnptu 'sport = :{port}', and change its port or the service's");
+            add(node, "PortInUse", false, message, &remedy);
         }
         for message in latest.shared_network_uses.iter().filter_map(|pair| shared_use(state, *pair)) {
             add(node, "SharedNetworkInUse", false, message, "deploy both with a common network");

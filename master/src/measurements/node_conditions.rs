@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 const DUPLICATE_SHOWN_FOR: Duration = Duration::from_mins(10);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const MAX_PAIRS_PER_NODE: usize = 256;
+const MAX_PORTS_PER_NODE: usize = 16;
 const MAX_ERROR_CHARS: usize = 200;
 
 /// Distinguishes agents with the same node ID. A VM and its clone have the same incarnation if both have booted once.
@@ -85,6 +86,8 @@ impl NodeConditions {
                 has_duplicate: false,
                 network_fault: fault(false),
                 disk_fault: fault(true),
+                is_engine_silent: checks.faults.iter().any(|fault| fault.is_engine),
+                taken_ports: checks.taken_ports.iter().copied().take(MAX_PORTS_PER_NODE).collect(),
                 contact: earlier.unwrap_or(contact),
             },
             duplicate_seen: reports.get(&node).and_then(|known| known.duplicate_seen),
@@ -233,6 +236,17 @@ mod tests {
         conditions.forget(cluster.node("n2"));
         let left = conditions.list(&cluster.state).conditions;
         assert!(matches!(&left[..], [only] if only.r#type == "ClockSkew"), "{left:?}");
+    }
+
+    #[test]
+    fn a_silent_engine_and_a_taken_port_are_conditions_of_their_node() {
+        let (cluster, conditions) = (Cluster::new(1), NodeConditions::default());
+        let fault = v1::HostFault { is_disk: true, is_engine: true, ..Default::default() };
+        let checks = v1::NodeChecks { faults: vec![fault], taken_ports: vec![80], ..Default::default() };
+        conditions.record((cluster.node("n1"), FIRST), &checks, &cluster.state, cluster.now, cluster.now);
+        let listed = conditions.list(&cluster.state).conditions;
+        let kinds = Vec::from_iter(listed.iter().map(|one| (one.r#type.as_str(), one.breaks_traffic)));
+        assert_eq!(kinds, [("EngineUnresponsive", true), ("PortInUse", false)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,15 +3,32 @@
 //! Invariant: a port is reported for as long as it cannot be opened, and the balancer keeps retrying. The agent's
 //! `worker` attaches the warning to each instance of the service.
 
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::atomic::Ordering::Relaxed,
+};
 
 use skein_common::{ServiceId, cause::recorded::PORT_IN_USE, service::Route};
 use tokio::sync::watch;
 
-use super::Balancer;
+use super::{Balancer, BalancerHandle};
 
 /// For each service, the problem with its published ports on this node.
 pub type PortWarnings = BTreeMap<ServiceId, String>;
+
+impl BalancerHandle {
+    /// The ports that other processes have. A node without an instance of their service has no other way to report them.
+    #[must_use]
+    pub fn taken_ports(&self) -> BTreeSet<u16> {
+        self.conflicts.taken.lock().clone()
+    }
+
+    /// Keeps the record of those processes for the next boot, although they stop now.
+    pub fn note_shutdown(&self) {
+        self.conflicts.is_shutting_down.store(true, Relaxed);
+    }
+}
 
 impl Balancer {
     /// Reports to `warnings` which published ports this node cannot listen on.
@@ -21,22 +38,25 @@ impl Balancer {
     }
 
     pub(super) fn warn(&self) {
-        let mut now = PortWarnings::new();
-        let mut add = |service: ServiceId, warning: String| {
+        let (mut now, mut taken) = (PortWarnings::new(), BTreeSet::new());
+        let mut add = |service: ServiceId, port: u16, error: &io::Error| {
+            taken.extend((error.kind() == io::ErrorKind::AddrInUse).then_some(port));
+            let warning = warning(port, error);
             now.entry(service).and_modify(|all| *all = format!("{all}; {warning}")).or_insert(warning);
         };
         for ((service, _, published), served) in self.served.iter().chain(&self.datagrams) {
             let (Some(port), Some(error)) = (*published, &served.trouble) else { continue };
-            add(*service, warning(port, error));
+            add(*service, port, error);
         }
         for (port, error) in self.shared.iter().filter_map(|(port, open)| Some((*port, open.as_ref().err()?)))
         {
             for service in self.told.table.services() {
                 if service.routes.iter().flat_map(Route::claimed_keys).any(|(key, _)| key.listen == port) {
-                    add(service.service, warning(port, error));
+                    add(service.service, port, error);
                 }
             }
         }
+        *self.conflicts.taken.lock() = taken;
         self.warnings.send_if_modified(|known| {
             let is_new = *known != now;
             *known = now;

@@ -13,6 +13,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsFd,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -36,6 +37,15 @@ static OWN_SOCKETS: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn record_own(socket: &impl AsFd) {
     OWN_SOCKETS.lock().extend(rustix::fs::fstat(socket).ok().map(|stat| stat.st_ino));
+}
+
+/// Shared by a balancer and its handles.
+#[derive(Debug, Default)]
+pub(crate) struct PortConflicts {
+    /// The published ports and the ports of routes that other processes have.
+    pub(crate) taken: Mutex<BTreeSet<u16>>,
+    /// A process that stops now has not given up its port.
+    pub(crate) is_shutting_down: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -79,8 +89,11 @@ impl PortHolders {
     }
 
     /// Call this after all ports have been tried.
-    pub(crate) fn end_pass(&mut self) {
+    pub(crate) fn end_pass(&mut self, conflicts: &PortConflicts) {
         self.listeners.clear();
+        if conflicts.is_shutting_down.load(Relaxed) {
+            return;
+        }
         self.contested.retain(|_, (_, last)| last.elapsed() < RESTART_GRACE);
         let Some((directory, saved)) = &mut self.saved else { return };
         let established =
@@ -170,7 +183,12 @@ mod tests {
         for (port, at) in [(80, start), (80, start + ESTABLISHED_AFTER), (81, start)] {
             holders.must_wait(key(port), true, at);
         }
-        holders.end_pass();
+        let conflicts = PortConflicts::default();
+        holders.end_pass(&conflicts);
+        // The process stops long before the agent does.
+        conflicts.is_shutting_down.store(true, Relaxed);
+        holders.contested.clear();
+        holders.end_pass(&conflicts);
         let (mut holders, boot) = (PortHolders::load(directory.path()), Instant::now());
         for (port, seconds, waits) in [(80, 50, true), (80, 80, false), (81, 0, false)] {
             assert_eq!(holders.must_wait(key(port), false, boot + Duration::from_secs(seconds)), waits);

@@ -80,10 +80,10 @@ async fn a_port_of_another_process_is_reported_and_not_shared() {
     rig.route(&[("shop", &one, vec![route("", "/", port)])]).await;
     assert!(is_reported());
     rig.serve(&[&one]).await;
-    assert!(is_reported());
+    assert!(is_reported() && rig.handle.taken_ports().contains(&port));
     drop(other);
     rig.serve(&[&one]).await;
-    assert!(!is_reported());
+    assert!(!is_reported() && rig.handle.taken_ports().is_empty());
     rig.route(&[("shop", &one, vec![route("", "/", port)])]).await;
     assert!(!is_reported(), "its own closing sockets are no conflict");
     rig.stop().await;
