@@ -36,7 +36,7 @@ const MAX_KEPT: usize = 3;
 const AWAITS_CLIENT: &str = "waiting for a client to attach";
 const SHUTDOWN: &str = "the machine is shutting down";
 const RIVAL: &str = "waiting for an earlier container on this node to stop";
-const FENCED: &str = "waiting for a master to confirm that the volumes were not restored on another node";
+const FENCED: &str = "waiting for a master to confirm that the instance has not moved or finished";
 
 /// The desired state of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(crate) struct LifecycleInput<'a> {
     pub(crate) probes: Option<&'a Probes>,
     /// The containers of this instance, lowest attempt first.
     pub(crate) containers: &'a [SeenContainer],
-    /// No container may start, because the instance may have been restored on another node.
+    /// No container may start, because the instance may have been restored on another node, or may have finished.
     pub(crate) is_fenced: bool,
     /// No container may be created, because an unwanted one may still write to its data.
     pub(crate) has_rival: bool,

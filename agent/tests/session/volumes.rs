@@ -383,3 +383,25 @@ async fn restarted_agent_resumes_containers_left_paused() {
     within("the end of the pause", changes.wait_for(|_| engine.paused().is_empty())).await.unwrap();
     agent.stop().await;
 }
+
+#[tokio::test]
+async fn a_backup_makes_the_agent_save_the_masters_revision() {
+    let mut fixture = VolumeTaskFixture::start(Some(ENDLESS)).await;
+    let (file, mut task) = (fixture.folder.path().join("revision"), None);
+    // The first revision is saved because of the assignments.
+    for revision in [1_u64, 2] {
+        if revision == 2 {
+            task = Some(fixture.begin(backup(None)).await);
+        }
+        let saving = async {
+            while fs::read_to_string(&file).ok() != Some(revision.to_string()) {
+                let answer = v1::HeartbeatAnswer { term: 1, revision, ..Default::default() };
+                fixture.session.send(session_response::Message::Heartbeat(answer)).await;
+                tokio::task::yield_now().await;
+            }
+        };
+        within("the saved revision", saving).await;
+    }
+    drop(task);
+    fixture.agent.stop().await;
+}

@@ -206,8 +206,10 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             None => InstanceNetwork::HostPorts,
         },
         is_named: spec.wants_address(),
-        // Backups follow the current spec, even for an instance of an older generation.
-        fenced: state.service(instance.service).is_some_and(|service| service.spec.is_fenced()),
+        // A node that returns from a snapshot does not know that a job has finished. Backups follow the current spec,
+        // even for an instance of an older generation.
+        fenced: spec.mode.is_job()
+            || state.service(instance.service).is_some_and(|service| service.spec.is_fenced()),
         exclusive_sources: state
             .service(instance.service)
             .into_iter()
@@ -340,6 +342,23 @@ mod tests {
             let update = sent.difference_of_all(&cluster.state, &drains);
             let AssignmentContent::Delta { upserts, .. } = update.unwrap().content else { panic!("a delta") };
             assert_eq!(upserts[0].restart.max_attempts, Some(restarts));
+        }
+    }
+
+    #[test]
+    fn only_a_job_waits_for_a_master_after_a_boot() {
+        for is_job in [false, true] {
+            let (mut cluster, mut spec) = (Cluster::new(1), replicated("bill", 1));
+            if is_job {
+                spec.mode = ServiceMode::Job { completions: 1, parallelism: 0 };
+                spec.restart.condition = RestartCondition::OnFailure;
+            }
+            cluster.create(spec);
+            cluster.settle();
+            let mut sent = SentAssignments::new(cluster.node("n1"), 1);
+            let update = sent.full_update(&cluster.state, &ConnectionDrains::default());
+            let AssignmentContent::Full(set) = update.content else { panic!("a whole set") };
+            assert_eq!(set[0].fenced, is_job);
         }
     }
 
