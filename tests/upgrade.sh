@@ -17,9 +17,9 @@ build() {
     # With the current time, so that Cargo does not reuse cached crates of another release.
     git archive "$1" | tar -C "$source" --touch -x
     (cd "$source" && CARGO_TARGET_DIR="$cache" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
-        "${CARGO:-cargo}" build --quiet --locked -p skein-master -p skein-agent --bins)
-    cp "$cache"/debug/skein-{master,agent} "$source/binaries/"
-    mv "$source/binaries" "$2"
+        "${CARGO:-cargo}" build --quiet --locked -p skein-master -p skein-agent -p skein-cli --bins)
+    cp "$cache"/debug/skein{,-master,-agent} "$source/binaries/"
+    rm -rf "$2" && mv "$source/binaries" "$2"
     rm -rf "$source"
 }
 
@@ -35,10 +35,12 @@ for release in ${SKEIN_EARLIER:-"$@"}; do
     binaries="$release"
     if [ ! -d "$binaries" ]; then
         binaries="$target/upgrade/binaries-$commit"
-        [ -d "$binaries" ] || build "$commit" "$binaries"
+        [ -x "$binaries/skein" ] || build "$commit" "$binaries"
     fi
     echo "upgrade from $release"
     "$target/debug/harness" upgrade "${flags[@]}" "$binaries"
     # The last release whose clusters all have host ports.
     [ "$release" != 0.2 ] || "$target/debug/harness" upgrade --switch-network "$binaries"
+    # The first release with `skein compose`.
+    [ "$release" != 0.4 ] || "$target/debug/harness" upgrade --project "$binaries"
 done

@@ -6,6 +6,7 @@
 //! `tests/upgrade.sh` builds the earlier version.
 
 pub mod network_switch;
+pub mod project;
 
 use std::{
     fmt,
@@ -75,6 +76,8 @@ impl fmt::Display for UpgradeReport {
 
 struct UpgradeRun {
     cluster: Deployment,
+    /// The service with [`REPLICAS`] replicas behind the published port.
+    service: &'static str,
     /// The published port on each node, and its clients.
     edges: Vec<(String, Traffic)>,
     containers: Vec<InspectedContainer>,
@@ -131,7 +134,12 @@ impl UpgradeRun {
             ..PortSpec::default()
         });
         cluster.client.apply(spec).await?;
-        cluster.ready(SERVICE, REPLICAS, LIMIT).await?;
+        Self::watch(cluster, SERVICE).await
+    }
+
+    /// Starts the requests to a service, and notes the containers that must keep running.
+    async fn watch(cluster: Deployment, service: &'static str) -> Result<Self> {
+        cluster.ready(service, REPLICAS, LIMIT).await?;
         let mut edges = Vec::new();
         for address in cluster.ingresses() {
             let edge = format!("{address}:{PORT}");
@@ -140,7 +148,7 @@ impl UpgradeRun {
             edges.push((edge, traffic));
         }
         let containers = cluster.containers().await?;
-        Ok(Self { cluster, edges, containers, report: UpgradeReport::default() })
+        Ok(Self { cluster, service, edges, containers, report: UpgradeReport::default() })
     }
 
     /// Restarts a master with the binary in `directory`.
@@ -156,7 +164,7 @@ impl UpgradeRun {
         let step = restart(&self.cluster.agents[index], direction, directory).await?;
         self.cluster.all_nodes_ready().await.with_context(|| step.clone())?;
         self.is_steady(index).await?;
-        self.cluster.ready(SERVICE, REPLICAS, LIMIT).await?;
+        self.cluster.ready(self.service, REPLICAS, LIMIT).await?;
         self.record(step, began, &before, Some(index)).await
     }
 

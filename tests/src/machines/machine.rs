@@ -21,7 +21,7 @@ use super::{
     docker::MachineDocker,
     switch::{SCRIPT, Switch, ip},
 };
-use crate::{process::log, wait};
+use crate::{process::log, tools, wait};
 
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Many commands wait until the cluster has reached the desired state.
@@ -221,6 +221,16 @@ impl Machine {
     /// Loads the images that `tests/setup.sh` has saved under this name: `sample` or `postgres`. Starts Docker.
     pub async fn load_images(&self, name: &str) -> Result<()> {
         self.run(&format!("docker load --quiet --input /opt/images/{name}.tar; sync -f /")).await.map(drop)
+    }
+
+    /// Creates the image `box:1`, which has BusyBox. Its ID differs from machine to machine.
+    pub async fn import_busybox(&self) -> Result<()> {
+        let busybox = tools::unpacked("usr/bin/busybox", "busybox")
+            .or_else(|_| tools::unpacked("bin/busybox", "busybox"))?;
+        self.run("mkdir -p box/bin box/tmp").await?;
+        self.write("box/bin/busybox", fs::read(busybox)?)?;
+        let install = "chmod +x box/bin/busybox && chroot box /bin/busybox --install -s /bin";
+        self.run(&format!("{install} && tar -C box -c . | docker import - box:1")).await.map(drop)
     }
 
     /// Returns a client of the machine's Docker daemon.

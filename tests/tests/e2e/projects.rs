@@ -18,13 +18,8 @@ const LIMIT: Duration = Duration::from_mins(5);
 
 /// A machine with the image `box:1`, which no other machine has.
 pub async fn laptop(machines: &MachineSet) -> Result<Machine> {
-    let busybox = tools::unpacked("usr/bin/busybox", "busybox")
-        .or_else(|_| tools::unpacked("bin/busybox", "busybox"))?;
     let laptop = machines.add("laptop", 9).await?;
-    laptop.run("mkdir -p box/bin box/tmp").await?;
-    laptop.write("box/bin/busybox", fs::read(busybox)?)?;
-    let install = "chmod +x box/bin/busybox && chroot box /bin/busybox --install -s /bin";
-    laptop.run(&format!("{install} && tar -C box -c . | docker import - box:1")).await?;
+    laptop.import_busybox().await?;
     Ok(laptop)
 }
 

@@ -10,7 +10,7 @@ use skein_tests::{deployment::DeploymentSetup, machines, upgrade};
 
 #[derive(Debug, Args)]
 pub struct UpgradeTestArgs {
-    /// Directory with skein-master and skein-agent of the earlier version.
+    /// Directory with skein-master and skein-agent of the earlier version, and skein for --project.
     earlier: PathBuf,
     /// Start without a cluster key.
     #[arg(long)]
@@ -21,12 +21,17 @@ pub struct UpgradeTestArgs {
     /// Start in plaintext with host ports, upgrade only once, and then switch to routed networks and back.
     #[arg(long, conflicts_with_all = ["plaintext", "host_ports"])]
     switch_network: bool,
+    /// Upgrade only once, with a project that the earlier version's `skein compose` manages before and after.
+    #[arg(long, conflicts_with_all = ["plaintext", "host_ports", "switch_network"])]
+    project: bool,
 }
 
 pub fn run(arguments: &UpgradeTestArgs) -> ExitCode {
     let test = async || {
         if arguments.switch_network {
             upgrade::network_switch::run(&arguments.earlier).await
+        } else if arguments.project {
+            upgrade::project::run(&arguments.earlier).await
         } else {
             let setup = DeploymentSetup {
                 earlier: Some(arguments.earlier.clone()),
