@@ -40,7 +40,7 @@ use tokio::{
 pub(crate) use self::http1_connection::Http1Connection;
 use super::{forward_error::ConnectError, http1::MAX_HEAD_BYTES, request_body::RequestBody};
 use crate::transport::{
-    dial::{dial, dial_shared},
+    dial::{dial, dial_shared, probe_closely, probe_normally},
     instance_stream::{Destination, InstanceStream},
     local_executor::LocalExecutor,
 };
@@ -131,11 +131,13 @@ pub(crate) struct ConnectionPool {
 }
 
 impl RequestSender {
-    /// Sends a request with this head and body, and waits for the head of the response.
+    /// Sends a request with this head and body, and waits for the head of the response. Once `is_doubted` returns true,
+    /// an HTTP/1.1 connection fails unless the instance still exists.
     pub(crate) async fn send<B>(
         self,
         head: &Request<B>,
         body: RequestBody,
+        mut is_doubted: impl FnMut(&mut Context<'_>) -> bool,
     ) -> Result<Response<InstanceBody>, SendFailure> {
         let mut connection = match self {
             Self::Http1(connection) => connection,
@@ -146,7 +148,20 @@ impl RequestSender {
             return Err(SendFailure { error, is_unseen: true, unwritten: Some(body) });
         }
         connection.start_request(head, body);
-        match poll_fn(|context| connection.poll_head(head.method(), context)).await {
+        let mut is_probed = false;
+        let responded = poll_fn(|context| {
+            let polled = connection.poll_head(head.method(), context);
+            if polled.is_pending() && !is_probed && is_doubted(context) {
+                is_probed = probe_closely(connection.socket()).is_ok();
+            }
+            polled
+        })
+        .await;
+        if is_probed {
+            // It fails only if the connection is closed, which the next read reports.
+            let _ = probe_normally(connection.socket());
+        }
+        match responded {
             Ok(response) => Ok(response.map(|()| InstanceBody::Http1(connection))),
             Err(error) => Err(SendFailure { error, is_unseen: false, unwritten: None }),
         }

@@ -462,6 +462,13 @@ impl LeasedEndpoint {
         &self.lease.endpoint
     }
 
+    /// Whether the endpoint was removed, and a retry could go to another one.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.load().is_closed()
+            && self.state.policy.retries > 0
+            && !self.port.0.state.load().set.members().is_empty()
+    }
+
     /// How long the request has used the endpoint.
     pub(crate) fn elapsed(&self) -> Duration {
         self.taken.elapsed()

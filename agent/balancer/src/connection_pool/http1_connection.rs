@@ -102,6 +102,10 @@ impl Http1Connection {
         Ok(written)
     }
 
+    pub(super) fn socket(&self) -> &TcpStream {
+        self.stream.socket()
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.decoder == BodyDecoder::Done
     }

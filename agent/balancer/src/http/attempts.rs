@@ -3,7 +3,7 @@
 //! Invariant: a request is retried only if no instance has processed it, or if it is idempotent and has no body. It is
 //! sent to the same instance at most twice, and further attempts are limited by the service's retry budget.
 
-use std::{io, pin::pin, time::Duration};
+use std::{io, pin::pin, task::Context, time::Duration};
 
 use hyper::{Request, Response, Version, header};
 use skein_agent_core::balance::ResolvedEndpoint;
@@ -12,7 +12,7 @@ use tokio::time::{self, Instant};
 
 use super::{
     ForwardAttempts, HttpExchange,
-    coarse_timer::{QUIET, answered_within},
+    coarse_timer::{QUIET, Wakeups, answered_within},
     error_response,
 };
 use crate::{
@@ -93,11 +93,14 @@ impl HttpExchange {
                 },
             };
             let FailedAttempt { error, body: again } =
-                match self.send_once(sender, head, body, limit, is_harmless).await {
+                match self.send_once(held, sender, head, body, limit, is_harmless).await {
                     Ok(response) => return Ok(response),
                     Err(failed) => failed,
                 };
-            let is_nobodys = matches!(error, ForwardError::Refused(_)) || (has_waited && !is_h2);
+            // Another connection to an address that has vanished would only wait for the connect timeout.
+            let has_vanished = matches!(&error, ForwardError::Broken(cause) if is_unreachable(cause));
+            let is_nobodys =
+                matches!(error, ForwardError::Refused(_)) || (has_waited && !is_h2 && !has_vanished);
             body = match again {
                 Some(again) if is_nobodys && !is_second => again,
                 again => return Err(FailedAttempt { error, body: again }),
@@ -109,6 +112,7 @@ impl HttpExchange {
     /// Sends the request on this connection and waits for the response.
     async fn send_once(
         &self,
+        held: &LeasedEndpoint,
         sender: RequestSender,
         head: &Request<ClientBody>,
         body: RequestBody,
@@ -117,7 +121,15 @@ impl HttpExchange {
     ) -> Result<Response<InstanceBody>, FailedAttempt> {
         let shared = body.upload().cloned();
         let upload = shared.as_deref();
-        let sent = pin!(sender.send(head, body));
+        let mut wakeups = Wakeups::new(self.connection.is_watched);
+        // A removed endpoint is either draining or dead, and only its kernel can tell which.
+        let is_doubted = |context: &mut Context<'_>| {
+            if is_harmless {
+                wakeups.ensure(context);
+            }
+            is_harmless && held.is_replaced()
+        };
+        let sent = pin!(sender.send(head, body, is_doubted));
         let answered = match upload {
             Some(upload) => with_upload_timeout(limit, upload, sent).await,
             None if self.connection.is_watched && limit > QUIET * 2 => answered_within(limit, sent).await,
@@ -178,6 +190,11 @@ async fn with_upload_timeout<T>(
             return None;
         }
     }
+}
+
+fn is_unreachable(error: &io::Error) -> bool {
+    use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+    matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
 }
 
 /// Whether a request may be retried even if an instance has processed it: it is idempotent and has no body (RFC 9110,

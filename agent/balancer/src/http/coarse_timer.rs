@@ -61,3 +61,25 @@ pub(super) async fn answered_within<T>(limit: Duration, work: impl Future<Output
         None => time::timeout_at(began + limit, work).await.ok(),
     }
 }
+
+/// Wakes a waiting task every [`QUIET`], unless its connection already does.
+pub(super) struct Wakeups {
+    is_watched: bool,
+    timer: Option<Pin<Box<time::Sleep>>>,
+}
+
+impl Wakeups {
+    pub(super) const fn new(is_watched: bool) -> Self {
+        Self { is_watched, timer: None }
+    }
+
+    pub(super) fn ensure(&mut self, context: &mut Context<'_>) {
+        if self.is_watched {
+            return;
+        }
+        let timer = self.timer.get_or_insert_with(|| Box::pin(time::sleep(QUIET)));
+        while timer.as_mut().poll(context).is_ready() {
+            timer.as_mut().reset(Instant::now() + QUIET);
+        }
+    }
+}

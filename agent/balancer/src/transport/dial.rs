@@ -4,6 +4,9 @@
 //! node had already received. The wait for unacknowledged data is bounded by the service's timeouts on HTTP/1.1, and by
 //! `TCP_USER_TIMEOUT` on HTTP/2. That option also closes connections to a live process that is not reading. This would
 //! be wrong for HTTP/1.1, whereas an HTTP/2 server always reads.
+//!
+//! The reset of a killed instance is sent only once, and its address disappears right afterward. See [`probe_closely`]
+//! for a connection that may have missed it.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -19,6 +22,9 @@ const ASKED_EVERY: Duration = Duration::from_secs(5);
 const ASKED_TIMES: u32 = 4;
 /// How long sent data may stay unacknowledged.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
+/// The same two limits for a connection that is probed closely.
+const CLOSELY_ASKED_EVERY: Duration = Duration::from_secs(1);
+const CLOSELY_CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
 
 /// # Errors
 /// The connection failed.
@@ -26,10 +32,32 @@ pub(crate) async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
     lost_nodes::check_address(address.ip())?;
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    let asked =
-        TcpKeepalive::new().with_time(ASKED_AFTER).with_interval(ASKED_EVERY).with_retries(ASKED_TIMES);
-    SockRef::from(&stream).set_tcp_keepalive(&asked)?;
+    keep_alive(&stream, ASKED_AFTER, ASKED_EVERY)?;
     Ok(stream)
+}
+
+fn keep_alive(stream: &TcpStream, after: Duration, every: Duration) -> io::Result<()> {
+    let asked = TcpKeepalive::new().with_time(after).with_interval(every).with_retries(ASKED_TIMES);
+    SockRef::from(stream).set_tcp_keepalive(&asked)
+}
+
+/// Makes the connection fail within seconds if its peer no longer exists. The kernel of a draining instance still
+/// acknowledges the probes, however long its response takes. Not for a connection that sends a body.
+///
+/// # Errors
+/// The socket options cannot be set.
+pub(crate) fn probe_closely(stream: &TcpStream) -> io::Result<()> {
+    keep_alive(stream, CLOSELY_ASKED_EVERY, CLOSELY_ASKED_EVERY)?;
+    SockRef::from(stream).set_tcp_user_timeout(Some(CLOSELY_CONFIRMED_WITHIN))
+}
+
+/// Undoes [`probe_closely`].
+///
+/// # Errors
+/// The socket options cannot be set.
+pub(crate) fn probe_normally(stream: &TcpStream) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_user_timeout(None)?;
+    keep_alive(stream, ASKED_AFTER, ASKED_EVERY)
 }
 
 /// Opens a connection for HTTP/2. New requests must not go to a node that has stopped acknowledging data.
