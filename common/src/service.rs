@@ -89,6 +89,8 @@ pub const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 pub const DEFAULT_PIDS: u32 = 4_096;
 /// The label with the name of the service's stack (Compose project).
 pub const STACK_LABEL: &str = "skein.stack";
+/// The service label that lists, with commas, the names such as `db-1` that must not resolve to its replicas.
+pub const RESERVED_NAMES_LABEL: &str = "skein.reserved-names";
 /// Replicas of a service that does not set a number.
 pub const DEFAULT_REPLICAS: u32 = 1;
 

@@ -71,6 +71,7 @@ pub(crate) fn add_member<'a>(
         hostname: String::new(),
         in_project: false,
         skips_idle_connections: true,
+        reserved_names: Vec::new(),
         proxied: [].into(),
     });
     view.members.entry(address).or_insert(NetworkMember {

@@ -96,6 +96,9 @@ pub struct NetworkService {
     /// While no member serves, idle connections do not delay the stop of one.
     #[serde(default)]
     pub skips_idle_connections: bool,
+    /// Names such as `db-1` that do not mean one of its replicas.
+    #[serde(default)]
+    pub reserved_names: Vec<String>,
     /// The ports of `address` that lead to the balancer. The kernel spreads all others evenly over the serving members.
     pub proxied: BTreeSet<(Protocol, u16)>,
 }
@@ -112,7 +115,7 @@ pub struct NetworkMember {
     pub slot: u32,
     /// The spec's host name with its placeholders filled in; empty = the spec sets none.
     pub hostname: String,
-    /// Constant, except for [`SHARED_NETWORK`].
+    /// Those of its spec, [`SHARED_NETWORK`] during the switch, and the stack's own that its service has joined since.
     pub networks: BTreeSet<String>,
     /// The instance reaches neither the outside nor the ports of its node.
     pub internal: bool,

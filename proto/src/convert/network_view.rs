@@ -99,6 +99,7 @@ fn entry_to_wire(entry: &NetworkEntry) -> Entry {
                 hostname: service.hostname.clone(),
                 in_project: service.in_project,
                 skips_idle_connections: service.skips_idle_connections,
+                reserved_names: service.reserved_names.clone(),
                 proxied_tcp_ports: proxied(Protocol::Tcp).map(|port| port.1.into()).collect(),
                 proxied_udp_ports: proxied(Protocol::Udp).map(|port| port.1.into()).collect(),
             })
@@ -147,6 +148,7 @@ fn service(wire: v1::RoutedService) -> Result<NetworkService, InvalidMessage> {
         hostname: wire.hostname,
         in_project: wire.in_project,
         skips_idle_connections: wire.skips_idle_connections,
+        reserved_names: wire.reserved_names,
         proxied: proxied.collect::<Result<_, _>>()?,
     })
 }

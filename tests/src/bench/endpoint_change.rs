@@ -77,6 +77,7 @@ pub fn synthetic_view(nodes: u8, instances_per_node: u8) -> NetworkView {
                 hostname: String::new(),
                 in_project: false,
                 skips_idle_connections: true,
+                reserved_names: Vec::new(),
                 proxied: [].into(),
             });
             let address = Ipv4Addr::new(10, 248, number, host);

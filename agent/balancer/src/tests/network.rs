@@ -85,6 +85,7 @@ async fn a_service_address_serves_only_clients_in_its_networks() {
             hostname: String::new(),
             in_project: false,
             skips_idle_connections: true,
+            reserved_names: Vec::new(),
             proxied: BTreeSet::new(),
         },
     );

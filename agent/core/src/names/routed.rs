@@ -256,12 +256,16 @@ impl RoutedZone {
     fn claims(&self, name: &str) -> Vec<NameClaim> {
         let mut claims = self.names.get(name).cloned().unwrap_or_default();
         if let Some((service, slot)) = split_slot(name) {
+            let is_reserved = |claim: &NameClaim| {
+                let reserved = &self.view.services[&claim.service].reserved_names;
+                reserved.iter().any(|one| one.eq_ignore_ascii_case(name))
+            };
             let services = self
                 .names
                 .get(&service)
                 .into_iter()
                 .flatten()
-                .filter(|claim| claim.kind == NameKind::Service);
+                .filter(|claim| claim.kind == NameKind::Service && !is_reserved(claim));
             claims.extend(services.map(|claim| NameClaim { kind: NameKind::Slot(slot), ..*claim }));
         }
         if !claims.is_empty() {

@@ -372,6 +372,29 @@ fn less_common_keys_reach_the_spec() {
 }
 
 #[test]
+fn a_replica_gives_up_a_name_that_may_mean_another_host() {
+    let reserved = |services: &str, deployed: &DeployedSpecs| {
+        let mut stack = project(&format!("services: {{ {services} }}"));
+        stack.reserve_names(deployed);
+        spec(&stack, "db").clone()
+    };
+    let label = |spec: &ServiceSpec| spec.labels.get(skein_common::service::RESERVED_NAMES_LABEL).cloned();
+    let (none, searching) = (DeployedSpecs::new(), "db: *a, web: { <<: *a, dns_search: lan }");
+    for (services, expected) in [
+        ("db: *a, db-x: *a", None),
+        ("db: *a, db-1: { <<: *a, profiles: [extra] }", Some("db-1")),
+        (searching, Some("db-1")),
+        ("db: { <<: *a, scale: 2, dns_search: lan }", None),
+    ] {
+        assert_eq!(label(&reserved(services, &none)).as_deref(), expected, "{services}");
+    }
+    for before in [reserved("db: *a", &none), reserved(searching, &none)] {
+        let deployed = DeployedSpecs::from([(before.name.clone(), before.clone())]);
+        assert_eq!(label(&reserved(searching, &deployed)), label(&before));
+    }
+}
+
+#[test]
 fn a_loopback_port_stays_open_only_if_an_earlier_release_opened_it() {
     let read = |ports: &str| stack(&format!("services: {{ db: {{ image: pg, ports: [{ports}] }} }}"));
     let deploy = |ports: &str, before: &Stack, has_history| {

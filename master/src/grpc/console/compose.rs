@@ -124,6 +124,7 @@ async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(),
         .map(|one| (one.spec.name.clone(), one.spec.as_ref().clone()))
         .collect();
     stack.keep_restarts(&deployed);
+    stack.reserve_names(&deployed);
     let warnings = stack.keep_open_ports(&deployed, !state.deployments(&stack.name).is_empty());
     stack.warnings.extend(warnings);
     let when = if stack.is_project { ResolveWhen::Changed } else { ResolveWhen::Always };

@@ -68,7 +68,7 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
         container: _, balance: _, backup: _, job: _,
         // A step has the privileges of the service's container.
         pre_start: _,
-        // See `names`. Aliases resolve only within the stack's domain.
+        // See `names`. An alias reaches other stacks only through a network that they share.
         name: _, labels: _, routes: _, aliases: _,
         // These determine when the service's own instances start, stop and are measured.
         restart: _, update: _, rollback: _, disruption: _, schedule: _, depends_on: _, monitoring_interval: _,

@@ -9,6 +9,7 @@ use skein_common::{
     node::{Liveness, Node},
     placeholder,
     routed::{MemberState, NetworkMember, NetworkPeer, NetworkService, NetworkSettings, SHARED_NETWORK},
+    service::RESERVED_NAMES_LABEL,
 };
 
 use super::addresses::held_address;
@@ -68,6 +69,7 @@ impl ClusterState {
             let ports = spec.ports.iter().copied().chain(self.exposed_by(service));
             proxied.extend(ports.map(|port| (port.protocol, port.container_port)));
         }
+        let reserved = spec.labels.get(RESERVED_NAMES_LABEL).into_iter().flat_map(|list| list.split(','));
         Some(NetworkService {
             service: service.id,
             name: spec.name.clone(),
@@ -77,6 +79,7 @@ impl ClusterState {
             hostname: placeholder::pattern(spec, &spec.container.hostname),
             in_project: spec.is_in_project(),
             skips_idle_connections: spec.balance.timeouts.skips_idle_connections(),
+            reserved_names: reserved.map(str::to_owned).collect(),
             proxied,
         })
     }
@@ -113,11 +116,19 @@ impl ClusterState {
                 .spec
                 .networks()
                 .into_keys()
+                .chain(self.joined_networks(instance))
                 .chain(is_switching.then(|| SHARED_NETWORK.to_owned()))
                 .collect(),
             internal: !is_switching && names.spec.networking.is_internal(),
             state,
         })
+    }
+
+    /// The stack's own networks that the service has joined since the instance was created. Without them, the instance
+    /// would lose the services that move with it, until its own update succeeds.
+    fn joined_networks(&self, instance: &Instance) -> Vec<String> {
+        let service = self.service(instance.service).filter(|one| one.generation != instance.generation);
+        service.map(|service| service.spec.own_networks()).unwrap_or_default()
     }
 }
 

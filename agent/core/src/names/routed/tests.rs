@@ -47,6 +47,7 @@ fn view() -> NetworkView {
             hostname: String::new(),
             in_project: false,
             skips_idle_connections: true,
+            reserved_names: Vec::new(),
             proxied: BTreeSet::new(),
         };
         for (last, &(slot, state)) in (number * 10..).zip(members) {
@@ -280,5 +281,14 @@ fn a_name_with_a_number_is_not_mistaken_for_the_only_replica_of_another_service(
         (DB, "web-1", "10"),
         (WEB, "db-1", "20"),
     ];
+    check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &cases);
+}
+
+#[test]
+fn a_reserved_name_does_not_mean_a_replica() {
+    let mut view = view();
+    view.services[&ServiceId::from_random(2)].reserved_names = vec!["db-1".to_owned()];
+    view.services.remove(&ServiceId::from_random(4));
+    let cases = [(WEB, "db-1", "unknown"), (WEB, "shop_db.1", "20"), (WEB, "db-4", "24"), (WEB, "db", "2")];
     check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &cases);
 }
