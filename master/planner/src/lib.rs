@@ -6,6 +6,7 @@
 //! See `skein-master-state` for the state and its commands, and the `master` crate for the loops that call these
 //! functions.
 
+pub mod address_warnings;
 pub mod connection;
 pub mod data_placement;
 pub mod data_warnings;
