@@ -207,7 +207,7 @@ pub(super) async fn wait(
     if !options.wait.detach {
         Box::pin(transfer::check_source_files(app, stack)).await?;
     }
-    https::report(app, stack, &options.wait).await
+    https::report(app, stack, options).await
 }
 
 fn print_changes(

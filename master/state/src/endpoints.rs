@@ -85,7 +85,7 @@ impl ClusterState {
             address: service.address.filter(|_| !uses_host),
             policy: self.policy_of(service, &earlier, &ports),
             ports,
-            routes: self.with_certificates(routes),
+            routes: self.with_certificates(self.with_plain_routes(&service.spec, routes)),
         })
     }
 

@@ -9,14 +9,14 @@ use std::{
 use skein_common::{config::ConfigRef, service::RouteTls};
 use skein_compose::{Stack, StackService};
 use skein_output::text::{now, printable};
-use skein_proto::v1::CertificateState;
+use skein_proto::v1::{Certificate, CertificateState};
 use skein_security::site_certificate::SiteCertificate;
 
+use super::options::DeploymentOptions;
 use crate::{
     app::App,
     command::certificate::{outcome, wait_for_orders},
     failure::Failure,
-    progress::WaitArgs,
 };
 
 /// An order usually takes a few seconds.
@@ -119,16 +119,19 @@ async fn warn_of_invalid_certificates(app: &App, stack: &Stack) {
     }
 }
 
-/// Waits for automatic certificates. A failure is only a warning, because the DNS record may follow the deployment.
-pub async fn report(app: &App, stack: &Stack, wait: &WaitArgs) -> Result<(), Failure> {
+/// Waits for automatic certificates. Unless they are required, a failure is only a warning, because the DNS record may
+/// follow the deployment.
+pub async fn report(app: &App, stack: &Stack, options: &DeploymentOptions) -> Result<(), Failure> {
     warn_of_invalid_certificates(app, stack).await;
     let hosts = automatic_hosts(stack);
     if hosts.is_empty() {
         return Ok(());
     }
-    let timeout = if wait.detach { Duration::ZERO } else { wait.wait_timeout.min(MAX_WAIT) };
-    for certificate in wait_for_orders(app, &hosts, timeout).await? {
-        match outcome(&certificate) {
+    let (wait, is_required) = (&options.wait, options.requires_certificates);
+    let limit = if is_required { wait.wait_timeout } else { wait.wait_timeout.min(MAX_WAIT) };
+    let certificates = wait_for_orders(app, &hosts, if wait.detach { Duration::ZERO } else { limit }).await?;
+    for certificate in &certificates {
+        match outcome(certificate) {
             None => app.terminal.note(&format!(
                 "the certificate for {} is not ready yet; see: skein certificate ls",
                 certificate.host
@@ -137,5 +140,32 @@ pub async fn report(app: &App, stack: &Stack, wait: &WaitArgs) -> Result<(), Fai
             Some(Err(message)) => app.terminal.print_stderr(&format!("warning: {message}")),
         }
     }
-    Ok(())
+    match certificates.iter().find(|one| is_required && is_missing(one)) {
+        Some(Certificate { host, .. }) => Err(Failure::Failed(format!(
+            "the services are deployed, but {host} has no valid certificate\nnext: skein certificate ls"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// After a failed renewal, the previous certificate still works.
+fn is_missing(certificate: &Certificate) -> bool {
+    certificate.expires_at.is_none() || certificate.state() == CertificateState::Expired
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_order_matters_only_without_a_usable_certificate() {
+        use CertificateState::{Expired, Failing, Pending};
+        for (state, is_issued, expected) in
+            [(Pending, false, true), (Failing, false, true), (Failing, true, false), (Expired, true, true)]
+        {
+            let expires_at = is_issued.then(Default::default);
+            let certificate = Certificate { state: state.into(), expires_at, ..Certificate::default() };
+            assert_eq!(is_missing(&certificate), expected, "{state:?}");
+        }
+    }
 }

@@ -47,4 +47,7 @@ pub struct DeploymentOptions {
     /// Fail if a listed service has changed since the command read it.
     #[arg(skip)]
     pub if_unchanged: bool,
+    /// Fail if a host with `tls: auto` gets no certificate.
+    #[arg(skip)]
+    pub requires_certificates: bool,
 }

@@ -85,7 +85,7 @@ pub(super) async fn deploy(
     }
     files::roll_out_secrets(app, &changed.deferred).await?;
     progress::wait(app, goals, &options.wait).await?;
-    https::report(app, stack, &options.wait).await?;
+    https::report(app, stack, options).await?;
     files::prune(app, &stack.name, &stack.configs, &stack.secrets).await
 }
 

@@ -148,6 +148,7 @@ impl UpArgs {
         DeploymentOptions {
             rollback_on_failure: self.rollback_on_failure,
             stop_timeout: self.timeout.duration(),
+            requires_certificates: self.wait,
             wait_monitor: (!self.wait && !self.rollback_on_failure).then_some(Duration::ZERO),
             wait: WaitArgs {
                 detach: false,

@@ -3,7 +3,7 @@
 use skein_common::{
     ServiceId,
     endpoint::ServiceEndpoints,
-    service::{BalancePolicy, HTTPS_PORT, Route, RouteAcme, RouteTls},
+    service::{BalancePolicy, HTTPS_PORT, Route, RouteAcme, RouteTls, ServiceSpec},
 };
 
 use crate::state::ClusterState;
@@ -21,6 +21,47 @@ impl ClusterState {
             tls.acme = Some(self.challenge_of(&route.host));
         }
         routes
+    }
+
+    /// Keeps serving HTTP for a site that gets `tls: auto`, until its first certificate is issued. Its redirect would
+    /// lead to a TLS error.
+    pub(super) fn with_plain_routes(&self, spec: &ServiceSpec, mut routes: Vec<Route>) -> Vec<Route> {
+        // Without a redirect, nothing would keep the requests for a protected path from a plain route above it.
+        let is_unguarded = |route: &Route| {
+            route.rules.restricts_access()
+                && route.tls.as_ref().is_some_and(|tls| tls.redirect_from.is_none())
+        };
+        if routes.iter().any(is_unguarded) {
+            return routes;
+        }
+        let mut plain = Vec::new();
+        for route in &mut routes {
+            let Some(listen) = self.earlier_plain_port(spec, route) else { continue };
+            plain.push(Route { listen, tls: None, ..route.clone() });
+            route.tls = Some(RouteTls::automatic(None));
+        }
+        routes.extend(plain);
+        routes
+    }
+
+    /// The port on which a route that awaits its first certificate was served without TLS, and would now redirect.
+    fn earlier_plain_port(&self, spec: &ServiceSpec, route: &Route) -> Option<u16> {
+        let listen = route.tls.as_ref().filter(|tls| tls.acme.is_some())?.redirect_from?;
+        if self.acme.certificate(&route.host).is_some() {
+            return None;
+        }
+        let deployments = self.deployments(spec.stack()).iter().rev();
+        let mut earlier =
+            deployments.filter_map(|one| one.services.iter().find(|one| one.spec.name == spec.name));
+        let before = earlier.find(|one| one.spec.acme_hosts().all(|host| host != route.host))?;
+        let was_plain = |old: &Route| {
+            (old.listen, &old.host, &old.path) == (listen, &route.host, &route.path)
+                && old.tls.is_none()
+                && !old.rules.tls_passthrough
+                // A new password must not be sent unencrypted.
+                && (old.rules.auth.is_some() || route.rules.auth.is_none())
+        };
+        before.spec.routes.iter().any(was_plain).then_some(listen)
     }
 
     pub(super) fn console_endpoints(&self) -> Option<ServiceEndpoints> {

@@ -3,7 +3,7 @@
 use skein_common::{
     cause::recorded::PORT_IN_USE,
     config::ConfigRef,
-    service::{Mount, MountKind, MountOptions, RouteAuth},
+    service::{Mount, MountKind, MountOptions, RouteAuth, RouteTls},
 };
 
 use super::*;
@@ -237,4 +237,43 @@ fn a_path_that_is_split_off_stays_with_the_old_service_until_the_new_one_serves(
     assert_eq!([paths(&test, "web"), paths(&test, "api")], ["/ /api", ""]);
     assert_eq!(test.finish(split("v2")), Succeeded);
     assert_eq!([paths(&test, "web"), paths(&test, "api")], ["/", "/api"]);
+}
+
+#[test]
+fn a_plain_site_is_not_redirected_before_its_first_certificate() {
+    let secured = |has_password: bool| {
+        let mut spec = front("web", "v1", 80);
+        let route = &mut spec.routes[0];
+        (route.listen, route.tls) = (443, Some(RouteTls::automatic(Some(80))));
+        route.rules.auth = has_password.then(|| RouteAuth::Basic(ConfigRef::named("users")));
+        DeployStack { configs: vec![config("users")], ..stack([spec]) }
+    };
+    let ports = |test: &Test| -> Vec<_> {
+        let routes = test.cluster.state.endpoints_of(test.service("web").id).unwrap().routes;
+        routes.iter().map(|one| (one.listen, one.tls.as_ref().and_then(|tls| tls.redirect_from))).collect()
+    };
+    assert_eq!(ports(&Test::deployed(secured(false))), [(443, Some(80))], "a new site");
+    let mut test = Test::deployed(stack([front("web", "v1", 80)]));
+    for _ in 0..2 {
+        test.finish(secured(false));
+        assert_eq!(ports(&test), [(443, None), (80, None)]);
+    }
+    test.finish(secured(true));
+    assert_eq!(ports(&test), [(443, Some(80))], "a new password");
+}
+
+#[test]
+fn an_automatic_rollback_of_a_service_keeps_the_current_certificate() {
+    let secured = |image, certificate| {
+        let mut spec = front("web", image, 80);
+        spec.update.failure_action = skein_common::service::FailureAction::Rollback;
+        (spec.routes[0].listen, spec.routes[0].tls) = (443, Some(RouteTls::named(certificate, None)));
+        DeployStack { configs: vec![config(certificate)], ..stack([spec]) }
+    };
+    let mut test = Test::deployed(secured("v1", "expiring"));
+    test.finish(secured(BROKEN, "renewed"));
+    test.run(200);
+    let spec = &test.service("web").spec;
+    assert_eq!(spec.container.image, "v1");
+    assert_eq!(spec.routes[0].tls.as_ref().unwrap().certificate.config, "renewed");
 }
