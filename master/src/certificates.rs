@@ -4,6 +4,7 @@
 
 mod console;
 mod reader;
+mod rollback;
 mod served;
 mod status;
 mod validation;

@@ -47,7 +47,10 @@ impl Controller for Deployments {
             self.last_pass = elapsed;
             let drafts = self.judge.pass(state, now, inputs.random());
             for draft in drafts.into_iter().filter(|draft| inputs.confirm(&draft.monitored)) {
-                if draft.failed_instances.iter().all(Option::is_none) {
+                // The driver also checks the dates of the certificates that a rollback restores.
+                let restored = draft.verdict.rollback.iter().flat_map(|rollback| &rollback.services);
+                let has_tls = restored.flat_map(|spec| &spec.routes).any(|route| route.tls.is_some());
+                if !has_tls && draft.failed_instances.iter().all(Option::is_none) {
                     verdicts.push(Arc::new(draft.verdict));
                 } else {
                     self.reading += 1;

@@ -18,7 +18,8 @@ use skein_master_state::deployments::DeploymentVerdict;
 pub enum Effect {
     /// Ends with [`Event::Pulled`].
     Pull(PullKey),
-    /// Ends with [`Event::LogsAttached`], even if the logs cannot be read.
+    /// Ends with [`Event::LogsAttached`], even if the logs cannot be read. The driver also keeps the verdict's rollback
+    /// from restoring an expired certificate.
     AttachLogs(Box<DraftVerdict>),
     /// Ends with [`Event::MastersQueried`].
     QueryMasters,

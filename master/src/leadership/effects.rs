@@ -18,6 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::{LeaderServices, failure_logs};
 use crate::{
+    certificates::CertificateReader,
     controllers::reboots::master_health,
     provider::{self, Provider, ProviderContext},
 };
@@ -43,9 +44,13 @@ impl Effects {
         match effect {
             Effect::Pull(key) => self.spawn(async move { Event::Pulled(key, leader.images.pull(key).await) }),
             Effect::AttachLogs(draft) => self.spawn_vital(async move {
-                Event::LogsAttached(Box::new(
-                    failure_logs::attach(&leader.sessions.store, &leader.logs, *draft).await,
-                ))
+                let (store, security) = (&leader.sessions.store, &leader.sessions.security);
+                let mut verdict = failure_logs::attach(store, &leader.logs, *draft).await;
+                if let Some(rollback) = &mut verdict.rollback {
+                    CertificateReader { state: &store.snapshot(), security }
+                        .keep_valid_certificates(rollback, store.now());
+                }
+                Event::LogsAttached(Box::new(verdict))
             }),
             Effect::QueryMasters => {
                 self.spawn_vital(async move {

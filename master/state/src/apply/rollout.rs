@@ -146,6 +146,9 @@ fn roll_back_to(
         if failure.is_none() && !is_same_work(&spec, &service.spec) {
             keep_rotated_secrets(step.state, &mut spec);
         }
+        if failure.is_some() {
+            keep_certificates(&service.spec, &mut spec);
+        }
     }
     let spec = Arc::new(spec);
     check_republished(step, service, &spec)?;
@@ -171,6 +174,21 @@ fn roll_back_to(
     step.service_event(EventSeverity::Warning, "RolloutRolledBack", &back, message);
     job_updates::update_waiting_runs(step, &back);
     Ok(CommandOutcome::Service(service.id))
+}
+
+/// A route's certificate cannot make a rollout fail, and the earlier one may have expired.
+fn keep_certificates(current: &ServiceSpec, spec: &mut ServiceSpec) {
+    for route in &mut spec.routes {
+        let key = route.key();
+        let in_use = current.routes.iter().find(|one| one.key() == key).and_then(|one| one.tls.as_ref());
+        if let Some((tls, in_use)) = route.tls.as_mut().zip(in_use)
+            && tls.acme.is_none()
+            && in_use.acme.is_none()
+        {
+            tls.certificate.clone_from(&in_use.certificate);
+            tls.key.clone_from(&in_use.key);
+        }
+    }
 }
 
 /// Replaces the secrets that a user has set since the spec was accepted, because their old content may be revoked.
