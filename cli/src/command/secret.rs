@@ -87,6 +87,13 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect();
     let (secret, changed) = app.api.set_secret(&args.name, labels, content, false).await?;
+    if secret.rollout_pending {
+        app.terminal.print_stderr(&format!(
+            "warning: {} is not in use yet, because the certificate and its key do not match: set the other one, or \
+             correct this one",
+            secret.name
+        ));
+    }
     let sentence = match (changed, secret.version) {
         (false, _) => "unchanged".to_owned(),
         (true, 1) => "created".to_owned(),

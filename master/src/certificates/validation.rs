@@ -3,13 +3,13 @@
 //!
 //! Invariant: only what a command changes is checked, so an expired certificate does not block unrelated updates.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     ConfigId, Revision, Timestamp, Violations,
     access::htpasswd::{self, InvalidHtpasswd},
     cluster::ClusterConfig,
-    config::ConfigRef,
+    config::{ConfigBytes, ConfigRef},
     service::{Route, RouteTls, STACK_LABEL, ServiceSpec},
 };
 use skein_master_state::{
@@ -91,10 +91,7 @@ impl CertificateReader<'_> {
         let routes = |state: &ClusterState| -> Vec<Route> {
             state.services_of_stack(&deploy.stack).flat_map(|one| one.spec.routes.clone()).collect()
         };
-        let has_expired = |file: &ConfigRef| {
-            SiteCertificate::parse(&self.content(file).unwrap_or_default())
-                .is_ok_and(|one| one.not_after < now)
-        };
+        let has_expired = |file: &ConfigRef| self.has_expired(file, now);
         if let Some((host, name)) = newly_expired(&routes(self.state), &routes(&after), has_expired) {
             found.add(
                 "to",
@@ -196,8 +193,8 @@ impl CertificateReader<'_> {
         }
     }
 
-    /// A certificate and its separate key are replaced one at a time, so they may mismatch in between. Nodes keep the
-    /// previous pair until they match.
+    /// A certificate and its separate key are replaced one at a time, so they may mismatch in between. See
+    /// [`Self::breaks_pair`].
     fn check_secret(self, name: &str, sealed: &[u8], now: Timestamp, found: &mut Violations) {
         let services = self.state.services().filter(|service| !service.deleting);
         let routes = services.flat_map(|service| {
@@ -220,6 +217,46 @@ impl CertificateReader<'_> {
         {
             found.add("content", format!("secret {name} is the certificate of {user}: {problem}"));
         }
+    }
+
+    /// The other halves of the pairs of a certificate and a separate key in which routes use this secret, and whether
+    /// each is the key.
+    fn partners(self, name: &str) -> BTreeSet<(String, bool)> {
+        let routes = self.state.services().filter(|one| !one.deleting).flat_map(|one| &one.spec.routes);
+        let partners = routes.filter_map(|route| {
+            let tls = route.tls.as_ref()?;
+            let (certificate, key) = (&tls.certificate.config, &tls.key.as_ref()?.config);
+            match (certificate == name, key == name) {
+                (true, false) => Some((key.clone(), true)),
+                (false, true) => Some((certificate.clone(), false)),
+                _ => None,
+            }
+        });
+        partners.collect()
+    }
+
+    /// Whether this content does not match the other half of a pair. Its rollout must then wait for that half, because
+    /// a restarted agent could not serve the route.
+    #[must_use]
+    pub fn breaks_pair(self, name: &str, content: &[u8]) -> bool {
+        self.partners(name).into_iter().any(|(partner, is_key)| {
+            self.content(&self.latest(&partner)).is_some_and(|other| {
+                let (chain, key) = if is_key { (content, &other[..]) } else { (&other[..], content) };
+                SiteCertificate::parse(chain).and_then(|one| one.with_key(key)).is_err()
+            })
+        })
+    }
+
+    /// The names and contents of the secrets whose rollout has waited for this one.
+    #[must_use]
+    pub fn waiting_partners(self, name: &str) -> Vec<(String, ConfigBytes)> {
+        let is_waiting = |partner: &String| {
+            self.state.access().secrets.get(partner).is_some_and(|one| one.rollout_pending)
+        };
+        let waiting = self.partners(name).into_iter().map(|(partner, _)| partner).filter(is_waiting);
+        waiting
+            .filter_map(|partner| self.content(&self.latest(&partner)).map(|content| (partner, content)))
+            .collect()
     }
 
     /// An empty list is accepted, so that the last password can be revoked.

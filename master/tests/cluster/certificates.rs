@@ -20,9 +20,15 @@ struct User(AuthenticatedChannel);
 
 impl User {
     async fn set_secret(&self, content: String) -> Result<(), Status> {
+        self.set("auto", content).await.map(drop)
+    }
+
+    /// Returns whether the rollout waits.
+    async fn set(&self, name: &str, content: String) -> Result<bool, Status> {
         let request =
-            v1::SetSecretRequest { name: "auto".to_owned(), content: content.into(), ..Default::default() };
-        SecretServiceClient::new(self.0.clone()).set_secret(request).await.map(drop)
+            v1::SetSecretRequest { name: name.to_owned(), content: content.into(), ..Default::default() };
+        let response = SecretServiceClient::new(self.0.clone()).set_secret(request).await?;
+        Ok(response.into_inner().secret.unwrap().rollout_pending)
     }
 
     async fn deploy(&self, host: &str, tls: RouteTls) -> Result<(), Status> {
@@ -106,4 +112,25 @@ async fn settings_are_validated_and_survive_a_client_that_does_not_know_them() {
     set(acme.clone()).await.unwrap();
     assert_eq!(set(None).await.unwrap(), acme);
     assert_eq!(set(Some(v1::AcmeConfig::default())).await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_route_keeps_its_certificate_and_key_until_the_new_ones_match() {
+    let cluster = SecuredCluster::start().await;
+    let admin = User(cluster.channel(0, &cluster.user("ann", v1::Role::Admin, &[]).await));
+    let names = ["chain", "key"];
+    for (name, content) in names.into_iter().zip(certificate_and_key(3000)) {
+        admin.set(name, content).await.unwrap();
+    }
+    let key = Some(skein_common::config::ConfigRef::named("key"));
+    admin.deploy(HOST, RouteTls { key, ..RouteTls::named("chain", None) }).await.unwrap();
+    for [first, second] in [[0, 1], [1, 0]] {
+        let (before, renewed) = (admin.certificate().await.fingerprint, certificate_and_key(3000));
+        assert!(admin.set(names[first], renewed[first].clone()).await.unwrap());
+        let between = admin.certificate().await;
+        assert_eq!((between.state(), &between.fingerprint), (CertificateState::Valid, &before));
+        assert!(!admin.set(names[second], renewed[second].clone()).await.unwrap());
+        let after = admin.certificate().await;
+        assert!(after.state() == CertificateState::Valid && after.fingerprint != before);
+    }
 }

@@ -1,6 +1,9 @@
 //! SecretService: passwords and keys for containers. Their content is encrypted here, before it is proposed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use skein_common::{
     ConfigId, Violations,
@@ -9,7 +12,7 @@ use skein_common::{
     service::STACK_LABEL,
 };
 use skein_master_state::{
-    ClusterState,
+    ClusterState, CommandKind,
     access::{AccessCommand, AccessState, MAX_SECRET_BYTES, Secret},
 };
 use skein_proto::{
@@ -20,10 +23,48 @@ use skein_security::{ClusterKey, sealing};
 use tonic::{Request, Response};
 
 use crate::{
+    certificates::CertificateReader,
     current_call,
     grpc::{Api, RpcResult, request::read, response::page::PageRequest},
     status::CallError,
 };
+
+struct NewSecret<'a> {
+    id: ConfigId,
+    name: &'a str,
+    labels: BTreeMap<String, String>,
+    content: &'a [u8],
+    create_only: bool,
+    defer_rollout: bool,
+}
+
+impl Api {
+    /// Defers the rollout of a certificate or key that does not match its other half.
+    async fn store_secret(&self, new: &NewSecret<'_>) -> Result<Arc<ClusterState>, CallError> {
+        let command = |access: &AccessState, key: &ClusterKey| {
+            let set = |defer_rollout| AccessCommand::SetSecret {
+                id: new.id,
+                labels: new.labels.clone(),
+                sealed: sealing::seal(key, new.name, new.content).into(),
+                fingerprint: sealing::fingerprint(key, new.name, new.content),
+                create_only: new.create_only,
+                defer_rollout,
+                cluster_key: access.cluster_key,
+                name: new.name.to_owned(),
+            };
+            let reader = CertificateReader { state: &self.store.snapshot(), security: &self.security };
+            if new.defer_rollout || !reader.breaks_pair(new.name, new.content) {
+                return Ok(set(new.defer_rollout));
+            }
+            // A deferred version would not be checked against the hosts.
+            self.check_certificates(&CommandKind::Access(set(false)))?;
+            Ok(set(true))
+        };
+        // The other half may have just been set through another master.
+        self.store.linearize().await?;
+        Ok(self.change_encrypted(command).await?.state)
+    }
+}
 
 #[tonic::async_trait]
 impl SecretService for Api {
@@ -43,19 +84,34 @@ impl SecretService for Api {
         }
         let id = ConfigId::from_random(rand::random());
         let labels: BTreeMap<String, String> = labels.into_iter().collect();
-        let command = |access: &AccessState, key: &ClusterKey| {
-            Ok(AccessCommand::SetSecret {
-                id,
-                labels: labels.clone(),
-                sealed: sealing::seal(key, &name, &content).into(),
-                fingerprint: sealing::fingerprint(key, &name, &content),
-                create_only,
-                defer_rollout,
-                cluster_key: access.cluster_key,
-                name: name.clone(),
-            })
-        };
-        let state = self.change_encrypted(command).await?.state;
+        let new = NewSecret { id, name: &name, labels, content: &content, create_only, defer_rollout };
+        let state = self.store_secret(&new).await?;
+        let reader = CertificateReader { state: &state, security: &self.security };
+        let is_rolled_out = state.access().secrets.get(&name).is_some_and(|one| !one.rollout_pending);
+        if is_rolled_out && !defer_rollout {
+            let mut audited = String::new();
+            current_call::record(|details| audited.clone_from(&details.object));
+            // The routes already have both halves. This reaches the services that only mount the first one.
+            for (partner, content) in reader.waiting_partners(&name) {
+                let (id, labels) = (ConfigId::from_random(rand::random()), BTreeMap::new());
+                let same = NewSecret {
+                    id,
+                    name: &partner,
+                    labels,
+                    content: &content[..],
+                    create_only,
+                    defer_rollout,
+                };
+                if let Err(error) = self.store_secret(&same).await {
+                    tracing::warn!(
+                        secret = partner,
+                        ?error,
+                        "failed to roll out the other half of a key pair"
+                    );
+                }
+            }
+            current_call::record(|details| details.object = audited);
+        }
         let secret = state.access().secrets.get(&name);
         let changed = secret.and_then(|secret| secret.newest()).is_some_and(|newest| newest.id == id);
         Ok(Response::new(v1::SetSecretResponse {
