@@ -31,7 +31,7 @@ use tokio::{sync::watch, task, time};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    runtime::{ContainerRuntime, RuntimeError},
+    runtime::{ContainerRuntime, ImageOrigin, RuntimeError},
     usage::RunningContainer,
 };
 
@@ -41,6 +41,17 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// Cleanup continues until disk usage is this many percentage points below the limit, so that the next pull does not
 /// trigger it again.
 const ROOM_PERCENT: u8 = 5;
+
+/// The image that a tag refers to on this node.
+#[derive(Debug)]
+pub(crate) struct TaggedImage {
+    /// It was built or loaded here.
+    pub is_own: bool,
+    /// Its ID, if it has no digest.
+    pub digest: String,
+    /// The agent has pulled another image of this name by its digest, which does not move the tag.
+    pub has_other_version: bool,
+}
 
 /// The images that this agent pulled. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -71,8 +82,20 @@ impl PulledImageTracker {
         Ok(())
     }
 
-    pub(crate) fn has_pulled(&self, id: &str, name: &str) -> bool {
-        self.lock().contains(id, name)
+    /// Describes the node's image with this `NAME:TAG`; `None` = it has none.
+    pub(crate) async fn inspect(
+        &self,
+        runtime: &dyn ContainerRuntime,
+        name: &str,
+    ) -> Result<Option<TaggedImage>, RuntimeError> {
+        let Some(origin) = runtime.image_origin(name).await? else { return Ok(None) };
+        let id = runtime.image_id(name).await?.unwrap_or_default();
+        let digest = runtime.image_digest(name).await?.unwrap_or_else(|| id.clone());
+        let pulled = self.lock();
+        let was_pulled = pulled.ids_of(name).any(|other| other == id);
+        let is_own = origin == ImageOrigin::Local && !was_pulled;
+        let has_other_version = !was_pulled && pulled.ids_of(name).next().is_some();
+        Ok(Some(TaggedImage { is_own, digest, has_other_version }))
     }
 
     fn lock(&self) -> MutexGuard<'_, PulledImages> {

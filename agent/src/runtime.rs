@@ -415,6 +415,11 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Returns where the image with this tag came from; `None` = it is not on the node.
     async fn image_origin(&self, image: &str) -> Result<Option<ImageOrigin>, RuntimeError>;
 
+    /// Returns the digest with which the node's image of this tag was pulled or pushed.
+    async fn image_digest(&self, _image: &str) -> Result<Option<String>, RuntimeError> {
+        Ok(None)
+    }
+
     /// Returns the digest that the tag has in its registry, or why the lookup failed.
     async fn resolve_tag(&self, image: &str, login: Option<&RegistryLogin>) -> Result<String, String>;
 

@@ -54,20 +54,25 @@ impl ResolveArgs {
     }
 }
 
-/// Pins the images that were not just built. `known` are the stack's deployed services.
+/// Pins the images that were not just built. `known` are the stack's deployed services. `builds` = a dry run has skipped
+/// the builds.
 ///
 /// # Errors
-/// When no master responds. A registry that does not respond causes a warning at most.
+/// When no master responds, or a name is ambiguous. A registry that does not respond causes a warning at most.
 pub async fn pin_stack(
     app: &App,
     stack: &mut Stack,
     known: &[v1::Service],
     args: ResolveArgs,
+    builds: bool,
 ) -> Result<(), Failure> {
     let resolve_image = args.resolve_image.or(stack.is_project.then_some(ResolveArg::Changed));
     let args = ResolveArgs { resolve_image, ..args };
-    report(app, pin(app, stack, known, args.when()).await?.0);
-    Ok(())
+    let mut notices = pin(app, stack, known, args.when()).await?.0;
+    let is_built =
+        |name: &str| builds && stack.services.iter().any(|one| one.build.is_some() && one.spec.name == name);
+    notices.retain(|notice| !(notice.is_error && is_built(&notice.service)));
+    check(app, notices)
 }
 
 pub fn deployed_specs(known: &[v1::Service]) -> DeployedSpecs {
@@ -120,7 +125,7 @@ pub async fn pin_update(
     spec.labels.remove(IMAGE_LABEL);
     if let Some(query) = image_pins::query(&spec, deployed.as_ref(), args.when()) {
         let (_, result) = resolve(app, query).await?;
-        report(app, image_pins::apply(&mut spec, deployed.as_ref(), &result));
+        check(app, image_pins::apply(&mut spec, deployed.as_ref(), &result))?;
     }
     wire.labels = spec.labels.into_iter().collect();
     wire.container.get_or_insert_default().image = spec.container.image;
@@ -132,16 +137,28 @@ pub fn spec_of(service: &v1::Service) -> Option<ServiceSpec> {
 }
 
 async fn resolve(app: &App, query: ImageQuery) -> Result<(ImageQuery, ResolvedImage), Failure> {
-    let ImageQuery { image, stack, pushed_only, reuse_removed, constraints } = query.clone();
+    let ImageQuery { image, stack, pushed_only, reuse_known, constraints } = query.clone();
     let request =
-        v1::ResolveImageRequest { image, stack, pushed_only, reuse_removed, constraints, remember: false };
-    let v1::ResolveImageResponse { reference, error, on_nodes, missing_on_nodes, .. } =
+        v1::ResolveImageRequest { image, stack, pushed_only, reuse_known, constraints, remember: false };
+    let v1::ResolveImageResponse { reference, error, on_nodes, missing_on_nodes, differs_on_nodes, .. } =
         app.api.resolve_image(request).await?;
-    Ok((query, ResolvedImage { reference, error, on_nodes, missing_on_nodes }))
+    Ok((query, ResolvedImage { reference, error, on_nodes, missing_on_nodes, differs_on_nodes }))
+}
+
+/// Like [`report`], for a deployment that is about to be sent.
+///
+/// # Errors
+/// When a notice is an error.
+pub fn check(app: &App, notices: impl IntoIterator<Item = PinNotice>) -> Result<(), Failure> {
+    let (errors, others): (Vec<_>, Vec<_>) = notices.into_iter().partition(|notice| notice.is_error);
+    report(app, others);
+    let lines: Vec<_> =
+        errors.iter().map(|one| printable(&format!("{}: {}", one.service, one.message))).collect();
+    if lines.is_empty() { Ok(()) } else { Err(Failure::Failed(lines.join("\n"))) }
 }
 
 pub fn report(app: &App, notices: impl IntoIterator<Item = PinNotice>) {
-    for PinNotice { service, message, is_warning } in notices {
+    for PinNotice { service, message, is_warning, .. } in notices {
         let line = printable(&format!("{service}: {message}"));
         if is_warning {
             app.terminal.print_stderr(&format!("warning: {line}"));

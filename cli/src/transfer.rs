@@ -93,8 +93,7 @@ pub async fn images(
         stack.services.iter().any(|one| one.spec.name == name && is_pushed(&one.spec.container.image))
     };
     notices.retain(|notice| !is_sent(&notice.service));
-    images::report(app, notices);
-    Ok(())
+    images::check(app, notices)
 }
 
 /// Why the service has no registry digest, and the error of the lookup.

@@ -8,6 +8,7 @@
 
 mod agents;
 mod maintenance;
+mod node_copies;
 mod registry;
 mod transfer;
 
@@ -22,7 +23,7 @@ use skein_master_consensus::store::Store;
 use skein_master_state::{Command, CommandKind, command::Actor, images::ImageCommand};
 use tokio::sync::Semaphore;
 
-pub use self::{agents::ImageAgents, transfer::PushStep};
+pub use self::{agents::ImageAgents, registry::TagSource, transfer::PushStep};
 use crate::{security::Security, sessions::SessionContext};
 
 /// Bounds the leader's memory, however many nodes fetch an image.

@@ -9997,9 +9997,10 @@ pub struct ResolveImageRequest {
     /// Do not query the registry.
     #[prost(bool, tag = "3")]
     pub pushed_only: bool,
-    /// If a removed service of the project ran an image of this name, return its digest instead of querying the registry.
+    /// Instead of querying the registry, return the digest that this name has for a service of the project, had for a
+    /// removed one, or has on the nodes.
     #[prost(bool, tag = "30")]
-    pub reuse_removed: bool,
+    pub reuse_known: bool,
     /// The service's placement constraints. Only nodes that satisfy them are queried.
     #[prost(string, repeated, tag = "4")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -10028,6 +10029,10 @@ pub struct ResolveImageResponse {
     /// Whether one of the queried nodes lacks an image with this tag. Masters before version 0.5 never set it.
     #[prost(bool, tag = "21")]
     pub missing_on_nodes: bool,
+    /// Whether the name is ambiguous: a node has its own build while others have or would pull another image, or, with
+    /// reuse_known, the nodes have pulled several versions. Masters before version 0.5 never set it.
+    #[prost(bool, tag = "22")]
+    pub differs_on_nodes: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10488,7 +10493,7 @@ pub struct ServeImageTasksResponse {
 pub mod serve_image_tasks_response {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Task {
-        /// Looks for an image with this name on the node. Returns `origin`.
+        /// Looks for an image with this name on the node. Returns `origin`, `digest` and `has_other_version`.
         #[prost(string, tag = "1")]
         Inspect(::prost::alloc::string::String),
         /// Queries the registry. Returns `digest`.
@@ -10541,7 +10546,7 @@ pub struct ServeImageTasksRequest {
     /// Where the node's image came from.
     #[prost(enumeration = "ImageOrigin", tag = "3")]
     pub origin: i32,
-    /// The digest that the tag refers to.
+    /// The digest that the tag refers to. For a node's image without a digest, its ID.
     #[prost(string, tag = "4")]
     pub digest: ::prost::alloc::string::String,
     /// Complete and partial blobs.
@@ -10553,6 +10558,9 @@ pub struct ServeImageTasksRequest {
     /// As in WriteImageBlobResponse.
     #[prost(uint64, tag = "7")]
     pub offset: u64,
+    /// Whether the agent has pulled another image for this tag, by its digest.
+    #[prost(bool, tag = "8")]
+    pub has_other_version: bool,
 }
 /// A blob in a node's store.
 #[derive(Debug)]

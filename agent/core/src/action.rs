@@ -21,6 +21,8 @@ use crate::{
 pub enum EngineAction {
     Pull {
         image: String,
+        /// The pull is skipped if the node's image of this name was built or loaded there.
+        spares_own: bool,
     },
     /// `exposed`: the host ports that the last attempt used for the image's exposed ports. Other ports are acceptable.
     /// `image`: the engine's image id from the last attempt, so that a restart does not change the version; empty = the

@@ -47,12 +47,10 @@ impl PulledImages {
         image.needed_at = now;
     }
 
-    /// Whether the agent pulled this image under this name, with or without a digest.
-    #[must_use]
-    pub fn contains(&self, id: &str, name: &str) -> bool {
-        self.0
-            .get(id)
-            .is_some_and(|image| image.names.iter().any(|known| known.split('@').next() == Some(name)))
+    /// The ids of the images that the agent pulled under this name, with or without a digest.
+    pub fn ids_of(&self, name: &str) -> impl Iterator<Item = &str> {
+        let is_named = move |known: &String| known.split('@').next() == Some(name);
+        self.0.iter().filter(move |(_, image)| image.names.iter().any(is_named)).map(|(id, _)| id.as_str())
     }
 
     /// Compares the record with the images on the node: forgets those that are gone, and notes which are needed now.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, ServiceId, Timestamp,
     instance::{InstancePhase, ReportedStatus, assignment::AssignmentUpdate},
+    service::PullPolicy,
 };
 
 use crate::{
@@ -255,7 +256,7 @@ impl NodeState {
     pub fn finish(&mut self, finished: FinishedAction, now: Timestamp) {
         let FinishedAction { action, at, outcome, look } = finished;
         let Some(instance) = action.instance() else {
-            if let EngineAction::Pull { image } = &action {
+            if let EngineAction::Pull { image, .. } = &action {
                 self.finish_pull(image, outcome, now);
             }
             return;
@@ -535,8 +536,10 @@ impl NodeState {
             LifecycleStep::Pull => {
                 if let InstanceGoal::Run(assignment) = goal {
                     let image = assignment.container.image.clone();
+                    let spares_own =
+                        assignment.container.pull != PullPolicy::Always && !self.images.is_missing(&image);
                     self.images.pulling(&image, now);
-                    plan.actions.push(EngineAction::Pull { image });
+                    plan.actions.push(EngineAction::Pull { image, spares_own });
                 }
             }
             LifecycleStep::Wait(until) => plan.wake_at = earliest(plan.wake_at, until),

@@ -115,7 +115,7 @@ impl ModelEngine {
         now: Timestamp,
     ) -> Result<ActionOutput, RuntimeError> {
         match action {
-            EngineAction::Pull { image } => {
+            EngineAction::Pull { image, .. } => {
                 self.calls.push(format!("pull {image}"));
                 self.fault(|fault| if let EngineFault::Pull(e) = fault { Some(e.clone()) } else { None })?;
                 self.images.insert(image.clone());

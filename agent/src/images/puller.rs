@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use skein_common::{
     NodeId,
-    image::{ImageManifest, is_pushed},
+    image::{ImageManifest, is_pushed, with_tag},
 };
 use skein_images::{BlobStore, loaded_layers, write_load_archive};
 use skein_proto::v1::{self, agent_service_client::AgentServiceClient};
@@ -104,6 +104,16 @@ impl ImagePuller {
             }
         };
         self.tracker.track(runtime, image, pull).await
+    }
+
+    /// Whether the name refers to an image that was built or loaded here. A registry's may be unrelated to it.
+    pub(crate) async fn has_own(&self, runtime: &dyn ContainerRuntime, image: &str) -> bool {
+        !is_pushed(image)
+            && self
+                .tracker
+                .inspect(runtime, &with_tag(image))
+                .await
+                .is_ok_and(|found| found.is_some_and(|one| one.is_own))
     }
 
     async fn load_pushed(&self, runtime: &dyn ContainerRuntime, image: &str) -> Result<(), RuntimeError> {

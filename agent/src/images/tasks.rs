@@ -25,7 +25,7 @@ use crate::{
         MasterTarget,
         leader_streams::{Admission, LeaderStreams},
     },
-    runtime::{ContainerRuntime, ImageOrigin, RegistryLogin},
+    runtime::{ContainerRuntime, RegistryLogin},
 };
 
 const MAX_STREAMS: usize = 128;
@@ -89,15 +89,16 @@ impl TaskRunner {
     async fn run(&self, task: Option<Task>) -> Result<TaskResult, Box<dyn Error + Send + Sync>> {
         let (Self { runtime, puller, .. }, mut result) = (self, TaskResult::default());
         match task.ok_or("the agent does not support this task: upgrade it")? {
-            Task::Inspect(image) => result.set_origin(match runtime.image_origin(&image).await? {
-                None => v1::ImageOrigin::Unspecified,
-                Some(ImageOrigin::Local) => {
-                    let id = runtime.image_id(&image).await?;
-                    let was_pulled = id.is_some_and(|id| puller.tracker.has_pulled(&id, &image));
-                    if was_pulled { v1::ImageOrigin::Registry } else { v1::ImageOrigin::Local }
+            Task::Inspect(image) => {
+                if let Some(found) = puller.tracker.inspect(&**runtime, &image).await? {
+                    result.set_origin(if found.is_own {
+                        v1::ImageOrigin::Local
+                    } else {
+                        v1::ImageOrigin::Registry
+                    });
+                    (result.digest, result.has_other_version) = (found.digest, found.has_other_version);
                 }
-                Some(ImageOrigin::Registry) => v1::ImageOrigin::Registry,
-            }),
+            }
             Task::Resolve(wanted) => {
                 result.digest = runtime.resolve_tag(&wanted.image, login(&wanted).as_ref()).await?;
             }

@@ -381,6 +381,11 @@ impl ContainerRuntime for DockerRuntime {
         Ok(image::inspect(&self.connection, image).await?.map(|found| found.origin(image)))
     }
 
+    async fn image_digest(&self, image: &str) -> Result<Option<String>, RuntimeError> {
+        let found = image::inspect(&self.connection, image).await?;
+        Ok(found.and_then(|found| found.provenance.digest(image).map(str::to_owned)))
+    }
+
     async fn resolve_tag(&self, image: &str, login: Option<&RegistryLogin>) -> Result<String, String> {
         let login = match login {
             Some(login) => PullCredentials::of_cluster(image, login),

@@ -237,7 +237,10 @@ impl Executor {
     async fn perform(&self, action: &EngineAction) -> Result<ActionOutput, RuntimeError> {
         let ExecutorShared { heavy, pulls, stops, .. } = &*self.shared;
         let done = match action {
-            EngineAction::Pull { image } => {
+            EngineAction::Pull { image, spares_own } => {
+                if *spares_own && self.puller.has_own(&*self.runtime, image).await {
+                    return Ok(ActionOutput::Done);
+                }
                 let _permit = pulls.acquire().await;
                 let login = self.files.registry_login(image).await;
                 with_timeout(PULL_LIMIT, self.puller.pull(&*self.runtime, image, login.as_ref())).await

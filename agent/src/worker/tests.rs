@@ -219,6 +219,22 @@ async fn worker_recovers_from_a_hung_or_unavailable_engine() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_latest_image_that_was_built_on_the_node_is_replaced_only_on_request() {
+    use skein_common::service::PullPolicy;
+
+    for (pull, pulls) in [(PullPolicy::ByTag, 0), (PullPolicy::Always, 1)] {
+        let engine = FakeRuntime::new();
+        let mut running = WorkerFixture::joined(&engine).await;
+        let mut own = assignment(1, DesiredState::Run);
+        (own.container.image, own.container.pull) = ("web".to_owned(), pull);
+        running.set(vec![own]).await;
+        running.wait_progress(1, 1, InstancePhase::Ready).await;
+        assert_eq!(engine.calls().pull, pulls);
+        running.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_pull_is_reported_and_retried() {
     let engine = FakeRuntime::new();
     engine.remove_image("web:1");

@@ -244,7 +244,7 @@ async fn prepare_images(
         options.build || one.build.as_ref().is_some_and(|build| build.on_every_deployment)
     };
     images::build(app, stack, is_due, options.dry_run).await?;
-    images::pin_stack(app, stack, known, options.resolve).await?;
+    images::pin_stack(app, stack, known, options.resolve, options.build).await?;
     let unbuilt = stack.unbuilt_services();
     if options.build || unbuilt.is_empty() { Ok(()) } else { Err(Failure::File(unbuilt)) }
 }

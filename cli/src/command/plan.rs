@@ -82,7 +82,7 @@ async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
     .await?;
     let known = apply::adapt(app, &mut stack).await?;
     Box::pin(transfer::preview_files(app, &mut stack)).await?;
-    images::pin_stack(app, &mut stack, &known, args.resolve).await?;
+    images::pin_stack(app, &mut stack, &known, args.resolve, false).await?;
     let request = DeployStackRequest {
         prune: args.prune,
         predict_instances: true,

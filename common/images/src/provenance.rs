@@ -44,24 +44,33 @@ impl ImageProvenance {
         self.created.iter().chain(tagged).filter_map(serde_json::Value::as_str).collect()
     }
 
+    /// The image's digest in the repository of this `NAME:TAG`.
+    #[must_use]
+    pub fn digest(&self, name: &str) -> Option<&str> {
+        let mut digests = self.repo_digests.iter().flatten().filter_map(|entry| entry.split_once('@'));
+        digests.find(|(of, _)| *of == repository(name)).map(|(_, digest)| digest)
+    }
+
     /// Whether the image was pulled from or pushed to the repository of this `NAME:TAG`; `None` = unknown.
     ///
     /// The classic store records a digest only after a pull or a push. The containerd store reports the ID as the digest
     /// of every image, so only the identity is evidence there.
     #[must_use]
     pub fn is_published(&self, name: &str) -> Option<bool> {
-        let repository = short(name.rsplit_once(':').map_or(name, |(repository, _)| repository));
         if let Some(identity) =
             self.identity.as_ref().filter(|one| !(one.pull.is_empty() && one.build.is_empty()))
         {
-            return Some(identity.pull.iter().any(|pull| short(&pull.repository) == repository));
+            return Some(identity.pull.iter().any(|pull| short(&pull.repository) == repository(name)));
         }
-        let mut digests = self.repo_digests.iter().flatten().filter_map(|entry| entry.split_once('@'));
-        match digests.find(|(of, _)| *of == repository) {
-            Some((_, digest)) if self.id.as_deref() == Some(digest) => None,
+        match self.digest(name) {
+            Some(digest) if self.id.as_deref() == Some(digest) => None,
             found => Some(found.is_some()),
         }
     }
+}
+
+fn repository(name: &str) -> &str {
+    short(name.rsplit_once(':').map_or(name, |(repository, _)| repository))
 }
 
 fn short(repository: &str) -> &str {

@@ -158,6 +158,7 @@ pub(crate) fn read_as(
     let warnings = report.into_diagnostics();
     match stack {
         Some(mut stack) if !failed => {
+            stack.find_rival_builds();
             if stack.is_project {
                 let whole = project.filter(|_| !stack.inactive.is_empty()).and_then(|options| {
                     let services = options.services.iter().chain(&stack.inactive).cloned().collect();

@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     current_call,
-    images::{LeaderImages, PushStep},
+    images::{LeaderImages, PushStep, TagSource},
     status::CallError,
 };
 
@@ -62,22 +62,31 @@ impl ImageService for Api {
                 let mut found = v1::ResolveImageResponse::default();
                 // Only a pull returns a name to the registry. The build may have left its tag on a node.
                 if request.remember && !request.pushed_only {
-                    found = images.resolve(&request.image, &constraints, true).await;
+                    found = images.resolve(&request.image, &constraints, TagSource::Registry).await;
                 }
                 if found.reference.is_empty() {
                     found.reference.clone_from(&pushed.spec.reference);
                 }
                 found
             }
-            None if request.reuse_removed
-                && let Some(reference) = state.removed_digest(&request.stack, &request.image) =>
+            None if request.reuse_known
+                && let Some(reference) = state
+                    .project_digest(&request.stack, &request.image)
+                    .or_else(|| state.removed_digest(&request.stack, &request.image)) =>
             {
                 v1::ResolveImageResponse { reference: reference.to_owned(), ..Default::default() }
             }
-            None if request.pushed_only => v1::ResolveImageResponse::default(),
             None => {
-                let prefers_registry = state.uses_registry(&request.stack, &request.image);
-                images.resolve(&request.image, &constraints, prefers_registry).await
+                let source = match state.uses_registry(&request.stack, &request.image) {
+                    true => TagSource::Registry,
+                    false if request.reuse_known => TagSource::Nodes,
+                    false => TagSource::OwnBuild,
+                };
+                match (request.pushed_only, source) {
+                    (false, _) => images.resolve(&request.image, &constraints, source).await,
+                    (true, TagSource::Nodes) => images.resolve_on_nodes(&request.image, &constraints).await,
+                    (true, _) => v1::ResolveImageResponse::default(),
+                }
             }
         };
         let v1::ResolveImageRequest { stack, image, remember, .. } = request;

@@ -18,7 +18,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::LeaderImages;
+use super::{
+    LeaderImages,
+    node_copies::{NodeCopies, PulledVersion},
+};
 use crate::status::ImageError;
 
 /// How many nodes are searched for an image that was built or loaded there.
@@ -35,6 +38,16 @@ const REPORT_AFTER: Duration = Duration::from_secs(1);
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
 const CHECK_ROLLOUT_EVERY: Duration = Duration::from_millis(250);
 
+/// Which image a tag refers to if both a node and the registry have one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TagSource {
+    Registry,
+    /// An image that was built or loaded on a node, or else the registry's.
+    OwnBuild,
+    /// Also one that a node has pulled earlier, as with Docker Compose.
+    Nodes,
+}
+
 impl LeaderImages {
     fn with_login(&self, image: &str) -> v1::RegistryImage {
         let (state, name) = (self.store.snapshot(), login_secret(registry(image)));
@@ -43,15 +56,9 @@ impl LeaderImages {
         v1::RegistryImage { image: image.to_owned(), login: login.unwrap_or_default().into() }
     }
 
-    /// Looks up the tag's digest, unless a node has an image of this name that did not come from a registry.
-    /// `prefers_registry` ignores such images.
-    pub async fn resolve(
-        &self,
-        image: &str,
-        constraints: &[Constraint],
-        prefers_registry: bool,
-    ) -> v1::ResolveImageResponse {
-        let (state, image) = (self.store.snapshot(), with_tag(image));
+    /// Returns the nodes that respond, and what they have. The last value names one that does not respond.
+    async fn inspect(&self, image: &str, constraints: &[Constraint]) -> (Vec<NodeId>, NodeCopies, String) {
+        let state = self.store.snapshot();
         let mut inspections = FuturesUnordered::new();
         for node in state.nodes() {
             if inspections.len() < INSPECTED_NODES
@@ -59,45 +66,88 @@ impl LeaderImages {
                 && node.satisfies(constraints)
             {
                 let inspection =
-                    timeout(INSPECT_LIMIT, self.agents.run(node.id, Task::Inspect(image.clone())));
+                    timeout(INSPECT_LIMIT, self.agents.run(node.id, Task::Inspect(image.to_owned())));
                 inspections.push(async move { (node.id, inspection.await) });
             }
         }
-        let (mut response, mut nodes) = (v1::ResolveImageResponse::default(), Vec::new());
-        let mut is_local = false;
-        while let Some(inspection) = inspections.next().await {
-            let (node, found) = match inspection {
-                (node, Ok(Ok(found))) => (node, found),
-                // If no other node responds either, the user must learn that the tag is not pinned.
-                (node, Err(_)) => {
-                    response.error = ImageError::Unreachable { node: state.node_name(node) }.to_string();
-                    continue;
+        let (mut nodes, mut copies, mut error) = (Vec::new(), NodeCopies::default(), String::new());
+        while let Some((node, inspection)) = inspections.next().await {
+            match inspection {
+                Ok(Ok(found)) => {
+                    nodes.push(node);
+                    copies.0.push(found);
                 }
-                (_, Ok(Err(_))) => continue,
-            };
-            response.on_nodes |= found.origin() != ImageOrigin::Unspecified;
-            response.missing_on_nodes |= found.origin() == ImageOrigin::Unspecified;
-            is_local |= found.origin() == ImageOrigin::Local;
-            nodes.push(node);
+                Ok(Err(_)) => {}
+                Err(_) => error = ImageError::Unreachable { node: state.node_name(node) }.to_string(),
+            }
         }
-        if is_local && !prefers_registry {
-            return v1::ResolveImageResponse { error: String::new(), ..response };
-        }
-        let limit = if response.on_nodes { RESOLVE_CACHED_LIMIT } else { RESOLVE_LIMIT };
-        for node in nodes.into_iter().take(RESOLVING_NODES) {
-            let Ok(result) =
-                timeout(limit, self.agents.run(node, Task::Resolve(self.with_login(&image)))).await
-            else {
-                response.error = format!("{} did not respond within {limit:?}", registry(&image));
-                break;
-            };
+        (nodes, copies, error)
+    }
+
+    async fn look_up(&self, nodes: &[NodeId], image: &str, limit: Duration) -> Result<BlobDigest, String> {
+        let mut problem = String::new();
+        for node in nodes.iter().take(RESOLVING_NODES) {
+            let result = timeout(limit, self.agents.run(*node, Task::Resolve(self.with_login(image)))).await;
+            let result =
+                result.map_err(|_| format!("{} did not respond within {limit:?}", registry(image)))?;
             match result.map(|found| found.digest.parse::<BlobDigest>()) {
-                Ok(Ok(digest)) => {
-                    (response.reference, response.error) = (format!("{image}@{digest}"), String::new());
-                    break;
+                Ok(Ok(digest)) => return Ok(digest),
+                Ok(Err(error)) => problem = format!("the registry's digest {error}"),
+                Err(error) => problem = error.to_string(),
+            }
+        }
+        Err(problem)
+    }
+
+    /// Returns the only version of the tag that the nodes have pulled, without querying the registry.
+    pub async fn resolve_on_nodes(
+        &self,
+        image: &str,
+        constraints: &[Constraint],
+    ) -> v1::ResolveImageResponse {
+        let (image, mut response) = (with_tag(image), v1::ResolveImageResponse::default());
+        let (_, copies, _) = self.inspect(&image, constraints).await;
+        if !copies.has(ImageOrigin::Local) {
+            use_pulled(&image, &copies, &mut response);
+        }
+        response
+    }
+
+    /// Finds the tag's digest. A node's own build has none.
+    pub async fn resolve(
+        &self,
+        image: &str,
+        constraints: &[Constraint],
+        source: TagSource,
+    ) -> v1::ResolveImageResponse {
+        let image = with_tag(image);
+        let (nodes, copies, unreachable) = self.inspect(&image, constraints).await;
+        let mut response = v1::ResolveImageResponse {
+            on_nodes: copies.has(ImageOrigin::Local) || copies.has(ImageOrigin::Registry),
+            missing_on_nodes: copies.has(ImageOrigin::Unspecified),
+            ..Default::default()
+        };
+        let limit = if response.on_nodes { RESOLVE_CACHED_LIMIT } else { RESOLVE_LIMIT };
+        if source != TagSource::Registry && copies.has(ImageOrigin::Local) {
+            if !copies.may_have_leftovers(&image) || self.look_up(&nodes, &image, limit).await.is_err() {
+                return response;
+            }
+            // In the containerd image store, an image that a user has pulled can look like a build.
+            for digest in copies.own_builds() {
+                if self.look_up(&nodes, &format!("{image}@{digest}"), limit).await.is_err() {
+                    return v1::ResolveImageResponse { differs_on_nodes: true, ..response };
                 }
-                Ok(Err(error)) => response.error = format!("the registry's digest {error}"),
-                Err(error) => response.error = error.to_string(),
+            }
+        }
+        if source == TagSource::Nodes {
+            use_pulled(&image, &copies, &mut response);
+        }
+        if response.reference.is_empty() {
+            match self.look_up(&nodes, &image, limit).await {
+                Ok(digest) => response.reference = format!("{image}@{digest}"),
+                // The user must learn that the tag is not pinned.
+                Err(_) if nodes.is_empty() => response.error = unreachable,
+                Err(error) => response.error = error,
             }
         }
         response
@@ -186,5 +236,14 @@ impl LeaderImages {
         }
         let reason = format!("image {image:?} is not on this node, and the pull policy is `never`");
         Err(ImageError::Failed { node: self.store.snapshot().node_name(node), reason })
+    }
+}
+
+fn use_pulled(image: &str, copies: &NodeCopies, response: &mut v1::ResolveImageResponse) {
+    match copies.pulled_version() {
+        PulledVersion::One(digest) if digest.parse::<BlobDigest>().is_ok() => {
+            response.reference = format!("{image}@{digest}");
+        }
+        version => response.differs_on_nodes = version == PulledVersion::Several,
     }
 }

@@ -17,7 +17,10 @@ use skein_common::{
     },
     node::Availability,
     routed::InstanceNetwork,
-    service::{Protocol, ResourceRequirements, RestartCondition, RestartPolicy, ServiceSpec},
+    service::{
+        ContainerSpec, Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy,
+        ServiceSpec,
+    },
 };
 
 use crate::{ClusterState, drain::ConnectionDrains, rollout_readiness, state::StateChange};
@@ -183,6 +186,10 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
     if desired > DesiredState::Run && instance.occupies().is_some() {
         container.stop_grace = state.stop_timeout(instance).unwrap_or(container.stop_grace);
     }
+    if let Some(service) = state.service(instance.service) {
+        container.pull =
+            pull_policy(&container, service.scheduled_for.is_some() && service.purpose.is_none());
+    }
     Some(Assignment {
         instance: instance.id,
         service: instance.service,
@@ -224,6 +231,16 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         attempt: instance.observed.progress.attempt,
         known: known(instance),
     })
+}
+
+/// As with Docker Compose, a new container of a project does not upgrade an unpinned `latest`. Scheduled runs follow it.
+pub(crate) fn pull_policy(container: &ContainerSpec, is_scheduled: bool) -> PullPolicy {
+    let follows_latest = container.pull == PullPolicy::ByTag && container.is_pulled_per_instance();
+    if follows_latest && container.is_in_project() && !is_scheduled {
+        PullPolicy::Missing
+    } else {
+        container.pull
+    }
 }
 
 /// The agent must know a job's `backoff_limit`, because it restarts a container before the leader can fail the job.

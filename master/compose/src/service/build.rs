@@ -78,6 +78,8 @@ pub struct ImageBuild {
     pub is_unnamed: bool,
     /// `pull_policy: build`.
     pub on_every_deployment: bool,
+    /// The services that build the same name in another way.
+    pub rivals: Vec<String>,
     /// Why the image cannot be built.
     pub errors: Vec<String>,
 }

@@ -7,7 +7,7 @@ mod stack;
 
 use skein_common::{
     image::{is_pushed, with_tag},
-    service::{PullPolicy, ServiceSpec},
+    service::{PullPolicy, ServiceMode, ServiceSpec},
 };
 
 pub use self::stack::DeployedSpecs;
@@ -31,7 +31,7 @@ pub struct ImageQuery {
     pub image: String,
     pub stack: String,
     pub pushed_only: bool,
-    pub reuse_removed: bool,
+    pub reuse_known: bool,
     pub constraints: Vec<String>,
 }
 
@@ -42,6 +42,7 @@ pub struct ResolvedImage {
     pub error: String,
     pub on_nodes: bool,
     pub missing_on_nodes: bool,
+    pub differs_on_nodes: bool,
 }
 
 /// What the user should know about a service's image.
@@ -50,6 +51,8 @@ pub struct PinNotice {
     pub service: String,
     pub message: String,
     pub is_warning: bool,
+    /// The service must not be deployed, unless it gets a pushed image.
+    pub is_error: bool,
 }
 
 fn is_fixed(image: &str) -> bool {
@@ -66,11 +69,14 @@ pub fn query(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, when: ResolveWh
         && current_pin(spec, deployed).is_some();
     // Pinning alone must not restart a service that was deployed without a digest.
     let is_unchanged = deployed.is_some_and(|deployed| has_same_containers(deployed, spec));
+    // As with Docker Compose, only a pull upgrades a project's tag. A service that exists only for `run` follows the others.
+    let is_idle = deployed.is_some_and(|deployed| deployed.mode == ServiceMode::Replicated { replicas: 0 });
+    let may_reuse = spec.is_in_project() && when != ResolveWhen::Always && !follows_tag(spec);
     Some(ImageQuery {
         image: container.image.clone(),
         stack: spec.stack().to_owned(),
         pushed_only: when == ResolveWhen::Never || follows_tag(spec) || keeps_pin || is_unchanged,
-        reuse_removed: when != ResolveWhen::Always && deployed.is_none() && !follows_tag(spec),
+        reuse_known: may_reuse && (is_idle || !(keeps_pin || is_unchanged)),
         constraints: spec.placement.constraints.iter().map(ToString::to_string).collect(),
     })
 }
@@ -86,16 +92,44 @@ pub(crate) fn has_same_containers(deployed: &ServiceSpec, spec: &ServiceSpec) ->
     deployed.can_reuse_instances(&spec)
 }
 
+/// Why the name cannot be deployed although the nodes could run it.
+fn ambiguity(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, result: &ResolvedImage) -> Option<String> {
+    let (image, stack) = (&spec.container.image, spec.stack());
+    if !result.differs_on_nodes {
+        return None;
+    }
+    if result.on_nodes && result.error.is_empty() && result.reference.is_empty() {
+        let is_single = spec.mode == ServiceMode::Replicated { replicas: 1 } && spec.autoscale.is_none();
+        let runs_it = deployed.is_some_and(|deployed| deployed.container.image == *image);
+        return (!(is_single && runs_it)).then(|| {
+            format!(
+                "a node has its own {image}, but other nodes would run a different one: remove it there with \
+                 docker image rm, send it to all with skein image push --stack {stack} {image}, or add a placement \
+                 constraint"
+            )
+        });
+    }
+    (spec.data_mounts().next().is_some() && current_pin(spec, deployed).is_none()).then(|| {
+        format!(
+            "the nodes have several versions of {image}, and the service's data may need one of them: name it by \
+             its tag or digest, or run skein compose pull to use the registry's"
+        )
+    })
+}
+
 /// Pins the spec according to the result of its [`query`].
 pub fn apply(
     spec: &mut ServiceSpec,
     deployed: Option<&ServiceSpec>,
     result: &ResolvedImage,
 ) -> Option<PinNotice> {
-    let ResolvedImage { reference, error, on_nodes, missing_on_nodes } = result;
+    if let Some(message) = ambiguity(spec, deployed, result) {
+        return Some(PinNotice { service: spec.name.clone(), message, is_warning: true, is_error: true });
+    }
+    let ResolvedImage { reference, error, on_nodes, missing_on_nodes, differs_on_nodes } = result;
     let (image, current) = (spec.container.image.clone(), current_pin(spec, deployed));
     let is_local = *on_nodes && error.is_empty();
-    let is_mixed = is_local && *missing_on_nodes && reference.is_empty();
+    let is_mixed = is_local && (*missing_on_nodes || *differs_on_nodes) && reference.is_empty();
     if !reference.is_empty() {
         pin(spec, reference);
     } else if let Some(current) = current.filter(|_| !is_local) {
@@ -117,7 +151,8 @@ pub fn apply(
     } else {
         return None;
     };
-    Some(PinNotice { service: spec.name.clone(), message, is_warning: is_mixed || !error.is_empty() })
+    let is_warning = is_mixed || !error.is_empty();
+    Some(PinNotice { service: spec.name.clone(), message, is_warning, is_error: false })
 }
 
 /// Whether the service wants whatever the tag means on the node, or at the time of each run.

@@ -1,11 +1,11 @@
 //! `build` sections, and the pinning of image names.
 
-use skein_common::service::{ContainerSpec, PullPolicy, ServiceSpec};
+use skein_common::service::{ContainerSpec, PullPolicy, ServiceMode, ServiceSpec};
 
-use super::{lines, stack, web};
+use super::{compose_dialect::project, lines, stack, web};
 use crate::{
     BuildSecret,
-    stack::image_pins::{ResolveWhen, ResolvedImage, apply, pin, pinned_name, query},
+    stack::image_pins::{DeployedSpecs, ResolveWhen, ResolvedImage, apply, pin, pinned_name, query},
 };
 
 #[test]
@@ -109,4 +109,75 @@ fn the_registry_is_queried_only_when_its_digest_is_wanted() {
     }
     pinned.container.image = "other:latest@sha256:1".to_owned();
     assert_eq!(pinned_name(&pinned), None);
+}
+
+#[test]
+fn a_leftover_build_is_rejected_unless_a_single_replica_already_runs_the_name() {
+    let result = ResolvedImage { on_nodes: true, differs_on_nodes: true, ..ResolvedImage::default() };
+    let single = spec("team/web:1", PullPolicy::ByTag);
+    let global = ServiceSpec { mode: ServiceMode::Global, ..single.clone() };
+    for (own, deployed, is_error) in
+        [(&single, None, true), (&global, Some(&global), true), (&single, Some(&single), false)]
+    {
+        assert_eq!(apply(&mut own.clone(), deployed, &result).unwrap().is_error, is_error);
+    }
+}
+
+#[test]
+fn several_pulled_versions_are_rejected_only_for_a_service_with_data() {
+    let reference = "db:latest@sha256:1".to_owned();
+    let result =
+        ResolvedImage { reference, on_nodes: true, differs_on_nodes: true, ..ResolvedImage::default() };
+    for (volumes, is_error) in [("[]", false), ("['data:/data']", true)] {
+        let text =
+            format!("services: {{ db: {{ image: db, volumes: {volumes} }} }}\nvolumes: {{ data: {{}} }}");
+        let notice = apply(&mut project(&text).services[0].spec, None, &result);
+        assert_eq!(notice.is_some_and(|notice| notice.is_error), is_error);
+    }
+}
+
+#[test]
+fn a_project_reuses_a_known_digest_unless_the_service_has_its_own() {
+    let new = project("services: { db: { image: db } }").services[0].spec.clone();
+    let (mut pinned, mut changed, mut respelled) = (new.clone(), new.clone(), new.clone());
+    changed.container.labels.insert("a".to_owned(), "b".to_owned());
+    respelled.container.image = "db:latest".to_owned();
+    pin(&mut pinned, "db:latest@sha256:1");
+    pin(&mut respelled, "db:latest@sha256:1");
+    let idle = ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..pinned.clone() };
+    for (deployed, expected) in [
+        (None, true),
+        (Some(&changed), true),
+        (Some(&respelled), true),
+        (Some(&idle), true),
+        (Some(&pinned), false),
+        (Some(&new), false),
+    ] {
+        assert_eq!(
+            query(&new, deployed, ResolveWhen::Changed).unwrap().reuse_known,
+            expected,
+            "{deployed:?}"
+        );
+        assert!(!query(&new, deployed, ResolveWhen::Always).unwrap().reuse_known);
+    }
+}
+
+#[test]
+fn a_service_does_not_switch_to_the_result_of_another_build() {
+    let pushed = ["skein.internal/shop/app:a", "skein.internal/shop/app:b"];
+    for (target, expected) in [("b", pushed[0]), ("a", pushed[1])] {
+        let mut read = project(&format!(
+            "services:\n  a: {{ image: app, build: {{ target: a }} }}\n  b: {{ image: app, build: {{ target: {target} }} }}"
+        ));
+        let mut deployed = DeployedSpecs::new();
+        for (service, reference) in read.services.iter().zip(pushed) {
+            pin(deployed.entry(service.spec.name.clone()).or_insert_with(|| service.spec.clone()), reference);
+        }
+        read.select(&["a".to_owned()], false);
+        let latest = ResolvedImage { reference: pushed[1].to_owned(), ..ResolvedImage::default() };
+        let queries = read.image_queries(&deployed, ResolveWhen::Changed);
+        let results = queries.into_iter().map(|query| (query, latest.clone())).collect();
+        read.pin_images(&deployed, ResolveWhen::Changed, &results);
+        assert_eq!(read.services[0].spec.container.image, expected);
+    }
 }

@@ -40,9 +40,8 @@ pub(in crate::grpc) async fn read(
         (Ok(stack), permit) => (stack, permit),
         (Err(findings), _) => return Ok(Err(findings)),
     };
-    adapt(api, &mut stack, &state).await?;
-    let mut errors: Vec<_> =
-        stack.services.iter().flat_map(|service| needs_client(&stack, service)).collect();
+    let mut errors = adapt(api, &mut stack, &state).await?;
+    errors.extend(stack.services.iter().flat_map(|service| needs_client(&stack, service)));
     errors.extend(stack.unbuilt_services());
     Ok(if errors.is_empty() { Ok(stack) } else { Err(errors) })
 }
@@ -111,8 +110,8 @@ pub(in crate::grpc) fn wrong_dialect(stack: &str) -> String {
     )
 }
 
-/// Adapts the stack to what the cluster already has.
-async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(), Status> {
+/// Adapts the stack to what the cluster already has. Returns the errors.
+async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<Vec<Diagnostic>, Status> {
     let roles =
         state.nodes().map(|node| node.labels.get(ROLE_LABEL).or(node.description.labels.get(ROLE_LABEL)));
     let warnings = stack.drop_unmatched_roles(RoleCounts::count(roles.map(|role| role.map(String::as_str))));
@@ -131,27 +130,32 @@ async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<(),
     let queries = stream::iter(stack.image_queries(&deployed, when));
     let results =
         queries.map(|query| resolve(api, query)).buffer_unordered(CONCURRENT_QUERIES).try_collect().await?;
+    let mut errors = Vec::new();
     for notice in stack.pin_images(&deployed, when, &results) {
         let Some(service) = stack.services.iter().find(|one| one.spec.name == notice.service) else {
             continue;
         };
         let found = stack.diagnostic_for_field(service, "spec.container.image", notice.message);
-        stack.warnings.push(Diagnostic { severity: Severity::Warning, ..found });
+        if notice.is_error {
+            errors.push(found);
+        } else {
+            stack.warnings.push(Diagnostic { severity: Severity::Warning, ..found });
+        }
     }
-    Ok(())
+    Ok(errors)
 }
 
 async fn resolve(api: &Api, query: ImageQuery) -> Result<(ImageQuery, ResolvedImage), Status> {
-    let ImageQuery { image, stack, pushed_only, reuse_removed, constraints } = query.clone();
+    let ImageQuery { image, stack, pushed_only, reuse_known, constraints } = query.clone();
     let request =
-        v1::ResolveImageRequest { image, stack, pushed_only, reuse_removed, constraints, remember: false };
-    let v1::ResolveImageResponse { reference, error, on_nodes, missing_on_nodes, .. } =
+        v1::ResolveImageRequest { image, stack, pushed_only, reuse_known, constraints, remember: false };
+    let v1::ResolveImageResponse { reference, error, on_nodes, missing_on_nodes, differs_on_nodes, .. } =
         match api.resolve_image(Request::new(request)).await {
             // The leader has not been upgraded yet.
             Err(status) if status.code() == Code::Unimplemented => v1::ResolveImageResponse::default(),
             response => response?.into_inner(),
         };
-    Ok((query, ResolvedImage { reference, error, on_nodes, missing_on_nodes }))
+    Ok((query, ResolvedImage { reference, error, on_nodes, missing_on_nodes, differs_on_nodes }))
 }
 
 pub(super) fn prepare(stack: &Stack, state: &ClusterState) -> Result<ReadComposeResponse, Vec<Diagnostic>> {

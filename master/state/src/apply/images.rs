@@ -172,13 +172,38 @@ fn report_pull(step: &mut ApplyContext<'_>, mut service: Service, message: &str,
 
 #[cfg(test)]
 mod tests {
-    use skein_common::service::STACK_LABEL;
+    use skein_common::service::{ContainerSpec, PullPolicy, STACK_LABEL};
 
     use super::*;
     use crate::{
         CommandKind,
+        assignment_sync::pull_policy,
         testing::{Cluster, replicated, with_image},
     };
+
+    #[test]
+    fn a_tag_means_what_the_project_runs() {
+        let [running, idle] = ["a", "b"].map(|digit| format!("web:latest@sha256:{}", digit.repeat(64)));
+        let mut cluster = Cluster::new(1);
+        for (name, image, replicas) in [("web", &running, 1), ("migrate", &idle, 0)] {
+            let labels = [(STACK_LABEL.to_owned(), "shop".to_owned())].into();
+            let mut spec = ServiceSpec { labels, ..with_image(replicated(name, replicas), image) };
+            spec.container.change_options(|options| options.volume_epoch = Some(0));
+            cluster.create(spec);
+        }
+        assert_eq!(cluster.state.project_digest("shop", "web"), Some(running.as_str()));
+        assert_eq!(cluster.state.project_digest("shop", "web:2"), None);
+        assert_eq!(cluster.state.project_digest("bank", "web"), None);
+    }
+
+    #[test]
+    fn only_scheduled_runs_of_a_project_follow_an_unpinned_latest() {
+        let mut container = ContainerSpec::new("db");
+        assert_eq!(pull_policy(&container, false), PullPolicy::ByTag);
+        container.change_options(|options| options.volume_epoch = Some(0));
+        assert_eq!(pull_policy(&container, false), PullPolicy::Missing);
+        assert_eq!(pull_policy(&container, true), PullPolicy::ByTag);
+    }
 
     #[test]
     fn a_pull_lasts_until_the_stack_deploys_another_image() {

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use skein_common::{image::with_tag, service::ServiceSpec};
+use skein_common::{
+    image::with_tag,
+    service::{ServiceMode, ServiceSpec},
+};
 
 use super::ClusterState;
 use crate::images::PushedImage;
@@ -34,13 +37,23 @@ impl ClusterState {
         versions.filter(|image| !image.untagged).max_by_key(|image| image.pushed_revision)
     }
 
+    /// The digest that the project's services have for this name. One without replicas counts last, because it only
+    /// exists for `run`, and may have missed an upgrade.
+    #[must_use]
+    pub fn project_digest(&self, stack: &str, name: &str) -> Option<&str> {
+        let prefix = format!("{}@", with_tag(name));
+        let users = self
+            .services_of_stack(stack)
+            .filter(|one| one.spec.is_in_project() && one.spec.container.image.starts_with(&prefix));
+        let idle = ServiceMode::Replicated { replicas: 0 };
+        let latest = users.max_by_key(|one| (one.spec.mode != idle, one.user_revision))?;
+        Some(&latest.spec.container.image)
+    }
+
     /// Whether a project gets this name from its registry, so that a node's own image of that name is a leftover.
     #[must_use]
     pub fn uses_registry(&self, stack: &str, name: &str) -> bool {
-        let prefix = format!("{}@", with_tag(name));
-        let mut specs = self.services_of_stack(stack).map(|service| &service.spec);
-        self.pulled_image(stack, name).is_some()
-            || specs.any(|spec| spec.is_in_project() && spec.container.image.starts_with(&prefix))
+        self.pulled_image(stack, name).is_some() || self.project_digest(stack, name).is_some()
     }
 
     /// The references of the pushed images that a service runs, or that a service or stack can roll back to.

@@ -202,7 +202,7 @@ impl SimCluster {
     fn pull_image(&mut self, key: PullKey) -> Option<Result<(), String>> {
         let image = self.raft.state.spec(key.service, key.generation)?.container.image.clone();
         let node = self.nodes.iter().position(|node| node.id == key.node && node.is_connected())?;
-        let (action, now) = (EngineAction::Pull { image }, self.node_time(node));
+        let (action, now) = (EngineAction::Pull { image, spares_own: false }, self.node_time(node));
         let mut attempt = || self.nodes[node].engine.perform(&action, now, &mut self.dice);
         let result = attempt().or_else(|_| attempt()).or_else(|_| attempt());
         if result.is_err() && !key.is_prefetch {

@@ -111,7 +111,7 @@ impl SimEngine {
             return Err(refusal(action, dice));
         }
         match action {
-            EngineAction::Pull { image } => self.pull(image),
+            EngineAction::Pull { image, .. } => self.pull(image),
             EngineAction::Create { assignment, attempt, exposed, .. } => {
                 self.create(assignment, *attempt, exposed)
             }

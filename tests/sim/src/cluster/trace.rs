@@ -6,7 +6,7 @@ use skein_master_state::{AppliedCommand, ClusterState, Command, CommandKind};
 #[must_use]
 pub fn format_action(action: &EngineAction) -> String {
     match action {
-        EngineAction::Pull { image } => format!("pull {image}"),
+        EngineAction::Pull { image, .. } => format!("pull {image}"),
         EngineAction::Create { assignment, attempt, .. } => {
             format!(
                 "create {}.{} {} attempt {attempt}",

@@ -31,12 +31,33 @@ fn pushed_query(stack: &str, image: &str) -> Option<ImageQuery> {
         image,
         stack,
         pushed_only: true,
-        reuse_removed: false,
+        reuse_known: false,
         constraints: Vec::new(),
     })
 }
 
+/// The pushed image that the service runs, if the name now refers to one that another service has built in another way.
+fn own_build<'a>(service: &StackService, deployed: &'a DeployedSpecs, latest: &str) -> Option<&'a str> {
+    let mut rivals = service.build.as_ref()?.rivals.iter().filter_map(|name| deployed.get(name));
+    let own = deployed.get(&service.spec.name).filter(|own| is_pushed(&own.container.image))?;
+    let is_taken = is_pushed(latest) && rivals.any(|rival| rival.container.image == latest);
+    (is_taken && pinned_name(own)? == service.spec.container.image).then_some(own.container.image.as_str())
+}
+
 impl Stack {
+    /// Must precede a selection of services.
+    pub(crate) fn find_rival_builds(&mut self) {
+        let built = self.services.iter().filter_map(|one| {
+            Some((one.spec.name.clone(), with_tag(&one.spec.container.image), one.build.clone()?))
+        });
+        let built: Vec<_> = built.collect();
+        for StackService { spec, build, .. } in &mut self.services {
+            let (Some(build), image) = (build, with_tag(&spec.container.image)) else { continue };
+            let rivals = built.iter().filter(|(_, name, other)| *name == image && *other != *build);
+            build.rivals = rivals.map(|(service, ..)| service.clone()).collect();
+        }
+    }
+
     /// A `pre_start` step with its own image runs once, so it needs a reference only if that image was pushed.
     pub fn image_queries(&self, deployed: &DeployedSpecs, when: ResolveWhen) -> BTreeSet<ImageQuery> {
         let services = self.services.iter().filter_map(|service| service_query(service, deployed, when));
@@ -58,6 +79,10 @@ impl Stack {
                 if let Some(found) = found.filter(|found| !found.reference.is_empty()) {
                     step.image.clone_from(&found.reference);
                 }
+            }
+            if let Some(own) = result.and_then(|result| own_build(service, deployed, &result.reference)) {
+                pin(&mut service.spec, own);
+                continue;
             }
             let current = deployed.get(&service.spec.name);
             if let Some(mut notice) = result.and_then(|result| apply(&mut service.spec, current, result)) {
