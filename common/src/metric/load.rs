@@ -15,6 +15,9 @@ use std::{collections::BTreeMap, ops::AddAssign, time::Duration};
 pub use self::latencies::{BUCKETS, LatencyHistogram, bucket_of, bucket_start};
 use crate::{InstanceId, NodeId, ServiceId, Timestamp, service::Protocol};
 
+/// Clients also cancel requests to a healthy service.
+const FEW_CANCELLATIONS: u64 = 3;
+
 /// The activity of a node's balancer since its last report.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LoadReport {
@@ -301,12 +304,15 @@ impl ServiceLoad {
         self.per_second(asked.saturating_add(self.front.waiting.into()))
     }
 
-    /// The share of attempts that failed. A rejected request counts as a failed attempt. `None` = there were none.
+    /// The share of attempts that failed. A rejected request counts as a failed attempt, and so does an abandoned one
+    /// while nothing succeeds, because the clients of a hung server time out first. `None` = there were none.
     #[must_use]
     pub fn error_ratio(&self) -> Option<f64> {
         let (endings, refused) = (self.counts().endings, self.front.refused);
         let all = endings.all().saturating_add(refused);
-        (all > 0).then(|| endings.failures().saturating_add(refused) as f64 / all as f64)
+        let is_hung = endings.ok == 0 && endings.client_errors == 0 && endings.abandoned > FEW_CANCELLATIONS;
+        let failed = if is_hung { all } else { endings.failures().saturating_add(refused) };
+        (all > 0).then(|| failed as f64 / all as f64)
     }
 
     /// Converts a count of the window to a rate per second.
@@ -398,6 +404,19 @@ mod tests {
             assert_eq!(sum.error_ratio(), Some(expected));
         }
         assert_eq!(ServiceLoad::default().error_ratio(), None);
+    }
+
+    #[test]
+    fn abandoned_requests_are_errors_only_while_nothing_succeeds() {
+        let mut report = report(2, 0, 0, 0, 0);
+        report.ports[0].front.refused = 0;
+        for (ok, abandoned, expected) in [(0, 20, 1.0), (1, 20, 0.0), (0, 2, 0.0)] {
+            report.ports[0].instances[0].counts.endings =
+                ResultCounts { ok, abandoned, ..Default::default() };
+            let sum =
+                ServiceLoad::sum(ServiceId::from_random(1), None, [(NodeId::from_random(1), [&report])]);
+            assert_eq!(sum.error_ratio(), Some(expected));
+        }
     }
 
     #[test]
