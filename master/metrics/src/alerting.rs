@@ -26,12 +26,12 @@ pub use self::{
         receivers_of,
     },
     rules::{Rule, RuleSet, violations},
-    silences::{SuppressionReason, is_silenced, joined_matchers, suppressed_alerts},
+    silences::{SuppressionReason, is_silenced, matcher_mistake, suppressed_alerts},
 };
 
 /// The alert that each master sends on its own while it sees no leader, because rules are not evaluated without one.
 pub const NO_LEADER: &str = "NoLeader";
-/// Maximum number of alerts per rule. Exceeding it indicates a mistake in the expression.
+/// Maximum number of alerts per rule. A user's rule that exceeds it has a mistake in its expression.
 pub const MAX_ALERTS_OF_RULE: usize = 500;
 
 /// The leader's in-memory status of rules and notifications.

@@ -15,7 +15,7 @@ use skein_common::{
     metric::LabelMatcher,
 };
 use skein_master_metrics::alerting::{
-    DueNotification, NotificationAlert, RuleSet, SuppressionReason, joined_matchers, receivers_of,
+    DueNotification, NotificationAlert, RuleSet, SuppressionReason, matcher_mistake, receivers_of,
     suppressed_alerts, violations,
 };
 use skein_master_state::{
@@ -170,7 +170,7 @@ fn matchers(texts: &[String]) -> Result<Vec<LabelMatcher>, Violations> {
     let mut found = Violations::default();
     let mut matchers = Vec::new();
     for (at, text) in texts.iter().enumerate() {
-        match joined_matchers(text).map_or_else(|| matcher(text), Err) {
+        match matcher_mistake(text).map_or_else(|| matcher(text), Err) {
             Ok(matcher) => matchers.push(matcher),
             Err(why) => found.add(format!("matchers[{at}]"), why),
         }
@@ -309,7 +309,7 @@ fn silence(
         }
     }
     for (at, text) in wire.matchers.iter().enumerate() {
-        if let Some(why) = joined_matchers(text) {
+        if let Some(why) = matcher_mistake(text) {
             checks.add(&format!("silence.matchers[{at}]"), why);
         }
     }

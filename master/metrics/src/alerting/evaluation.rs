@@ -38,6 +38,20 @@ const REFRESH_EVERY: Duration = Duration::from_mins(5);
 const KEEP_RESOLVED: Duration = Duration::from_mins(15);
 /// A resolved alert is deleted after this time unconditionally.
 const KEEP_UNTOLD: Duration = Duration::from_hours(24);
+/// The prefix for a series' label that a common label has replaced, as in Prometheus.
+const EXPORTED: &str = "exported_";
+/// The prefixes of the node metrics that exist only while the node's agent is connected.
+const MEASURED_BY_AGENT: [&str; 9] = [
+    "skein_node_cpu_used_",
+    "skein_node_disk_",
+    "skein_node_load",
+    "skein_node_memory_used_",
+    "skein_node_network_",
+    "skein_node_oom_kills_",
+    "skein_node_pids",
+    "skein_node_pressure_",
+    "skein_node_usage_",
+];
 
 /// When this leader started recording metrics.
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +91,12 @@ pub fn evaluate_rules(
     for rule in &rules.rules {
         let known = by_rule.remove(rule.spec.name.as_str()).unwrap_or_default();
         match matching_alerts(alerts, rule, source, now) {
-            Ok(holding) => {
+            Ok(mut holding) => {
+                if holding.len() > MAX_ALERTS_OF_RULE {
+                    let problem = too_many_alerts(holding.len());
+                    judgement.problems.push(RuleProblem { rule: rule.spec.name.clone(), problem });
+                    keep_within_limit(&mut holding, &known);
+                }
                 // A user's rule may be about the absence of an object, or use these labels for something else.
                 let inventory = rule.is_default.then_some(&inventory);
                 let mut pass =
@@ -108,11 +127,9 @@ fn matching_alerts(
     now: Timestamp,
 ) -> Result<BTreeMap<LabelSet, VectorElement>, String> {
     let elements = rule.expression.elements(source, now).map_err(|error| error.to_string())?;
-    if elements.len() > MAX_ALERTS_OF_RULE {
-        return Err(format!(
-            "the rule produces {} alerts, more than the limit of {MAX_ALERTS_OF_RULE}",
-            elements.len()
-        ));
+    // For a default rule, this is not a mistake but a large outage.
+    if elements.len() > MAX_ALERTS_OF_RULE && !rule.is_default {
+        return Err(too_many_alerts(elements.len()));
     }
     let mut holding = BTreeMap::new();
     for element in elements.into_iter().filter(|element| !element.value.is_nan()) {
@@ -124,11 +141,29 @@ fn matching_alerts(
     Ok(holding)
 }
 
+fn too_many_alerts(count: usize) -> String {
+    format!("the rule produces {count} alerts, more than the limit of {MAX_ALERTS_OF_RULE}")
+}
+
+/// Keeps the active alerts, so that none resolves for lack of space, and as many others as fit.
+fn keep_within_limit(holding: &mut BTreeMap<LabelSet, VectorElement>, known: &[&Alert]) {
+    let active = known.iter().filter(|alert| alert.phase != AlertPhase::Resolved);
+    let mut kept: BTreeSet<LabelSet> = active.map(|alert| alert.labels.clone()).collect();
+    holding.retain(|labels, _| {
+        kept.contains(labels) || kept.len() < MAX_ALERTS_OF_RULE && kept.insert(labels.clone())
+    });
+}
+
 fn alert_labels(alerts: &AlertingState, rule: &Rule, element: &VectorElement) -> LabelSet {
     let mut labels: LabelSet =
         element.labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let filled = |text: &String| template::fill(text, &element.labels, element.value);
-    labels.extend(alerts.config().labels.iter().map(|(name, value)| (name.clone(), value.clone())));
+    for (name, value) in &alerts.config().labels {
+        // Receivers route by the common value, but only the series' own value distinguishes the alerts.
+        if let Some(own) = labels.insert(name.clone(), value.clone()).filter(|own| own != value) {
+            labels.insert(format!("{EXPORTED}{name}"), own);
+        }
+    }
     labels.extend(rule.spec.labels.iter().map(|(name, text)| (name.clone(), filled(text))));
     if !rule.spec.severity.is_empty() {
         labels.insert(SEVERITY.to_owned(), rule.spec.severity.clone());
@@ -276,10 +311,25 @@ impl<S: SeriesSource> RuleEvaluation<'_, S> {
         })
     }
 
+    /// Whether the alert fires for a measurement of a node that has recently been disconnected. A full disk can be what
+    /// has stopped its agent.
+    fn is_unmeasured(&self, alert: &Alert) -> bool {
+        let is_measured = |name: &str| MEASURED_BY_AGENT.iter().any(|prefix| name.starts_with(prefix));
+        if alert.phase != AlertPhase::Firing
+            || !alert.labels.contains_key("node")
+            || !self.rule.expression.selections().iter().any(|(selector, _)| is_measured(&selector.name))
+        {
+            return false;
+        }
+        let session = narrowed(&SeriesSelector::named("skein_node_session"), alert);
+        let found = self.source.find(&session, self.now - self.source.lookback(), self.now, true);
+        found.iter().flat_map(|series| &series.points).any(|point| point.value < 1.0)
+    }
+
     /// Whether an alert may resolve when its condition is no longer true. Its metrics must be available again, or the
     /// recording must be complete.
     fn may_resolve(&self, alert: &Alert) -> bool {
-        if self.is_interrupted(alert) {
+        if self.is_interrupted(alert) || self.is_unmeasured(alert) {
             return false;
         }
         if self.is_settled() {
@@ -304,6 +354,7 @@ fn narrowed(selector: &SeriesSelector, alert: &Alert) -> SeriesSelector {
         if name == ALERT_NAME || name == SEVERITY {
             continue;
         }
+        let value = alert.labels.get(&format!("{EXPORTED}{name}")).unwrap_or(value);
         // One pattern that matches a missing or an equal label.
         let pattern = format!("|{}", escaped(value));
         narrowed.matchers.extend(LabelMatcher::new(name.as_str(), MatchOp::Matches, pattern).ok());

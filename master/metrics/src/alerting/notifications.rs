@@ -235,16 +235,18 @@ fn due(
     };
     let mut firing = kept(&known);
     firing.extend(group.firing.iter().map(|alert| alert.labels.clone()));
+    // Only the log changes, so the other alerts are not repeated early.
+    let unannounced = told.filter(|_| over && !news && !receiver.send_resolved);
     let after = NotifiedState {
-        at: now,
+        at: unannounced.map_or(now, |told| told.at),
         firing: firing.into_iter().collect(),
         unsure: kept(&unsure).into_iter().collect(),
     };
     let told_of = |alert: Arc<Alert>, is_firing| NotificationAlert { alert, is_firing };
     let ends =
         group.resolved.into_iter().filter(|_| receiver.send_resolved).map(|alert| told_of(alert, false));
-    let alerts: Vec<NotificationAlert> =
-        group.firing.into_iter().map(|alert| told_of(alert, true)).chain(ends).collect();
+    let firing = group.firing.into_iter().filter(|_| unannounced.is_none());
+    let alerts: Vec<NotificationAlert> = firing.map(|alert| told_of(alert, true)).chain(ends).collect();
     let (is_repeat, before) = (told.is_some() && !news && !over, told.cloned().unwrap_or_default());
     Some(DueNotification { group: key, receiver, alerts, is_repeat, before, after })
 }

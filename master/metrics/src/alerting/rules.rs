@@ -8,7 +8,7 @@ use skein_common::{
     metric::{SeriesSelector, catalogue::MASTERS},
 };
 
-use super::{NO_LEADER, default_rules::default_rules, joined_matchers, template};
+use super::{NO_LEADER, default_rules::default_rules, matcher_mistake, template};
 use crate::{expression::Expression, series::SeriesLimits};
 
 /// A rule that can be evaluated.
@@ -99,7 +99,7 @@ fn check_route(field: &str, route: &AlertRouteSpec, found: &mut Violations) {
 }
 
 fn check_matchers(field: &str, matchers: &[String], found: &mut Violations) {
-    for (at, why) in matchers.iter().enumerate().filter_map(|(at, text)| Some((at, joined_matchers(text)?))) {
+    for (at, why) in matchers.iter().enumerate().filter_map(|(at, text)| Some((at, matcher_mistake(text)?))) {
         found.add(format!("{field}[{at}]"), why);
     }
 }

@@ -24,10 +24,16 @@ impl SuppressionReason {
     }
 }
 
-/// Rejects Alertmanager's `a="x", b="y"`, which would be read as one matcher with a long value. It is not part of
+/// Rejects `a='x'`, `a==x` and Alertmanager's `a="x", b="y"`, whose values would include the syntax. It is not part of
 /// [`matcher`], because masters must apply old commands as before.
 #[must_use]
-pub fn joined_matchers(text: &str) -> Option<String> {
+pub fn matcher_mistake(text: &str) -> Option<String> {
+    let value = text.find(['=', '~']).map_or("", |at| text[at + 1..].trim_start_matches(['~', ' ']));
+    if value.starts_with(['\'', '=']) {
+        return Some(format!(
+            "{text:?} has an invalid value: use one = and double quotes, as in node=\"n1\""
+        ));
+    }
     let (mut is_quoted, mut letters) = (false, text.chars());
     while let Some(letter) = letters.next() {
         match letter {

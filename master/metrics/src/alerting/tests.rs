@@ -2,6 +2,7 @@
 
 mod chaos;
 mod defaults;
+mod limits;
 mod monitored;
 mod scenarios;
 mod violations;

@@ -287,3 +287,13 @@ fn an_oom_kill_that_no_sample_shows_fires_for_ten_minutes() {
         (0..60).take_while(|_| monitor.pass().get("ServiceOutOfMemory") == Some(&AlertPhase::Firing));
     assert_eq!(passes.count() / 4, 10);
 }
+
+#[test]
+fn a_full_disk_is_not_resolved_by_the_loss_of_its_agent() {
+    let mut monitor = firing("NodeDiskFull");
+    monitor.world.host.disk_total_bytes = 0;
+    monitor.world.force(r#"skein_node_session{node="n1"}"#, 0.0);
+    assert!((0..40).all(|_| monitor.pass().get("NodeDiskFull") == Some(&AlertPhase::Firing)));
+    monitor.world = World::healthy();
+    assert!(resolves(&mut monitor));
+}

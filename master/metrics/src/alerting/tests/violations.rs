@@ -122,10 +122,14 @@ fn default_rules_are_valid_and_use_known_metrics() {
 }
 
 #[test]
-fn several_matchers_in_one_string_are_rejected() {
+fn matchers_whose_value_would_include_their_syntax_are_rejected() {
     for (text, is_joined) in [
         (r#"severity="critical", team="db""#, true),
         ("node=n3,service=web", true),
+        ("node='n3'", true),
+        ("node!~'n3'", true),
+        (r#"node=="n3""#, true),
+        (r#"note="'a'""#, false),
         (r#"note="a,b=c""#, false),
         (r#"note="a\",b=c""#, false),
         ("node=~n[0-9]{1,2}", false),
