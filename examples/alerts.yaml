@@ -60,6 +60,9 @@ route:
       continue: true
     - matchers: [severity="critical"]
       receiver: pager
+    # The top-level receiver gets only the alerts that match no route, not even one with continue.
+    - matchers: [severity!="none"]
+      receiver: team
 
 receivers:
   - name: team

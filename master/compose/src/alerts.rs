@@ -439,6 +439,12 @@ mod tests {
         let file = AlertFile::read("alerts.yaml", EXAMPLE).unwrap();
         let config = &file.config;
         assert!(!config.rules.is_empty() && config.receivers.len() >= 4 && !config.inhibit.is_empty());
+        let warning =
+            [("alertname", "A"), ("severity", "warning")].map(|(a, b)| (a.to_owned(), b.to_owned()));
+        assert_eq!(
+            skein_master_metrics::alerting::receivers_of(config, &warning.into()),
+            ["alertmanager", "team"]
+        );
         let printed = skein_output::yaml::render(&print(config));
         assert_eq!(AlertFile::read("printed", &printed).unwrap().config, *config, "{printed}");
     }
