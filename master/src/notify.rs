@@ -119,8 +119,11 @@ impl Notifier {
 }
 
 async fn send(url: &str, call: HttpCall) -> Result<(), NotifyError> {
-    let failed = |source| NotifyError::Http { url: redact_url(url), source };
-    http_client::send(call).await.map(drop).map_err(failed)
+    match http_client::send(call).await {
+        // These errors concern the body of a successful response, so a retry would be a duplicate.
+        Ok(_) | Err(HttpError::TooLong { .. } | HttpError::BrokenOff { .. }) => Ok(()),
+        Err(source) => Err(NotifyError::Http { url: redact_url(url), source }),
+    }
 }
 
 /// Succeeds if one Alertmanager was reached, because the members of an Alertmanager cluster inform each other.

@@ -260,3 +260,21 @@ async fn delivery_succeeds_if_any_alertmanager_accepts() {
     let refused = with_causes(&error);
     assert!(refused.contains("cannot connect to") && !refused.contains("secret"), "{refused}");
 }
+
+#[tokio::test]
+async fn only_the_status_of_a_large_response_counts() {
+    for status in [200, 500] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let served = tokio::spawn(async move {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            stream.read_line(&mut String::new()).await.unwrap();
+            let head = format!("HTTP/1.1 {status} X\r\nContent-Length: 999999\r\n\r\n");
+            stream.write_all(head.as_bytes()).await.unwrap();
+            let _closed = stream.read_to_end(&mut Vec::new()).await;
+        });
+        let notice = notice(ReceiverKind::Webhook { url, headers: BTreeMap::new() });
+        assert_eq!(Notifier::default().send_notification(&notice, NOW).await.is_ok(), status == 200);
+        served.await.unwrap();
+    }
+}
