@@ -12,6 +12,7 @@ use std::{num::ParseIntError, time::SystemTime};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::InstanceId;
+use skein_master_state::FeatureLevel;
 use skein_output::service::name;
 use skein_proto::v1::{Service, stream_logs_request::Source};
 
@@ -105,19 +106,32 @@ fn parse_tail(text: &str) -> Result<u32, ParseIntError> {
 pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
     let LogsArgs { target, options } = args;
     let by_name = Source::Service(target.clone());
-    // The name of a job covers all of its runs.
-    if options.searches() && app.api.service(&target).await.is_ok() {
+    let service = app.api.service(&target).await;
+    // The name of a job covers all of its runs, and the name of a replica all of its instances.
+    let covers_more = match (&service, target.rsplit_once('.')) {
+        (Ok(_), _) if options.searches() => true,
+        (Ok(job), _) => options.follow && job.schedule.is_some() && resolves_names(app).await,
+        (Err(failure), Some((_, slot))) if options.searches() && failure.is_not_found() => {
+            slot.parse::<u32>().is_ok() || resolves_names(app).await
+        }
+        (Err(_), _) => false,
+    };
+    if covers_more && service.is_ok() {
         return show(app, &options, by_name, false).await;
     }
-    let is_replica = target.rsplit_once('.').is_some_and(|(_, slot)| slot.parse::<u32>().is_ok());
-    match find(app, &target, options.previous).await {
-        Ok(_) if options.searches() && is_replica => show(app, &options, by_name, false).await,
+    match resolve(app, &target, service, options.previous).await {
+        Ok(_) if covers_more => show(app, &options, by_name, false).await,
         Ok((source, previous)) => show(app, &options, source, previous).await,
         Err(missing) if missing.is_not_found() && options.reads_archives() => {
             show_removed(app, options, by_name, missing).await
         }
         Err(failure) => Err(failure),
     }
+}
+
+/// Masters before version 0.5 select nothing for a followed schedule, or for a replica of a global service.
+async fn resolves_names(app: &App) -> bool {
+    app.api.status().await.is_ok_and(|status| status.level >= FeatureLevel::FIFTH.number())
 }
 
 /// Shows the archived logs of something that does not exist. Fails with `missing` if there are none.
@@ -168,7 +182,16 @@ async fn latest_run(app: &App, job: &Service) -> Result<Source, Failure> {
 /// earlier container: with `previous`, that is the one before the last restart. If the instance was never restarted,
 /// the instance that it replaced is returned instead.
 pub(super) async fn find(app: &App, target: &str, previous: bool) -> Result<(Source, bool), Failure> {
-    let not_found = match app.api.service(target).await {
+    resolve(app, target, app.api.service(target).await, previous).await
+}
+
+async fn resolve(
+    app: &App,
+    target: &str,
+    service: Result<Service, Failure>,
+    previous: bool,
+) -> Result<(Source, bool), Failure> {
+    let not_found = match service {
         Ok(service) if service.schedule.is_some() => {
             return Ok((latest_run(app, &service).await?, previous));
         }

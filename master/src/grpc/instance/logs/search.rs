@@ -12,6 +12,7 @@ use skein_common::{
     instance::DesiredState,
     logs::{LatestLines, SCAN_LIMIT},
     node::Liveness,
+    service::ServiceMode,
 };
 use skein_master_state::ClusterState;
 use skein_os::log_merge::{LogMerge, MergeDelay};
@@ -42,11 +43,16 @@ pub(super) fn start(
     scope: &ReadScope,
     caller: mpsc::Sender<StreamLogsResponse>,
 ) {
-    let Some(selection) = selection(state, request, scope) else { return };
+    let Some(mut selection) = selection(state, request, scope) else { return };
+    let mut nodes: Vec<_> = state.nodes().collect();
+    if let Some((service, node)) = global_replica(state, &selection.target) {
+        selection.target = service;
+        nodes.retain(|one| one.id == node);
+    }
     let tail = request.tail.filter(|tail| *tail < u32::MAX);
     let (merge, lines) = LogMerge::start(PATIENCE, StreamLogsResponse::line_time);
     let (senders, released) = (Senders::default(), state.released_nodes());
-    for (node, caller) in state.nodes().zip(merge.add(state.node_count())) {
+    for (node, caller) in nodes.iter().zip(merge.add(nodes.len())) {
         let kept =
             state.instances_on(node.id).filter(|one| request.previous && one.desired != DesiredState::Remove);
         let archives_only_instance_ids = kept.map(|instance| instance.id.to_string()).collect();
@@ -64,6 +70,15 @@ pub(super) fn start(
         agents.tasks.spawn_until_end(search.run(start, node.description.name.clone()));
     }
     tokio::spawn(keep_latest(lines, tail, caller));
+}
+
+/// The service and the node of a name such as `agent.n2`. Agents know only numbered replicas by name.
+fn global_replica(state: &ClusterState, name: &str) -> Option<(String, NodeId)> {
+    state.nodes().filter(|_| state.service_by_name(name).is_none()).find_map(|node| {
+        let service = name.strip_suffix(node.description.name.as_str())?.strip_suffix('.')?;
+        let mode = &state.service_by_name(service)?.spec.mode;
+        matches!(mode, ServiceMode::Global | ServiceMode::GlobalJob).then(|| (service.to_owned(), node.id))
+    })
 }
 
 /// `None` = nothing can match. On the wire, an empty value would select everything.
@@ -163,4 +178,20 @@ async fn keep_latest(
         caller.send(line).await.ok()?;
     }
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_master_planner::testing::{Cluster, global, spec};
+
+    use super::*;
+
+    #[test]
+    fn a_global_replica_is_searched_as_its_service_on_its_node() {
+        let mut cluster = Cluster::new(2);
+        cluster.create(global("agent"));
+        cluster.create(spec("web"));
+        let found = ["agent.n2", "agent.n3", "web.n2"].map(|name| global_replica(&cluster.state, name));
+        assert_eq!(found, [Some(("agent".to_owned(), cluster.node("n2"))), None, None]);
+    }
 }

@@ -22,6 +22,7 @@ const MAX_SOURCES: usize = 1000;
 
 /// The services that a call reads.
 enum Services {
+    /// A service, and the runs of its schedule.
     One(ServiceId),
     Stack(String),
     /// The named services of a stack, and their scheduled runs.
@@ -29,9 +30,16 @@ enum Services {
 }
 
 impl Services {
+    /// The services whose existing instances are read.
+    fn first_ids(&self, state: &ClusterState, follow: bool) -> Vec<ServiceId> {
+        let Self::One(id) = self else { return self.ids(state) };
+        let latest = state.scheduled_runs_of(*id).filter(|_| follow).max_by_key(|run| run.created_revision);
+        vec![latest.map_or(*id, |run| run.id)]
+    }
+
     fn ids(&self, state: &ClusterState) -> Vec<ServiceId> {
         match self {
-            Self::One(id) => vec![*id],
+            Self::One(id) => state.scheduled_runs_of(*id).map(|run| run.id).chain([*id]).collect(),
             Self::Stack(name) => state.services_of_stack(name).map(|service| service.id).collect(),
             Self::Named(stack, names) => {
                 let is_named = |service: &Service| {
@@ -123,7 +131,7 @@ impl Selection {
         } else if let Some(Source::Instance(id)) = &request.source {
             this.add(state, &*read::instance(state, id)?, previous);
         } else {
-            for service in services.iter().flat_map(|services| services.ids(state)) {
+            for service in services.iter().flat_map(|services| services.first_ids(state, follow)) {
                 this.add_service(state, service, previous);
             }
         }
@@ -252,7 +260,7 @@ mod tests {
     use skein_common::{
         InstanceId,
         access::{Caller, Role, User},
-        service::STACK_LABEL,
+        service::{STACK_LABEL, Schedule, ServiceMode},
     };
     use skein_master_planner::testing::{Cluster, Planning as _, spec};
 
@@ -295,6 +303,29 @@ mod tests {
         };
         assert_eq!(limits(&["shop"]), [["shop"]]);
         assert!(limits(&[]).is_empty());
+    }
+
+    #[test]
+    fn following_a_schedule_reads_its_latest_run_and_all_later_ones() {
+        let (mut cluster, mut job) = (Cluster::new(1), spec("report"));
+        job.mode = ServiceMode::Job { completions: 1, parallelism: 0 };
+        job.restart.condition = skein_common::service::RestartCondition::None;
+        job.schedule = Some(Schedule::new("*/5 * * * *"));
+        cluster.create(job);
+        cluster.settle();
+        let next_run = |cluster: &mut Cluster| {
+            cluster.pass(std::time::Duration::from_mins(5));
+            cluster.settle();
+        };
+        next_run(&mut cluster);
+        next_run(&mut cluster);
+        let source = Some(Source::Service("report".to_owned()));
+        let request = v1::StreamLogsRequest { source, follow: true, ..Default::default() };
+        let mut selection = Selection::new(&cluster.state, &request, ReadScope::default()).unwrap();
+        assert_eq!(selection.instances.len(), 1);
+        next_run(&mut cluster);
+        selection.update(&cluster.state);
+        assert_eq!(selection.instances.len(), 2);
     }
 
     #[test]
