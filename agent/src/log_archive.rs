@@ -27,7 +27,11 @@ use skein_common::{
     logs::{LogsConfig, SCAN_LIMIT},
     monitoring::SamplingSettings,
 };
-use skein_os::{clock::now, durable_file::StagedFile, history_directory::HistoryDirectory};
+use skein_os::{
+    clock::{ClockAnchor, now},
+    durable_file::StagedFile,
+    history_directory::HistoryDirectory,
+};
 use tokio::{
     sync::{Notify, Semaphore, watch},
     task::spawn_blocking,
@@ -59,6 +63,8 @@ const MARK_LIMIT: Duration = Duration::from_secs(5);
 const MAX_MARKER_BYTES: u64 = 64 << 20;
 /// Shorter than the interval of the image cleanup, so that logs are deleted before images.
 const PRUNE_EVERY: Duration = Duration::from_secs(30);
+/// The clock may be wrong after a boot or a jump, so expired files are only hidden until it has been steady this long.
+const STEADY_AFTER: Duration = Duration::from_hours(1);
 /// The minimum time between two passes over the directory.
 const PRUNE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -68,6 +74,8 @@ pub(crate) struct LogArchive {
     directory: Option<HistoryDirectory>,
     node: String,
     limits: Mutex<LogsConfig>,
+    /// The start of the agent, or the last jump of the clock.
+    steady_since: Mutex<ClockAnchor>,
     copies: Semaphore,
     grown: Notify,
     stop: CancellationToken,
@@ -84,6 +92,7 @@ impl LogArchive {
             limits: Mutex::new(
                 saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default(),
             ),
+            steady_since: Mutex::new(ClockAnchor::now()),
             copies: Semaphore::new(CONCURRENT_COPIES),
             grown: Notify::new(),
             stop,
@@ -248,6 +257,14 @@ impl LogArchive {
         staged.commit(&directory.path().join(LIMITS_FILE))
     }
 
+    fn steady_for(&self) -> Duration {
+        let mut since = self.steady_since.lock();
+        if since.clock_set().is_some() {
+            *since = ClockAnchor::now();
+        }
+        since.elapsed()
+    }
+
     fn prune(&self, limits: LogsConfig, disk_limit: Option<u8>) -> io::Result<()> {
         let directory = self.directory()?;
         let (files, disk) = (directory.list(ArchiveName::parse)?, directory.disk()?);
@@ -256,8 +273,12 @@ impl LogArchive {
             .map_or(u64::MAX, |percent| size_within_disk_limit(stored, disk.used, disk.free, percent));
         let max_bytes = limits.max_size().min(within_limit).min(disk.capacity(stored));
         let (markers, copies) = files.into_iter().partition(|(_, bytes)| *bytes == 0);
-        let (_, mut deleted) = retain(copies, limits.keep(), max_bytes, now());
-        deleted.extend(retain(markers, limits.keep(), MAX_MARKER_BYTES, now()).1);
+        // Read before the check, so that no jump can come between them.
+        let now = now();
+        let is_steady = self.steady_for() >= limits.keep().min(STEADY_AFTER);
+        let keep = if is_steady { limits.keep() } else { Duration::MAX };
+        let (_, mut deleted) = retain(copies, keep, max_bytes, now);
+        deleted.extend(retain(markers, keep, MAX_MARKER_BYTES, now).1);
         deleted.iter().try_for_each(|(name, _)| directory.remove(&name.to_string()))
     }
 }

@@ -227,3 +227,17 @@ async fn a_log_that_was_not_archived_fails_a_search_even_without_space_for_archi
     assert!(archive.save(log).await);
     assert_eq!(texts(&archive, Vec::new()).await.last().unwrap(), "1", "a later copy takes precedence");
 }
+
+#[tokio::test]
+async fn a_clock_that_may_be_wrong_hides_logs_but_deletes_none() {
+    let (data, origin) = (tempfile::tempdir().unwrap(), container(0).await.origin);
+    let archive = LogArchive::open(Some(data.path()), "n1", CancellationToken::new());
+    let at = Timestamp::from_unix_ms(1);
+    let name = ArchiveName { origin, first: at, last: at, archived_at: at };
+    archive.commit(archive.directory().unwrap().stage().unwrap(), &name).unwrap();
+    assert_eq!(archive.list(|_| true).unwrap(), []);
+    for (keep, exists) in [(None, true), (Some(Duration::ZERO), false)] {
+        archive.prune(LogsConfig { keep, max_size: None }, None).unwrap();
+        assert_eq!(archive.path(&name).unwrap().exists(), exists);
+    }
+}
