@@ -40,7 +40,7 @@ impl ClusterState {
     /// The digest that the project's services have for this name. One without replicas counts last, because it only
     /// exists for `run`, and may have missed an upgrade.
     #[must_use]
-    pub fn project_digest(&self, stack: &str, name: &str) -> Option<&str> {
+    pub fn project_digest<'a>(&'a self, stack: &'a str, name: &str) -> Option<&'a str> {
         let prefix = format!("{}@", with_tag(name));
         let users = self
             .services_of_stack(stack)
