@@ -388,3 +388,20 @@ fn a_start_first_rollout_keeps_the_spread() {
         assert_eq!(world.nodes_of(web), ["n1", "n2", "n3"]);
     }
 }
+
+#[test]
+fn a_learned_reservation_does_not_protect_a_leak() {
+    let mut world = SizedCluster::new();
+    let [cache, leak] = [("cache", 2_000), ("leak", 6_000)].map(|(name, mib)| world.add(name, 1, (10, mib)));
+    world.change(cache, |spec| spec.update.order = UpdateOrder::StopFirst);
+    world.change(leak, |spec| {
+        (spec.update.order, spec.sizing) = (UpdateOrder::StopFirst, Some(Box::default()))
+    });
+    world.run(120);
+    let (state, leaking) = (&world.cluster.state, &world.cluster.live(leak)[0]);
+    assert!(state.reservation(leaking).memory_bytes > 6_000 * MIB);
+    assert_eq!(state.resized_resources(leaking).unwrap().reservation.memory_bytes, 0);
+    world.cluster.add_node(node("n2"));
+    world.run(600);
+    assert_eq!(world.nodes_of(cache), ["n1"]);
+}

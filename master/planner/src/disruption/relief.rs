@@ -23,8 +23,10 @@ pub fn next_memory_victim(state: &ClusterState, node: NodeId, now: Timestamp) ->
     let staying =
         state.instances_on(node).filter(|one| one.is_live() && assessment.ruling(one) != Ruling::Allow);
     let ranked = staying.filter_map(|one| {
-        let excess =
-            state.measured_size(one.service, one.slot).saturating_sub(state.reservation(one)).memory_bytes;
+        let excess = state
+            .measured_size(one.service, one.slot)
+            .memory_bytes
+            .saturating_sub(state.protected_memory(one));
         (excess > 0).then_some((state.service(one.service)?.spec.placement.priority, Reverse(excess), one.id))
     });
     ranked.min().map(|(.., instance)| instance)

@@ -40,6 +40,16 @@ impl ClusterState {
         instance.resized.or_else(|| Some(self.spec_of(instance)?.resources.reservation)).unwrap_or_default()
     }
 
+    /// The memory that spares the instance in a shortage. A learned reservation also follows a leak, so it counts only up
+    /// to what the user has declared.
+    #[must_use]
+    pub fn protected_memory(&self, instance: &Instance) -> u64 {
+        let declared = self.spec_of(instance).map_or(0, |spec| spec.resources.reservation.memory_bytes);
+        let Some(resized) = instance.resized else { return declared };
+        let policy = self.service(instance.service).and_then(|service| service.spec.sizing.as_deref());
+        resized.memory_bytes.min(declared.max(policy.map_or(0, |policy| policy.min.memory_bytes)))
+    }
+
     /// What the replica was measured to use; zero = unknown.
     #[must_use]
     pub fn measured_size(&self, service: ServiceId, slot: Slot) -> Resources {
@@ -140,14 +150,16 @@ impl ClusterState {
         raised.filter(|limit| limit.declared == declared).map_or(declared, |limit| limit.bytes)
     }
 
-    /// The resources of an instance that Skein resizes, or has resized.
+    /// The resources of an instance that Skein resizes, or has resized. Its agent uses the memory reservation only to
+    /// choose the victim of a shortage.
     #[must_use]
     pub fn resized_resources(&self, instance: &Instance) -> Option<ResourceRequirements> {
         if instance.resized.is_none() && self.service(instance.service)?.spec.sizing.is_none() {
             return None;
         }
         let mut resources = self.spec_of(instance)?.resources;
-        resources.reservation = self.reservation(instance);
+        resources.reservation =
+            Resources { memory_bytes: self.protected_memory(instance), ..self.reservation(instance) };
         resources.limit.memory_bytes = self.memory_limit(instance.service, resources.limit.memory_bytes);
         Some(resources)
     }
