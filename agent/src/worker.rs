@@ -82,15 +82,42 @@ pub enum JoinError {
 
 #[derive(Debug)]
 enum WorkerRequest {
-    Join { cluster: ClusterId, term: u64, reply: oneshot::Sender<Result<(), JoinError>> },
-    Assign { update: AssignmentUpdate, reply: oneshot::Sender<UpdateOutcome> },
-    Containers { instance: InstanceId, reply: oneshot::Sender<Vec<String>> },
-    Attached { instance: InstanceId, reply: oneshot::Sender<bool> },
-    ClosedRoute { checked: RunningContainer, problem: Option<String>, reply: oneshot::Sender<()> },
-    MemoryKill { victim: RunningContainer, kill: MemoryKill, reply: oneshot::Sender<()> },
-    Assignments { reply: oneshot::Sender<Vec<Arc<Assignment>>> },
+    Join {
+        cluster: ClusterId,
+        term: u64,
+        reply: oneshot::Sender<Result<(), JoinError>>,
+    },
+    Assign {
+        update: AssignmentUpdate,
+        reply: oneshot::Sender<UpdateOutcome>,
+    },
+    Containers {
+        instance: InstanceId,
+        reply: oneshot::Sender<Vec<String>>,
+    },
+    Attached {
+        instance: InstanceId,
+        reply: oneshot::Sender<bool>,
+    },
+    Ports {
+        checked: RunningContainer,
+        problem: Option<String>,
+        listening: BTreeSet<u16>,
+        reply: oneshot::Sender<()>,
+    },
+    MemoryKill {
+        victim: RunningContainer,
+        kill: MemoryKill,
+        reply: oneshot::Sender<()>,
+    },
+    Assignments {
+        reply: oneshot::Sender<Vec<Arc<Assignment>>>,
+    },
     ShutDown,
-    Drains { instances: Vec<InstanceId>, news: DrainNews },
+    Drains {
+        instances: Vec<InstanceId>,
+        news: DrainNews,
+    },
 }
 
 /// Access to the worker. Cheap to clone.
@@ -131,9 +158,19 @@ impl WorkerHandle {
         self.send_request(|reply| WorkerRequest::Attached { instance, reply }).await.unwrap_or_default()
     }
 
-    async fn set_closed_route(&self, checked: &RunningContainer, problem: Option<String>) {
-        self.send_request(|reply| WorkerRequest::ClosedRoute { checked: checked.clone(), problem, reply })
-            .await;
+    async fn report_ports(
+        &self,
+        checked: &RunningContainer,
+        problem: Option<String>,
+        listening: BTreeSet<u16>,
+    ) {
+        self.send_request(|reply| WorkerRequest::Ports {
+            checked: checked.clone(),
+            problem,
+            listening,
+            reply,
+        })
+        .await;
     }
 
     /// Reports a kill for lack of memory.
@@ -441,8 +478,10 @@ impl Worker {
                 let _ = reply
                     .send(self.engine.as_ref().is_some_and(|engine| engine.executor.gate().open(instance)));
             }
-            WorkerRequest::ClosedRoute { checked, problem, reply } => {
-                self.state.set_closed_route(checked.instance, &checked.container, problem, self.clock.now());
+            WorkerRequest::Ports { checked, problem, listening, reply } => {
+                let now = self.clock.now();
+                self.state.set_closed_route(checked.instance, &checked.container, problem, now);
+                self.state.set_listening(checked.instance, &checked.container, &listening, now);
                 let _gone = reply.send(());
             }
             WorkerRequest::MemoryKill { victim, kill, reply } => {

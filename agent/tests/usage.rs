@@ -142,6 +142,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         depends_on: Vec::new(),
         is_named: false,
         resizable: false,
+        may_sleep: false,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),

@@ -137,7 +137,8 @@ pub struct ObservedState {
     /// A route leads to a port on which the running container does not listen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_closed_route: bool,
-    /// The TCP ports on which the container listened when the agent stopped it. `None` = not known.
+    /// The TCP ports on which the container listened when the agent stopped it, or on which it listens if its service
+    /// may scale to zero. `None` = not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listened: Option<Vec<u16>>,
     /// The container's named volumes, and the anonymous ones that it has written to.

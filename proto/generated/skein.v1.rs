@@ -10835,7 +10835,8 @@ pub struct Observed {
     /// The cause that `message` describes. Use it instead of matching the text.
     #[prost(enumeration = "InstanceCause", tag = "21")]
     pub cause: i32,
-    /// The ports on which the container listened when the agent stopped it. Unset if that is not known.
+    /// The ports on which the container listened when the agent stopped it, or on which it listens if its service may
+    /// scale to zero. Unset if that is not known.
     #[prost(message, optional, tag = "22")]
     pub listened: ::core::option::Option<ListeningPorts>,
 }
@@ -14014,6 +14015,9 @@ pub struct Assignment {
     /// The container ports to which routes lead. The agent reports if the container does not listen on one.
     #[prost(uint32, repeated, tag = "68")]
     pub route_ports: ::prost::alloc::vec::Vec<u32>,
+    /// The service may scale to zero, so the agent reports the ports on which the running container listens.
+    #[prost(bool, tag = "87")]
+    pub may_sleep: bool,
     /// The anonymous volumes in which the replica has data on this node, by their paths in the container.
     #[prost(map = "string, string", tag = "86")]
     pub anonymous_volumes: ::std::collections::HashMap<

@@ -204,6 +204,19 @@ impl NodeState {
         }
     }
 
+    /// Records the ports on which a running container listens, unless it has been replaced since.
+    pub fn set_listening(
+        &mut self,
+        instance: InstanceId,
+        container: &str,
+        ports: &BTreeSet<u16>,
+        now: Timestamp,
+    ) {
+        if let Some(record) = self.records.get_mut(&instance) {
+            record.set_listening(container, ports, now);
+        }
+    }
+
     /// Records a kill for lack of memory, unless the container has been replaced since.
     pub fn record_memory_kill(
         &mut self,

@@ -50,6 +50,7 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         priority: None,
         is_named: true,
         resizable: false,
+        may_sleep: false,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),

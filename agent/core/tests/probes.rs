@@ -365,3 +365,15 @@ fn an_instance_that_a_shutdown_has_withdrawn_is_not_probed() {
     }
     assert_eq!((world.progress(1), world.probed), ((1, InstancePhase::Draining), vec![]));
 }
+
+#[test]
+fn the_listeners_of_a_running_container_are_reported() {
+    let assignment = probed(&[], |_| {});
+    let mut world = running(assignment.clone(), &[]);
+    let container = world.observed(1).container_id;
+    for (checked, port) in [(container.as_str(), 9090), ("replaced", 80)] {
+        world.state.set_listening(assignment.instance, checked, &[port].into(), world.now);
+        world.settle();
+        assert_eq!(world.observed(1).listened, Some(vec![9090]));
+    }
+}

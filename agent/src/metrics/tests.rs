@@ -102,6 +102,7 @@ fn container(number: u64) -> RunningContainer {
         priority: None,
         is_named: false,
         resizable: false,
+        may_sleep: false,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),

@@ -102,6 +102,7 @@ mod tests {
             container: ContainerSpec::new(name),
             resources: ResourceRequirements::default(),
             resizable: false,
+            may_sleep: false,
             restart: RestartPolicy::default(),
             ports: Vec::new(),
             network: InstanceNetwork::HostPorts,

@@ -52,6 +52,7 @@ fn assignment(number: u64, desired: DesiredState) -> Assignment {
         priority: None,
         is_named: false,
         resizable: false,
+        may_sleep: false,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),

@@ -55,6 +55,9 @@ pub struct Assignment {
     /// The container ports to which routes lead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub route_ports: Vec<u16>,
+    /// The service may scale to zero, so the agent reports the ports on which the running container listens.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_sleep: bool,
     /// The anonymous volumes in which the replica has data on this node, by their paths in the container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub anonymous_volumes: BTreeMap<String, String>,

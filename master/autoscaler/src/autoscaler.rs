@@ -18,19 +18,20 @@ use std::{
 
 use skein_common::{
     InstanceId, Revision, ServiceId, Timestamp,
-    service::{AutoscaleMetric, AutoscalePolicy, MetricTarget, ServiceSpec},
+    service::{AutoscaleMetric, AutoscalePolicy, MetricTarget, PortPublishing, PortSpec, ServiceSpec},
 };
 use skein_master_state::{
     command::AutoscaleStep,
     scaling_decision::{Burst, DecisionRecord, ForeseenNeed, ProposalSource, ScalingReason},
+    sleep,
     state::{AutoscaleState, ClusterState, Service},
 };
 
 use super::{
     Decision, DecisionInput, PredictedDemand, RawRecommendation, ReplicaProposal, ScalingHistory,
     ServiceReading, Signals, decide, demand_history::DemandRecorder, load_window::LoadWindow,
-    observations::Observations, proposal, quantity, service_forecast::ServiceForecast,
-    usage_window::UsageWindow,
+    observations::Observations, proposal, quantity, queueing::QueueDetector,
+    service_forecast::ServiceForecast, usage_window::UsageWindow,
 };
 
 /// A metric that has been unavailable for this long is reported.
@@ -58,6 +59,7 @@ pub(super) struct TrackedService {
     broken_since: Option<Timestamp>,
     foreseen_told: Option<Timestamp>,
     latest: Option<Arc<LatestDecision>>,
+    queue: QueueDetector,
     pub(super) forecast: ServiceForecast,
 }
 
@@ -104,7 +106,7 @@ impl Autoscaler {
         let wanted: BTreeMap<ServiceId, bool> = state
             .services()
             .filter(|service| service.is_autoscaled())
-            .map(|service| (service.id, has_latency_target(service)))
+            .map(|service| (service.id, has_latency_target(service) || has_default_target(service)))
             .collect();
         let with_latencies = |id| wanted.get(&id).copied().unwrap_or_default();
         self.load.take(seen.now, seen.reports, state.nodes().map(AsRef::as_ref), with_latencies);
@@ -122,15 +124,17 @@ impl Autoscaler {
     ) -> Option<AutoscaleStep> {
         let Self { services, load, usage, .. } = self;
         let (now, current) = (seen.now, service.spec.replicas()?);
-        let policy = policy_now(service, now)?;
+        let stays_awake = sleep::obstacle(state, service).is_some();
+        let policy = policy_now(service, stays_awake, now)?;
         let watched = services.entry(service.id).or_insert_with(TrackedService::new);
         watched.sync_from_state(service, current, now);
         watched.forecast.follow(&policy);
         let instances = usage.instances(state, service, seen.usage, now);
         let mut signals = Signals::of(instances);
         let demand = load.of(service.id);
-        // A node without a recent report may have received requests.
-        let may_be_asked = current > 0 && !load.is_complete() && service.spec.is_load_balanced();
+        // A node without a recent report may have received requests, and other clients may bypass the balancers.
+        let may_be_asked =
+            current > 0 && (stays_awake || !load.is_complete() && service.spec.is_load_balanced());
         signals.held = demand.wanted || may_be_asked;
         if load.is_known() && has_balanced_port(state, service) {
             for target in &policy.targets {
@@ -139,6 +143,9 @@ impl Autoscaler {
         }
         if lacks_capacity_target(service) {
             signals.awaited_milli = quantity::milli(demand.awaited);
+            signals.occupied = demand.occupied;
+            signals.is_queueing =
+                has_default_target(service) && watched.queue.shows_queue(&demand, signals.ready);
         }
         if !signals.held && sleeps_without_requests(&service.spec) {
             signals.shared.extend(
@@ -174,7 +181,8 @@ impl Autoscaler {
             decision = decide(&question);
         }
         watched.forecast.measure(&decision, signals.ready, now);
-        let latest = watched.record_latest(decision, &signals, foreseen, load.is_complete(), now);
+        let latest =
+            watched.record_latest(&service.spec, decision, &signals, foreseen, load.is_complete(), now);
         let mut step = watched.step_to_replicate(service, known, &policy, latest, now)?;
         if step.record.replicas < current {
             step.busy = busiest(state, service.id, step.record.replicas, load, seen);
@@ -183,11 +191,13 @@ impl Autoscaler {
     }
 }
 
-/// The effective policy, including a temporary minimum: one that a user has set, or the instance that a rollout needs.
-fn policy_now(service: &Service, now: Timestamp) -> Option<Cow<'_, AutoscalePolicy>> {
+/// The effective policy, including a temporary minimum: one that a user has set, or the instance that a rollout or a
+/// [`sleep::obstacle`] needs.
+fn policy_now(service: &Service, stays_awake: bool, now: Timestamp) -> Option<Cow<'_, AutoscalePolicy>> {
     let policy = service.spec.autoscale_policy()?;
     let floor = service.autoscale.as_ref().and_then(|state| state.floor).filter(|floor| now < floor.until);
-    let min = floor.map_or(0, |floor| floor.replicas).max(service.is_trying_new_version().into());
+    let min =
+        floor.map_or(0, |floor| floor.replicas).max((stays_awake || service.is_trying_new_version()).into());
     Some(if min > policy.min {
         Cow::Owned(AutoscalePolicy { min: min.min(policy.max), ..policy.into_owned() })
     } else {
@@ -199,6 +209,10 @@ fn policy_now(service: &Service, now: Timestamp) -> Option<Cow<'_, AutoscalePoli
 fn sleeps_without_requests(spec: &ServiceSpec) -> bool {
     spec.autoscale.as_ref().is_some_and(|policy| policy.min == 0 && policy.uses_default_target())
         && spec.is_load_balanced()
+}
+
+fn has_default_target(service: &Service) -> bool {
+    service.spec.autoscale.as_ref().is_some_and(|policy| policy.uses_default_target())
 }
 
 fn has_latency_target(service: &Service) -> bool {
@@ -220,8 +234,14 @@ fn lacks_capacity_target(service: &Service) -> bool {
 
 /// Without one, the service's requests are unknown rather than zero.
 fn has_balanced_port(state: &ClusterState, service: &Service) -> bool {
-    service.spec.is_load_balanced()
-        || state.instances_of(service.id).any(|one| !one.observed.exposed.is_empty())
+    let spec = &service.spec;
+    if spec.networking.routed && spec.networking.dnsrr {
+        // Clients that use the service's name connect to its instances.
+        let is_published =
+            |port: &PortSpec| matches!(port.publish, PortPublishing::Ingress { port: Some(_) });
+        return !spec.routes.is_empty() || spec.ports.iter().any(is_published);
+    }
+    spec.is_load_balanced() || state.instances_of(service.id).any(|one| !one.observed.exposed.is_empty())
 }
 
 /// The instances that a scale-down to `keep` should spare: those with the most open requests, then the most CPU usage.
@@ -284,6 +304,7 @@ impl TrackedService {
             broken_since: None,
             foreseen_told: None,
             latest: None,
+            queue: QueueDetector::default(),
             forecast: ServiceForecast::default(),
         }
     }
@@ -304,6 +325,7 @@ impl TrackedService {
 
     fn record_latest(
         &mut self,
+        spec: &ServiceSpec,
         decision: Decision,
         signals: &Signals,
         foreseen: Option<PredictedDemand>,
@@ -312,10 +334,16 @@ impl TrackedService {
     ) -> (Decision, Arc<DecisionRecord>) {
         let is_broken =
             |one: &ReplicaProposal| one.source == ProposalSource::Measured && one.replicas.is_err();
+        // A sleeping service waits for its external metrics to wake it.
+        let is_external = |one: &ReplicaProposal| matches!(one.metric, AutoscaleMetric::External { .. });
+        let cannot_wake = decision.proposals.iter().any(|one| is_broken(one) && is_external(one))
+            && !sleep::provides_own_metrics(spec);
         let is_broken = decision.proposals.iter().any(|one| is_broken(one) && !one.awaits_start());
         // Per-instance metrics cannot be measured while no instance is serving.
         let tells = is_broken
-            && (signals.ready > 0 || decision.reason == ScalingReason::MetricsBroken && decision.from > 0);
+            && (signals.ready > 0
+                || cannot_wake
+                || decision.reason == ScalingReason::MetricsBroken && decision.from > 0);
         self.broken_since = if tells { self.broken_since.or(Some(now)) } else { None };
         let mut record = decision.record(signals.ready, foreseen.as_ref());
         record.broken = self.broken_since.is_some_and(|since| now.since(since) >= BROKEN_AFTER);

@@ -46,7 +46,7 @@ pub fn decide(question: &DecisionInput<'_>) -> Decision {
     };
     if let CombinedProposal::For(wish) = &mut asked
         && measured
-        && question.signals.awaited_milli > 0
+        && (question.signals.awaited_milli > 0 || question.signals.occupied > 0)
     {
         let kept = proposal::for_awaited_requests(question);
         if let Some(count) = kept.replicas.ok().filter(|count| *count > (*wish).max(1)) {

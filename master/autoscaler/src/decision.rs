@@ -103,7 +103,7 @@ impl Decision {
     #[must_use]
     pub fn alternatives(&self, policy: &AutoscalePolicy) -> Vec<String> {
         let measured = self.proposals.iter().filter(|proposal| proposal.source == ProposalSource::Measured);
-        // Without a target, requests in flight only limit a scale-down.
+        // Without a target, requests in flight have no fixed thresholds.
         let has_edges = |proposal: &&ReplicaProposal| {
             proposal.replicas.is_ok()
                 && (proposal.metric != AutoscaleMetric::InFlight

@@ -33,8 +33,8 @@ impl<'a> ReplicaLimiter<'a> {
     pub fn bounds_only(&mut self) {
         self.decision.reason = ScalingReason::MetricsBroken;
         let current = self.question.current;
-        // Without a metric, a service at zero is woken only if its minimum has been raised in the meantime.
-        if current > 0 || self.question.asleep && self.question.policy.min > 0 {
+        // Without a metric, a service at zero is woken only by a raised or scheduled minimum.
+        if current > 0 || self.question.asleep {
             self.decision.replicas = self.bounded(current);
         }
     }

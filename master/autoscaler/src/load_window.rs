@@ -19,7 +19,7 @@ use skein_common::{
     node::{Liveness, Node},
 };
 
-use super::quantity::float;
+use super::{open_work::OpenWork, quantity::float};
 
 /// The window for decisions.
 pub const WINDOW: Duration = Duration::from_secs(20);
@@ -49,6 +49,7 @@ struct NodeLoad {
     at: Timestamp,
     /// Oldest first.
     ticks: VecDeque<LoadTick>,
+    open: OpenWork,
 }
 
 /// The load that one node reported between two passes.
@@ -118,7 +119,11 @@ pub struct MeasuredDemand {
     pub in_flight_now: f64,
     /// Average number of requests that wait for a response. Unlike `in_flight`, it omits idle connections.
     pub awaited: f64,
+    /// The number of instances with a long request or an active connection, which `awaited` omits.
+    pub occupied: u32,
     pub outcomes: RequestOutcomes,
+    /// `None` = there were no more responses than [`OUTLIERS`].
+    pub median_ms: Option<f64>,
     pub p95_ms: f64,
     /// The highest latency apart from [`OUTLIERS`]. With few requests, the 95th percentile is the slowest one.
     pub repeated_ms: f64,
@@ -137,7 +142,12 @@ impl LoadWindow {
     ) {
         let known = self.nodes.len();
         for (node, report) in reports {
-            let first = || NodeLoad { latest: report.clone(), at: now, ticks: VecDeque::new() };
+            let first = || NodeLoad {
+                latest: report.clone(),
+                at: now,
+                ticks: VecDeque::new(),
+                open: OpenWork::default(),
+            };
             self.nodes.entry(*node).or_insert_with(first).record(report, now, &with_latencies);
         }
         // Clients that have moved to a new node must not also count in the history of their previous one.
@@ -151,6 +161,10 @@ impl LoadWindow {
         for node in self.nodes.values_mut() {
             node.ticks.retain(|tick| now.since(tick.at) <= if tick.at == node.at { WINDOW } else { window });
             node.add_to(&mut self.services, now);
+        }
+        let occupied: BTreeSet<_> = self.nodes.values().flat_map(|node| node.open.occupied(now)).collect();
+        for (service, _) in occupied {
+            self.services.entry(service).or_default().0.occupied += 1;
         }
     }
 
@@ -172,7 +186,14 @@ impl LoadWindow {
             rank => millis((float(rank) - 0.5) / float(latencies.count())),
         };
         let open = if demand.outcomes.hides_latency() { demand.in_flight } else { 0.0 };
-        MeasuredDemand { p95_ms: millis(0.95), repeated_ms, awaited: demand.awaited.max(open), ..*demand }
+        let median_ms = (latencies.count() > OUTLIERS).then(|| millis(0.5));
+        MeasuredDemand {
+            median_ms,
+            p95_ms: millis(0.95),
+            repeated_ms,
+            awaited: demand.awaited.max(open),
+            ..*demand
+        }
     }
 
     /// The requests and connections that each instance of the service has open.
@@ -194,6 +215,7 @@ impl NodeLoad {
         with_latencies: impl Fn(ServiceId) -> bool,
     ) {
         (self.latest, self.at) = (report.clone(), now);
+        self.open.record(report, now);
         if report.interval > SILENCE {
             return;
         }

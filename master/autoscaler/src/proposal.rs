@@ -86,17 +86,15 @@ pub fn measured(question: &DecisionInput<'_>, target: &MetricTarget) -> ReplicaP
 }
 
 /// The instances that a scale-down keeps in case each serves one request at a time. Such a server uses little CPU while
-/// it waits, and is fast until it is saturated.
+/// it waits, and is fast until it is saturated. Once requests queue, the ready instances may double.
 pub fn for_awaited_requests(question: &DecisionInput<'_>) -> ReplicaProposal {
     let target = MetricTarget { metric: AutoscaleMetric::InFlight, value_milli: SERIAL_UTILIZATION };
     let mut proposal = unmeasured(question, &target);
-    propose_from_total(
-        question,
-        &mut proposal,
-        float(question.signals.awaited_milli),
-        float(SERIAL_UTILIZATION),
-    );
-    ReplicaProposal { replicas: proposal.replicas.map(|count| count.min(question.current)), ..proposal }
+    let signals = question.signals;
+    let total = signals.awaited_milli.max(u64::from(signals.occupied) * SERIAL_UTILIZATION);
+    propose_from_total(question, &mut proposal, float(total), float(SERIAL_UTILIZATION));
+    let most = question.current.max(if signals.is_queueing { signals.ready.saturating_mul(2) } else { 0 });
+    ReplicaProposal { replicas: proposal.replicas.map(|count| count.min(most)), ..proposal }
 }
 
 /// Whether instances share the metric, so that the total divided by the target is the number of instances needed.
@@ -202,6 +200,8 @@ impl MissingValueImputer {
         let grows_beside_unready = proposal.unready > 0 && first > 1.0;
         if proposal.missing == 0 && !grows_beside_unready {
             let wish = quantity::ceil(first * f64::from(sum.counted));
+            // Failed instances are not counted, but their slots are still needed.
+            let wish = if first > 1.0 { wish.max(current) } else { wish };
             proposal.replicas = Ok(if tolerance.holds(first) { current } else { wish });
             return;
         }

@@ -18,6 +18,10 @@ pub struct Signals {
     /// The average number of requests that wait for a response, in thousandths. It is set only if no target states how
     /// many an instance can serve, and then limits a scale-down.
     pub awaited_milli: u64,
+    /// The number of instances with a long request or an active connection. It is set and used like `awaited_milli`.
+    pub occupied: u32,
+    /// The waiting requests have become slow or fail, so they may also add instances.
+    pub is_queueing: bool,
     /// Service-wide metrics.
     pub shared: ByMetric<ServiceReading>,
 }

@@ -279,3 +279,18 @@ fn alternatives_stay_within_the_bounds() {
         assert_eq!(decision.alternatives(&policy).get(1).map(String::as_str), expected);
     }
 }
+
+#[test]
+fn a_floor_wakes_a_service_without_metrics() {
+    let floor = skein_common::service::ScheduledFloor {
+        cron: "* * * * *".into(),
+        time_zone: String::new(),
+        lasts: Duration::from_secs(120),
+        min: 2,
+    };
+    let (signals, memory) = (Signals::default(), ScalingHistory::default());
+    for (floors, expected) in [(vec![floor], 2), (Vec::new(), 0)] {
+        let policy = AutoscalePolicy { floors, ..queue_policy(0, 9) };
+        assert_eq!(decide(&DecisionInput::new(&policy, 0, &signals, &memory, NOW)).replicas, expected);
+    }
+}

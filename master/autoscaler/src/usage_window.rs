@@ -146,6 +146,11 @@ impl UsageWindow {
         }
         samples.extend(best);
         let settled_cpu = self.settled_cpu(&samples, &service.spec, now);
+        let memory_limit = service
+            .spec
+            .sizing
+            .as_ref()
+            .map(|_| state.memory_limit(service.id, service.spec.resources.limit.memory_bytes));
         let sample = |instance: &Instance| {
             if !measured.is_empty()
                 && let Some(usage) = usage(instance)
@@ -155,15 +160,17 @@ impl UsageWindow {
                     self.end_startup(instance, &service.spec, now);
                 }
             }
-            self.sample(instance, &service.spec, &measured, now)
+            self.sample(instance, &service.spec, memory_limit, &measured, now)
         };
         samples.into_iter().map(sample).collect()
     }
 
+    /// `memory_limit`: the limit that replaces the declared one.
     fn sample(
         &self,
         instance: &Instance,
         spec: &ServiceSpec,
+        memory_limit: Option<u64>,
         measured: &[&AutoscaleMetric],
         now: Timestamp,
     ) -> InstanceSample {
@@ -175,6 +182,7 @@ impl UsageWindow {
             ..InstanceSample::default()
         };
         let (cpu, memory) = reserved(spec);
+        let memory = memory_limit.filter(|_| spec.resources.reservation.memory_bytes == 0).unwrap_or(memory);
         let of = |metric: &AutoscaleMetric, cpu: u64, memory| {
             if *metric == AutoscaleMetric::Memory { memory } else { cpu }
         };

@@ -14,7 +14,10 @@ use skein_common::{
     resources::ResourceKind,
     service::{DependencyCondition, ServiceSpec},
 };
-use skein_master_state::state::{ClusterState, has_active_policy};
+use skein_master_state::{
+    sleep::declared_obstacle,
+    state::{ClusterState, has_active_policy},
+};
 
 /// Few instances start serving faster than this.
 const LEAST_HOLD: Duration = Duration::from_secs(10);
@@ -145,6 +148,10 @@ fn dependencies(state: &ClusterState, spec: &ServiceSpec, words: &mut Vec<String
 
 /// A request that wakes a service waits for it. The timeout must be longer than an instance takes to serve.
 fn sleep(spec: &ServiceSpec, words: &mut Vec<String>) {
+    if let Some(obstacle) = declared_obstacle(spec) {
+        words.push(format!("spec.autoscale.min: the service does not scale to zero, because {obstacle}"));
+        return;
+    }
     let sleeps = has_active_policy(spec) && spec.autoscale.as_deref().is_some_and(|policy| policy.min == 0);
     let timeouts = &spec.balance.timeouts;
     let hold = timeouts.hold.unwrap_or(timeouts.connect);

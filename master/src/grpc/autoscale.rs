@@ -88,6 +88,9 @@ impl AutoscaleService for Api {
         let latest = leader.autoscaler.keeper().latest(service.id);
         let explained = scaling::explain(&service, latest.as_deref(), request.last_change);
         let mut explained = explained.map_err(CallError::from)?;
+        if let Some(obstacle) = skein_master_state::sleep::obstacle(&state, &service) {
+            explained.sentences.push(format!("The service does not scale to zero, because {obstacle}."));
+        }
         let failures = leader.autoscaler.failures(service.id);
         explained.sentences.extend(
             failures

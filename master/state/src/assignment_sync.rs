@@ -44,6 +44,7 @@ type MutableFields = (
     Option<u8>,
     Option<Box<ResourceRequirements>>,
     Box<[u16]>,
+    bool,
     Option<u32>,
 );
 
@@ -56,6 +57,7 @@ fn mutable_fields(one: &Assignment) -> MutableFields {
         one.priority,
         one.resizable.then(|| Box::new(one.resources)),
         one.route_ports.as_slice().into(),
+        one.may_sleep,
         one.restart.max_attempts,
     )
 }
@@ -225,6 +227,9 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             .collect(),
         awaited_ports: awaited_ports(state, instance, spec),
         route_ports: route_ports(state, instance, spec),
+        may_sleep: state
+            .service(instance.service)
+            .is_some_and(|service| crate::sleep::wakes_on_request(&service.spec)),
         anonymous_volumes: state.anonymous_volumes_of(instance),
         priority: state.service(instance.service).map(|service| service.spec.placement.priority),
         devices: instance.devices.clone(),

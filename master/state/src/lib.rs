@@ -33,6 +33,7 @@ pub mod recovery;
 pub mod rollout_readiness;
 pub mod scaling_decision;
 pub mod sizing;
+pub mod sleep;
 pub mod state;
 pub mod status;
 #[cfg(any(test, feature = "testing"))]

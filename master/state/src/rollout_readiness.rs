@@ -114,7 +114,9 @@ fn listened(state: &ClusterState, service: &Service) -> Option<(BTreeSet<u16>, R
         return None;
     }
     let reports = state.instances_of(service.id).take(MOST_INSPECTED).filter_map(|one| {
-        let ports = one.observed.listened.as_ref().filter(|_| one.generation >= rollout.from)?;
+        let has_stopped = one.observed.progress.phase.is_terminal();
+        let ports =
+            one.observed.listened.as_ref().filter(|_| has_stopped && one.generation >= rollout.from)?;
         is_same_program(state.spec_of(one)?, &service.spec).then_some((ports, one.modified_revision))
     });
     let (ports, revisions): (Vec<_>, Vec<_>) = reports.unzip();

@@ -1,10 +1,10 @@
 //! What the masters are told about an instance: its warnings, and which message takes precedence.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     Timestamp,
-    instance::{InstanceCause, InstancePhase, ObservedState},
+    instance::{InstanceCause, InstancePhase, MAX_LISTENED_PORTS, ObservedState},
 };
 
 use super::{AttemptTermination, InstanceRecord};
@@ -45,7 +45,7 @@ impl InstanceRecord {
             volumes: self.volumes.clone(),
             warns,
             has_closed_route: closed_route.is_some(),
-            listened: self.listened.clone().filter(|_| self.progress.phase == InstancePhase::Stopped),
+            listened: self.listened.clone().filter(|_| runs || self.progress.phase == InstancePhase::Stopped),
             ..ObservedState::of(self.progress, self.at)
         }
     }
@@ -85,6 +85,16 @@ impl InstanceRecord {
         let problem = problem.filter(|_| self.is_ready());
         if self.container == container && self.closed_route != problem {
             self.closed_route = problem;
+            self.touch(now);
+        }
+    }
+
+    /// A server that does not listen yet proves nothing.
+    pub(crate) fn set_listening(&mut self, container: &str, ports: &BTreeSet<u16>, now: Timestamp) {
+        let listening = Some(ports.iter().copied().take(MAX_LISTENED_PORTS).collect());
+        let is_current = self.container == container && self.progress.phase.is_running();
+        if is_current && !ports.is_empty() && self.listened != listening {
+            self.listened = listening;
             self.touch(now);
         }
     }

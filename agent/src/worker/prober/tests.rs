@@ -51,6 +51,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         priority: None,
         is_named: false,
         resizable: false,
+        may_sleep: false,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),

@@ -391,3 +391,12 @@ fn instances_are_classified_by_readiness_and_readings() {
         assert_eq!(one.class(&metric, warm_up, delay, NOW), expected, "{one:?}");
     }
 }
+
+#[test]
+fn failed_instances_do_not_shrink_an_overloaded_service() {
+    let mut samples = instances("REE");
+    samples[0].readings.insert(AutoscaleMetric::Cpu, reading(750));
+    samples[0].reserved.insert(AutoscaleMetric::Cpu, 1_000);
+    let policy = AutoscalePolicy::new(9).with(AutoscaleMetric::Cpu, 50);
+    assert_eq!(wish(&policy, 3, &Signals::of(samples)), Some(3));
+}

@@ -16,7 +16,7 @@ use skein_common::{
     node::Liveness,
     service::{MetricSource, ServiceSpec},
 };
-use skein_master_state::{ClusterState, state::Service};
+use skein_master_state::{ClusterState, sleep::has_name, state::Service};
 use tokio::io::DuplexStream;
 
 use crate::{
@@ -60,21 +60,12 @@ impl ServiceHosts {
 
 /// Finds a service by its name, with or without its stack, or by an alias. The client's own stack takes precedence.
 fn resolve<'a>(state: &'a ClusterState, client: &ServiceSpec, host: &str) -> Option<&'a Arc<Service>> {
-    let has_name = |spec: &ServiceSpec| {
-        let short = spec.name.strip_prefix(spec.stack()).and_then(|rest| rest.strip_prefix('_'));
-        let aliases =
-            spec.networking.networks.iter().flat_map(|network| &network.aliases).chain(&spec.aliases);
-        aliases
-            .chain([&spec.name])
-            .map(String::as_str)
-            .chain(short)
-            .any(|name| name.eq_ignore_ascii_case(host))
-    };
     let networks = client.networks();
     let is_visible = |spec: &ServiceSpec| {
         spec.stack() == client.stack() || spec.networks().keys().any(|name| networks.contains_key(name))
     };
-    let named = state.services().filter(|one| !one.deleting && has_name(&one.spec) && is_visible(&one.spec));
+    let named =
+        state.services().filter(|one| !one.deleting && has_name(&one.spec, host) && is_visible(&one.spec));
     named.min_by_key(|one| one.spec.stack() != client.stack())
 }
 

@@ -163,3 +163,124 @@ fn a_value_above_its_target_removes_no_replica() {
     let history = ScalingHistory::default();
     assert_eq!(decide(&DecisionInput::new(&policy, 4, &signals, &history, Timestamp::default())).replicas, 4);
 }
+
+impl AutoscalerFixture {
+    fn change(&mut self, change: impl FnOnce(&mut ServiceSpec)) {
+        let mut spec = ServiceSpec::clone(&self.cluster.state.service(self.service).unwrap().spec);
+        change(&mut spec);
+        self.cluster.update(self.service, spec);
+        self.cluster.settle();
+    }
+
+    fn at_newest_level(mut self) -> Self {
+        let (id, level) = (skein_common::ClusterId::from_random(1), skein_master_state::FeatureLevel::NEWEST);
+        self.cluster.accept(CommandKind::FormCluster { id, level, routed: false });
+        self
+    }
+}
+
+#[test]
+fn the_default_target_grows_once_requests_queue() {
+    // Only the first server queues. The others are concurrent, or use long polling.
+    for (calm, busy, expected) in [(400, 3_000, 6), (100, 500, 1), (30_000, 30_000, 1)] {
+        let mut world = AutoscalerFixture::new(AutoscalePolicy::new(6), 1);
+        for (count, millis) in [(2, calm), (50, busy)] {
+            let mut report = world.report(PASS);
+            respond(&mut report.ports[0], count, millis);
+            (0..60).for_each(|_| world.pass_with(vec![report.clone(), world.report(PASS)], 0));
+        }
+        assert_eq!(world.number(), expected, "{calm} ms, then {busy} ms");
+    }
+}
+
+#[test]
+fn long_requests_and_active_connections_keep_their_instances() {
+    for (case, connections, tries, answered, bytes_in, expected) in [
+        ("idle", 0, 0, 0, 0, 1),
+        ("WebSockets", 0, 0, 0, 10, 2),
+        ("TLS", 8, 4, 4, 10, 2),
+        ("keep-alive", 0, 4, 4, 10, 1),
+    ] {
+        let (least, _) = counts_with(AutoscalePolicy::new(9), |port| {
+            respond(port, answered, 1);
+            let first = &mut port.instances[0];
+            (first.in_flight, first.counts.tries, first.counts.bytes_in) = (5, tries, bytes_in);
+            let second = InstanceLoad { instance: InstanceId::from_random(2), ..first.clone() };
+            port.instances.push(second);
+            port.front.connections = connections;
+        });
+        assert_eq!(least, expected, "{case}");
+    }
+    let mut world = AutoscalerFixture::new(AutoscalePolicy::new(9), 3);
+    for pass in 0..120 {
+        let mut report = world.report(PASS);
+        let counts = RequestCounts { tries: u64::from(pass == 0), ..RequestCounts::default() };
+        let export = |id| InstanceLoad {
+            instance: InstanceId::from_random(id),
+            in_flight: 1,
+            out: None,
+            counts: counts.clone(),
+        };
+        report.ports[0].instances = vec![export(1), export(2)];
+        world.pass_with(vec![report, world.report(PASS)], 0);
+    }
+    assert_eq!(world.number(), 2);
+}
+
+#[test]
+fn an_undeclared_listener_keeps_a_service_awake() {
+    for (ports, expected) in [(vec![80], 0), (vec![80, 9090], 1)] {
+        let mut world = AutoscalerFixture::new(policy(0, 9), 1).at_newest_level();
+        let instance = world.cluster.live(world.service)[0].id;
+        world.cluster.report_change(instance, |observed| observed.listened = Some(ports));
+        world.passes(300);
+        assert_eq!(world.number(), expected);
+    }
+}
+
+#[test]
+fn requests_are_unknown_with_dns_round_robin() {
+    let world = AutoscalerFixture::new(policy(1, 9), 3);
+    let mut service = Service::clone(world.cluster.state.service(world.service).unwrap());
+    let networking = &mut Arc::make_mut(&mut service.spec).networking;
+    (networking.routed, networking.dnsrr) = (true, true);
+    assert!(!has_balanced_port(&world.cluster.state, &service));
+}
+
+#[test]
+fn a_broken_source_of_a_sleeping_service_is_reported() {
+    let spread = skein_common::service::ExternalTargetType::Each;
+    let queue = AutoscaleMetric::External { name: "queue".to_owned(), spread };
+    for (metric, is_reported) in [(queue, true), (AutoscaleMetric::CpuCores, false)] {
+        let mut policy = AutoscalePolicy { min: 0, ..AutoscalePolicy::new(9) }.with(metric, 1);
+        let source = skein_common::service::MetricSource::Grpc {
+            address: "broker:9000".to_owned(),
+            query: String::new(),
+        };
+        policy.sources.extend(is_reported.then(|| ("queue".to_owned(), source)));
+        let mut world = AutoscalerFixture::new(policy, 0);
+        world.passes(60);
+        assert_eq!(world.keeper.latest(world.service).unwrap().record.broken, is_reported);
+    }
+}
+
+#[test]
+fn a_memory_target_follows_a_raised_limit() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 1).at_newest_level();
+    let by_memory = Some(Box::new(AutoscalePolicy::new(9).with(AutoscaleMetric::Memory, 80)));
+    world.change(|spec| {
+        (spec.resources.limit.memory_bytes, spec.sizing) = (32 << 20, Some(Box::default()));
+        spec.autoscale = by_memory;
+    });
+    let limit = skein_master_state::sizing::RaisedLimit { declared: 32 << 20, bytes: 132 << 20 };
+    let raise = skein_master_state::sizing::SizingChange::Limit { service: world.service, limit };
+    world.cluster.accept(CommandKind::Sizing(vec![raise]));
+    let state = &world.cluster.state;
+    let samples = UsageWindow::default().instances(
+        state,
+        state.service(world.service).unwrap(),
+        &busy,
+        world.cluster.now,
+    );
+    assert_eq!(samples[0].reserved.get(&AutoscaleMetric::Memory), Some(&(limit.bytes * 1_000)));
+}

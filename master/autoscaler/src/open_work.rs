@@ -1,0 +1,88 @@
+//! Finds the instances that are busy with work that has no latency: a long request, or a connection that carries something
+//! other than HTTP requests, such as a WebSocket or TLS.
+//!
+//! Invariant: an idle connection is no work, and memory is used only for the instances in a node's latest report.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use skein_common::{
+    InstanceId, ServiceId, Timestamp,
+    metric::load::{InstanceLoad, LoadReport, RequestCounts},
+};
+
+use super::load_window::WINDOW;
+
+/// A connection counts as active for this long after it has carried data. Heartbeats are usually more frequent.
+const ACTIVE_FOR: Duration = Duration::from_secs(60);
+
+/// The open work that one node has sent, by instance, container port and published port.
+#[derive(Debug, Default)]
+pub struct OpenWork(BTreeMap<(InstanceId, u16, Option<u16>), OpenConnections>);
+
+#[derive(Debug, Clone, Copy)]
+struct OpenConnections {
+    service: ServiceId,
+    /// Every report since then has had open requests or connections.
+    since: Timestamp,
+    unanswered: u64,
+    /// The latest report in which every request had its response.
+    answered_at: Timestamp,
+    /// The latest report with more requests than connections, which shows that the balancer recognizes the requests.
+    reused_at: Option<Timestamp>,
+    /// The latest report with data that no request explains.
+    streamed_at: Option<Timestamp>,
+}
+
+impl OpenWork {
+    pub fn record(&mut self, report: &LoadReport, now: Timestamp) {
+        let before = std::mem::take(&mut self.0);
+        for port in &report.ports {
+            let tries = port.instances.iter().map(|one| one.counts.tries).fold(0, u64::saturating_add);
+            for load in port.instances.iter().filter(|one| one.in_flight > 0) {
+                let key = (load.instance, port.container_port, port.published);
+                let mut open = before.get(&key).copied().unwrap_or(OpenConnections {
+                    service: port.service,
+                    since: now,
+                    unanswered: 0,
+                    answered_at: now,
+                    reused_at: None,
+                    streamed_at: None,
+                });
+                open.record(load, tries > port.front.connections, now);
+                self.0.insert(key, open);
+            }
+        }
+    }
+
+    /// An instance can occur once for each of its ports.
+    pub fn occupied(&self, now: Timestamp) -> impl Iterator<Item = (ServiceId, InstanceId)> {
+        let busy = self.0.iter().filter(move |(_, open)| {
+            now.since(open.answered_at) >= WINDOW
+                || (now.since(open.since) >= WINDOW && is_recent(open.streamed_at, now))
+        });
+        busy.map(|((instance, ..), open)| (open.service, *instance))
+    }
+}
+
+impl OpenConnections {
+    fn record(&mut self, load: &InstanceLoad, is_reused: bool, now: Timestamp) {
+        let RequestCounts { tries, endings, latencies, bytes_in, bytes_out, .. } = &load.counts;
+        let ended = endings.all().max(latencies.count());
+        self.unanswered =
+            self.unanswered.saturating_add(*tries).saturating_sub(ended).min(load.in_flight.into());
+        if self.unanswered == 0 {
+            self.answered_at = now;
+        }
+        if is_reused {
+            self.reused_at = Some(now);
+        }
+        let has_requests = (*tries > 0 || ended > 0) && is_recent(self.reused_at, now);
+        if (*bytes_in > 0 || *bytes_out > 0) && !has_requests {
+            self.streamed_at = Some(now);
+        }
+    }
+}
+
+fn is_recent(at: Option<Timestamp>, now: Timestamp) -> bool {
+    at.is_some_and(|at| now.since(at) <= ACTIVE_FOR)
+}
