@@ -160,6 +160,13 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
         return Ok(());
     }
     transfer::files(app, &mut stack).await?;
+    // The history has no entry for this change, and the checkout may be outdated.
+    for mut spec in services.iter().filter_map(spec_of) {
+        if older_masters::use_current_files(&mut spec, &stack) {
+            app.terminal
+                .note(&format!("{} gets this checkout's files, which differ from its own", spec.name));
+        }
+    }
     let edited = Box::pin(edited_files::find(app, &stack)).await;
     let request = v1::RestartStackRequest {
         stack: project.stack.clone(),

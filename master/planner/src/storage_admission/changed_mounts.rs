@@ -156,7 +156,14 @@ fn provides(mount: Option<&Mount>, record: &DataRecord) -> bool {
 fn replacement(record: &DataRecord, old: Option<&[Mount]>, new: &[Mount]) -> Option<String> {
     let mount = at(new, record);
     if !provides(mount, record) {
-        return Some(mount.map_or_else(|| "no mount there".to_owned(), content));
+        // An absolute path belongs to the project only in the checkout that contains it.
+        let was_sent = old.and_then(|old| at(old, record)).is_some_and(|old| old.options.files.is_some());
+        let hint = if was_sent && mount.is_some_and(|mount| mount.kind == MountKind::Bind) {
+            " (if that is inside the server's project, write it as a relative path)"
+        } else {
+            ""
+        };
+        return Some(mount.map_or_else(|| "no mount there".to_owned(), |mount| content(mount) + hint));
     }
     let old = old?;
     if let Some((_, mount)) =
