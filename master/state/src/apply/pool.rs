@@ -257,10 +257,15 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
     let (took, again) = (now.since(record.asked_at), record.phase == PoolPhase::Joined);
     // If the node was deleted by a user and has come back, the machine has a new node.
     let has_lost = again && record.node.is_none_or(|known| step.state.node(known).is_none());
-    // The machine was abandoned but has joined after all. It may already run instances, so it is kept.
+    // The machine was abandoned but has joined after all. If it may already run instances, it is kept.
     let is_late = record.phase == PoolPhase::Deleting && record.node.is_none();
     if !record.phase.is_provisioning() && !has_lost && !is_late {
         return None;
+    }
+    // It started paused, because the provider may already have accepted the deletion.
+    if is_late && step.state.guards_data() && step.state.node(id)?.availability == Availability::Paused {
+        record.node = Some(id);
+        return Some(());
     }
     let was_asked = pool.history.iter().any(|past| past.kind == Kind::Asked && past.node == one.node);
     // A node that joins proves that the provider works again, but not if it was requested before the last failure. A
@@ -288,17 +293,30 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
 
 fn give_up(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let now = step.state.time;
+    let is_refused = FailedCall::read(&one.reason).is_some();
+    let possible_node = pool_verification::possible_node(step.state, pool, &one.node)
+        .filter(|_| !is_refused)
+        .map(str::to_owned);
     let record = pool.nodes.get_mut(&one.node)?;
     let has_none = record.node.is_none_or(|id| step.state.node(id).is_none());
     if !has_none || record.phase == PoolPhase::Deleting {
         return None;
     }
-    (record.phase, record.phase_at) = (PoolPhase::Deleting, now);
-    record.reason.clone_from(&one.reason);
-    note(step, pool, Kind::GivenUp, &one.node, &one.reason);
+    let reason = if let Some(node) = possible_node {
+        record.unverified = true;
+        format!(
+            "machine {} is kept, because it may be node {node}, whose --name and --provider-id match no machine",
+            one.node
+        )
+    } else {
+        (record.phase, record.phase_at) = (PoolPhase::Deleting, now);
+        record.reason.clone_from(&one.reason);
+        note(step, pool, Kind::GivenUp, &one.node, &one.reason);
+        one.reason.clone()
+    };
     // While the backoff lasts, no machines are requested. One that fails now was requested together with the failed
     // one, so both count as one failure.
-    if step.state.is_growth_held(pool, now) { Some(()) } else { fail(step, pool, &one.reason) }
+    if step.state.is_growth_held(pool, now) { Some(()) } else { fail(step, pool, &reason) }
 }
 
 fn cordon(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {

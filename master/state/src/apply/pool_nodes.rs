@@ -12,14 +12,18 @@ use crate::{
     command::{Precondition, Rejection},
 };
 
-/// A machine of `skein pool check` starts paused, because an instance with data would keep it.
+/// A machine of `skein pool check` starts paused, because an instance with data would keep it. So does one that was
+/// abandoned while it booted, because its deletion would destroy that data.
 pub(super) fn initial_availability(state: &ClusterState, node: &NodeDescription) -> Availability {
     let provider_id = node.labels.get(PROVIDER_ID_LABEL).map(String::as_str);
     let mut records = state.pools().flat_map(|pool| pool.nodes.values());
-    let is_checked = state.guards_data()
-        && records
-            .any(|one| one.retirement == Some(Retirement::Check) && one.is_node(&node.name, provider_id));
-    if is_checked { Availability::Paused } else { Availability::Active }
+    let is_temporary = state.guards_data()
+        && records.any(|one| {
+            let is_abandoned = one.phase == PoolPhase::Deleting && one.node.is_none() && !one.unverified;
+            (is_abandoned || one.retirement == Some(Retirement::Check))
+                && one.is_node(&node.name, provider_id)
+        });
+    if is_temporary { Availability::Paused } else { Availability::Active }
 }
 
 /// A deletion cannot be canceled, because the provider may already have received the call.

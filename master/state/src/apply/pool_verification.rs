@@ -5,7 +5,8 @@
 use skein_common::{
     NodeId,
     node::{Liveness, Node},
-    pool::{Pool, PoolAction, PoolActionKind, VERIFIED_LABEL},
+    placement::constraint::POOL_LABEL,
+    pool::{PROVIDER_ID_LABEL, Pool, PoolAction, PoolActionKind, VERIFIED_LABEL},
 };
 
 use crate::{ClusterState, FeatureLevel, apply::ApplyContext};
@@ -16,6 +17,29 @@ pub(super) fn is_needed_for_adopted(state: &ClusterState, pool: &Pool, name: &st
     let since_restore = || pool.history.iter().rev().take_while(|past| past.kind != PoolActionKind::Restored);
     let was = |kind| since_restore().any(|past| past.kind == kind && past.node == name);
     state.level() >= FeatureLevel::FIFTH && (!was(PoolActionKind::Asked) || was(PoolActionKind::Joined))
+}
+
+/// A node that may be this machine, which seems not to have joined: it joined after the request, and matches no record.
+pub(super) fn possible_node<'a>(state: &'a ClusterState, pool: &Pool, name: &str) -> Option<&'a str> {
+    let takes_names = pool.spec.provider.takes_names();
+    let record = pool.nodes.get(name).filter(|one| takes_names || one.provider_id.is_some())?;
+    if !state.guards_data() || !record.phase.is_provisioning() {
+        return None;
+    }
+    // A record is newer than its request if the machine was adopted again.
+    let request = pool.history.iter().find(|past| past.kind == PoolActionKind::Asked && past.node == name);
+    let asked_at = request.map_or(record.asked_at, |past| past.at);
+    let is_recorded = |node: &Node| {
+        state.pools().flat_map(|pool| pool.nodes.values()).any(|one| {
+            one.node == Some(node.id) || one.is_node(&node.description.name, node.label(PROVIDER_ID_LABEL))
+        })
+    };
+    // Without a boot script, nothing ensures that a machine names its pool.
+    let may_belong =
+        |node: &Node| node.label(POOL_LABEL).map_or(!takes_names, |label| label == pool.spec.name);
+    let found =
+        state.nodes().find(|node| node.created_at > asked_at && may_belong(node) && !is_recorded(node))?;
+    Some(&found.description.name)
 }
 
 /// Any machine may have received data after the backup, and a recovery finds only that of running instances.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use skein_common::{
     NodeId, PoolId,
     event::EventSeverity,
-    node::{Availability, Liveness},
+    node::{Availability, Liveness, maintenance::DrainedBy},
     placement::constraint::POOL_LABEL,
     pool::{
         HourlyCost, MeasuredMachine, Pool, PoolActionKind as Kind, PoolObstacle, PoolPhase, PoolSpec,
@@ -17,7 +17,7 @@ use skein_common::{
 
 use super::{clear_failures, emit_pool_event, known, note, request_machine, start_removal};
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, maintenance, node, precondition},
+    apply::{ApplyCommandResult, ApplyContext, maintenance, node, pool_verification, precondition},
     command::{CommandOutcome, LivenessChange, PoolChange, PoolControl, PoolStep, Precondition},
 };
 
@@ -59,7 +59,8 @@ fn abandon_booting_machines(step: &ApplyContext<'_>, pool: &mut Pool) {
     let reason = "its provider or package was changed before it joined";
     let asked = pool.history.iter().filter(|past| past.kind == Kind::Asked);
     for name in asked.map(|past| past.node.clone()).collect::<Vec<_>>() {
-        let has_registered = step.state.node_by_name(&name).is_some();
+        let has_registered = step.state.node_by_name(&name).is_some()
+            || pool_verification::possible_node(step.state, pool, &name).is_some();
         if let Some(record) = pool
             .nodes
             .get_mut(&name)
@@ -174,8 +175,11 @@ pub(super) fn interrupt(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &Pool
         start_removal(step, pool, one, Kind::Interrupted)?;
     }
     pool.nodes.get_mut(&one.node)?.phase = PoolPhase::Draining;
+    let is_drained_by_user = step.state.node(id)?.maintenance.drained_by == Some(DrainedBy::User);
     node::update(step, id, None, Some(Availability::Drained), None, Some(INTERRUPTION_DEADLINE)).ok()?;
-    maintenance::attribute_to_pool(step, id);
+    if !is_drained_by_user {
+        maintenance::attribute_to_pool(step, id);
+    }
     Some(())
 }
 
