@@ -298,6 +298,7 @@ impl PoolController {
         let found: BTreeSet<_> = idle.iter().map(|idle| (idle.pool, idle.node.clone())).collect();
         self.idle_since.retain(|key, _| found.contains(key));
         let (mut steps, mut pinned) = (Vec::new(), BTreeMap::new());
+        let may_remove = !shrink::awaits_machine(state, now);
         for one in &idle {
             let since = *self.idle_since.entry((one.pool, one.node.clone())).or_insert(now);
             let left = one.time_left(state, listings, since, now);
@@ -311,10 +312,12 @@ impl PoolController {
                         .entry(one.pool)
                         .or_insert(format!("node {} is kept: {}", one.node, blocker.reason));
                 }
-            } else if left.is_zero() {
+            } else if may_remove && left.is_zero() {
                 let (node, reason) = (one.node.clone(), one.reason.clone());
                 steps.push(PoolStep { pool: one.pool, node, change: PoolChange::Cordon, reason });
-            } else if let std::collections::btree_map::Entry::Vacant(note) = self.notes.entry(one.pool) {
+            } else if may_remove
+                && let std::collections::btree_map::Entry::Vacant(note) = self.notes.entry(one.pool)
+            {
                 let left = left.as_secs();
                 note.insert(format!("node {} is unused and will be removed in {left} s", one.node));
             }
@@ -368,7 +371,8 @@ impl PoolController {
                 let nodes = pool.nodes.values().filter(|node| node.phase == phase);
                 let nodes = nodes.filter(|node| self.is_due(pool, node, verb, listing, now));
                 let nodes: Vec<_> = nodes.cloned().collect();
-                let wanted = pool.count(|phase| phase != PoolPhase::Deleting);
+                let wanted =
+                    pool.count(|phase| phase != PoolPhase::Deleting) + self.undeletable(pool, listing);
                 let call = match verb {
                     NodeOperation::Create => {
                         (!nodes.is_empty()).then_some(ProviderCall { pool: pool.id, verb, nodes, wanted })
@@ -384,6 +388,18 @@ impl PoolController {
             }
         }
         calls
+    }
+
+    /// Number of machines that the provider has failed to delete. They still count toward its target size.
+    fn undeletable(&self, pool: &Pool, listing: &ProviderListing) -> u32 {
+        let remains = |node: &&PoolNode| {
+            let called = self.called.get(&(pool.id, node.name.clone(), NodeOperation::Delete));
+            called.is_none_or(|at| listing.at > *at)
+                && machine_of(listing, node).is_some_and(|machine| machine.state != MachineState::Deleting)
+        };
+        let has_failed = pool.failed_call() == Some(FailedCall::Delete);
+        let released = pool.nodes.values().filter(|node| has_failed && node.phase == PoolPhase::Deleting);
+        u32::try_from(released.filter(remains).count()).unwrap_or_default()
     }
 
     fn is_due(

@@ -14,7 +14,7 @@ use skein_common::{
     cause::recorded::FailedCall,
     node::{Liveness, Node},
     placement::constraint::POOL_LABEL,
-    pool::{PROVIDER_ID_LABEL, Pool, PoolNode, PoolPhase, Retirement},
+    pool::{PROVIDER_ID_LABEL, Pool, PoolNode, PoolPace, PoolPhase, Retirement},
 };
 use skein_master_state::{
     command::{PoolChange, PoolStep},
@@ -41,40 +41,52 @@ const GONE_AFTER: Duration = Duration::from_secs(60);
 /// A node that sends heartbeats for this long after its provider reported it as gone has disproved the provider.
 const DISPROVED_AFTER: Duration = Duration::from_secs(60);
 
-/// Since when the provider has reported each node as gone.
+/// What this leader has learned from the providers' lists.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Delistings(BTreeMap<NodeId, Timestamp>);
+pub(super) struct Delistings {
+    /// Since when the provider has reported each node as gone.
+    since: BTreeMap<NodeId, Timestamp>,
+    /// The nodes that a list has contained. Any other may have disproved the list under an earlier leader.
+    once_listed: BTreeSet<NodeId>,
+}
 
 impl Delistings {
     pub(super) fn update(&mut self, state: &ClusterState, listings: &ProviderListings, now: Timestamp) {
-        self.0.retain(|node, _| state.node(*node).is_some());
+        self.since.retain(|node, _| state.node(*node).is_some());
+        self.once_listed.retain(|node| state.node(*node).is_some());
         for (pool, listing) in state.pools().filter_map(|pool| Some((pool, fresh(listings, pool, now)?))) {
             for (node, record) in pool.nodes.values().filter_map(|record| Some((record.node?, record))) {
                 if machine_of(listing, record).is_none_or(|machine| machine.state == MachineState::Deleting) {
-                    self.0.entry(node).or_insert(listing.at);
+                    self.since.entry(node).or_insert(listing.at);
                 } else {
-                    self.0.remove(&node);
+                    self.since.remove(&node);
+                    self.once_listed.insert(node);
                 }
             }
         }
     }
 
     pub(super) fn contains(&self, node: NodeId) -> bool {
-        self.0.contains_key(&node)
+        self.since.contains_key(&node)
     }
 
-    fn is_confirmed(&self, node: &Node, listing: &ProviderListing) -> bool {
-        self.0.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + GONE_AFTER)
+    fn is_confirmed(&self, pool: &Pool, node: &Node, listing: &ProviderListing) -> bool {
+        let patience = if self.once_listed.contains(&node.id) {
+            GONE_AFTER
+        } else {
+            pool.spec.pace.repair_after().unwrap_or(PoolPace::DEFAULT_REPAIR_AFTER).max(GONE_AFTER)
+        };
+        self.since.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + patience)
     }
 
     /// Whether the node has been responding for a while, although its provider reports it as gone.
     pub(super) fn is_contradicted(&self, node: &Node, now: Timestamp) -> bool {
         node.liveness == Liveness::Ready
-            && self.0.get(&node.id).is_some_and(|since| now.since(*since) >= DISPROVED_AFTER)
+            && self.since.get(&node.id).is_some_and(|since| now.since(*since) >= DISPROVED_AFTER)
     }
 
     pub(super) fn is_disproved(&self, node: &Node) -> bool {
-        self.0.get(&node.id).is_some_and(|since| node.liveness_at.since(*since) >= DISPROVED_AFTER)
+        self.since.get(&node.id).is_some_and(|since| node.liveness_at.since(*since) >= DISPROVED_AFTER)
     }
 }
 
@@ -95,7 +107,7 @@ pub(super) fn steps(
         }
         let mut met = BTreeSet::new();
         if let Some(listing) = listing {
-            match_machines(pool, listing, &mut met, &mut add);
+            match_machines(state, pool, listing, &mut met, &mut add);
         }
         for record in pool.nodes.values().filter(|record| !met.contains(&record.name)) {
             if let Some((change, reason)) = next(state, pool, record, listing, now, keeper)
@@ -162,6 +174,7 @@ fn recovery(pool: &Pool, listing: Option<&ProviderListing>, now: Timestamp) -> O
 
 /// Matches the provider's machines with the pool's records.
 fn match_machines(
+    state: &ClusterState,
     pool: &Pool,
     listing: &ProviderListing,
     met: &mut BTreeSet<String>,
@@ -184,13 +197,21 @@ fn match_machines(
         if let Some(record) = record {
             met.insert(record.name.clone());
             add(&record.name, PoolChange::Seen { provider_id }, String::new());
-        } else if machine.state != MachineState::Deleting {
+        } else if machine.state != MachineState::Deleting && !is_in_other_pool(state, pool, machine) {
             // A copy of a machine can have the name of its original.
             let is_usable = !machine.name.is_empty() && !pool.nodes.contains_key(&machine.name);
             let name = if is_usable { &machine.name } else { &machine.provider_id };
             add(name, PoolChange::Adopt { provider_id }, "listed by the provider".to_owned());
         }
     }
+}
+
+/// A provider may list all machines of the cluster. Names are preferred, because two providers can use the same IDs.
+fn is_in_other_pool(state: &ClusterState, pool: &Pool, machine: &Machine) -> bool {
+    state.pools().filter(|other| other.id != pool.id).any(|other| {
+        other.nodes.contains_key(&machine.name)
+            || machine.name.is_empty() && other.nodes.values().any(|record| is_machine(machine, record))
+    })
 }
 
 /// Whether the node was requested by count rather than by name, and has no machine yet.
@@ -215,7 +236,7 @@ fn next(
     let unlisted = later.is_some() && listed.is_none();
     if let Some((node, listing)) = node.zip(later).filter(|_| record.phase != PoolPhase::Deleting)
         && !keeper.delistings.is_disproved(node)
-        && let Some(step) = reclamation(record, node, listing, &keeper.delistings)
+        && let Some(step) = reclamation(pool, record, node, listing, &keeper.delistings)
             .filter(|(change, _)| change.level() <= state.level())
     {
         return Some(step);
@@ -261,6 +282,7 @@ fn next(
 
 /// Reacts to a provider that takes a machine back. Its confirmation also applies during a mass failure.
 fn reclamation(
+    pool: &Pool,
     record: &PoolNode,
     node: &Node,
     listing: &ProviderListing,
@@ -272,7 +294,9 @@ fn reclamation(
         Liveness::Down => true,
     };
     let (change, reason) = match machine_of(listing, record).map(|machine| &machine.state) {
-        None if is_dead && delistings.is_confirmed(node, listing) => (PoolChange::Gone, UNLISTED_AND_SILENT),
+        None if is_dead && delistings.is_confirmed(pool, node, listing) => {
+            (PoolChange::Gone, UNLISTED_AND_SILENT)
+        }
         Some(MachineState::Deleting) if is_dead => (PoolChange::Discard, "the provider is deleting it"),
         Some(MachineState::Interrupted) if record.retirement != Some(Retirement::Interrupted) => {
             (PoolChange::Interrupt, "the provider is about to reclaim it")

@@ -71,6 +71,11 @@ struct RemovalCandidate<'a> {
     kept_by: Option<Blocker>,
 }
 
+/// Whether removals wait for a new machine. Quiet periods continue, so that a busy pool does not keep another's nodes.
+pub(super) fn awaits_machine(state: &ClusterState, now: Timestamp) -> bool {
+    state.pools().any(|pool| booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now))
+}
+
 /// Nodes that are not needed, the emptiest first. All of them could be removed together.
 pub(super) fn idle(
     state: &ClusterState,
@@ -78,15 +83,8 @@ pub(super) fn idle(
     now: Timestamp,
     since: &BTreeMap<(PoolId, String), Timestamp>,
 ) -> Vec<IdleNode> {
-    let arriving = state
-        .pools()
-        .any(|pool| booting(pool, now).next().is_some() || inspect::is_settling(state, pool, now));
-    let mut candidates: Vec<RemovalCandidate<'_>> = Vec::new();
-    if !arriving {
-        for pool in state.pools().filter(|pool| may_shrink(state, pool, listings, now)) {
-            candidates.extend(of_pool(state, pool, now));
-        }
-    }
+    let pools = state.pools().filter(|pool| may_shrink(state, pool, listings, now));
+    let mut candidates: Vec<_> = pools.flat_map(|pool| of_pool(state, pool, now)).collect();
     if candidates.is_empty() {
         return Vec::new();
     }
@@ -184,7 +182,7 @@ fn of_pool<'a>(
     pool.nodes.values().filter(|record| record.phase == PoolPhase::Joined).filter_map(move |record| {
         let node = record.node.and_then(|id| state.node(id))?;
         let well = node.liveness == Liveness::Ready && node.availability == Availability::Active;
-        if !well || drain::was_canceled(record, now) || is_taking_over(pool, record) {
+        if !well || record.unverified || drain::was_canceled(record, now) || is_taking_over(pool, record) {
             return None;
         }
         let blockers = Purpose::ScaleDown.assess(state, now).node_blockers(node);

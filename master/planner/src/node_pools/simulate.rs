@@ -76,8 +76,8 @@ pub fn simulate(
         listings.entry(pool.id).or_insert_with(|| ProviderListing { at: now, ..ProviderListing::default() });
     }
     let growth = GrowthPlan::plan(state, &listings, now);
-    let idle =
-        if growth.is_nothing() { shrink::idle(state, &listings, now, &BTreeMap::new()) } else { Vec::new() };
+    let may_remove = growth.is_nothing() && !shrink::awaits_machine(state, now);
+    let idle = if may_remove { shrink::idle(state, &listings, now, &BTreeMap::new()) } else { Vec::new() };
     let pools = state.pools().map(|pool| {
         let asks: Vec<_> = growth.asks.iter().filter(|ask| ask.pool == pool.id).collect();
         let reasons: Vec<_> = asks.iter().map(|ask| ask.reason.clone()).collect();

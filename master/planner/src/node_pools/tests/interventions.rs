@@ -197,3 +197,98 @@ fn a_node_that_a_user_has_drained_is_explained() {
     test.wait(2);
     assert!(test.keeper.notes()[&id].contains("activate it"));
 }
+
+#[test]
+fn a_withdrawn_interruption_does_not_undo_a_users_drain() {
+    let (mut test, id) = started(1);
+    let (name, node) = (test.first_name(id), test.nodes(id)[0]);
+    test.cluster.set_availability(node, Availability::Drained);
+    for change in [PoolChange::Interrupt, PoolChange::Keep] {
+        test.apply_step(id, &name, change, "");
+    }
+    assert_eq!(test.cluster.state.node(node).unwrap().availability, Availability::Drained);
+}
+
+#[test]
+fn a_machine_that_may_have_joined_under_another_name_is_kept() {
+    for (label, is_kept) in [("burst", true), ("other", false)] {
+        let (mut test, id) = started(3);
+        test.update_pool(id, pool("burst", 2, 3));
+        test.wait(1);
+        let mut unmatched = node("ip-10-0-0-7");
+        unmatched.labels.insert(POOL_LABEL.to_owned(), label.to_owned());
+        test.cluster.add_node(unmatched);
+        test.wait(16);
+        assert_eq!(test.calls.iter().all(|(verb, _)| *verb == NodeOperation::Create), is_kept);
+        assert_eq!(test.obstacle(id, PoolObstacle::Unverified).contains("are kept"), is_kept);
+    }
+}
+
+#[test]
+fn a_machine_that_joins_during_its_deletion_receives_no_instances() {
+    let (mut test, id) = started(3);
+    test.cluster.create(global("proxy"));
+    test.add_machine(id, "i-1", "late".to_owned());
+    for change in [PoolChange::Ask, PoolChange::Seen { provider_id: "i-1".to_owned() }, PoolChange::GiveUp] {
+        test.apply_step(id, "late", change, "");
+    }
+    let late = test.cluster.add_node(node("late"));
+    test.apply_step(id, "late", PoolChange::Join { node: late }, "");
+    test.cluster.settle();
+    assert_eq!(test.cluster.state.occupancy(late).instances, 0);
+    test.wait(1);
+    assert!(test.cluster.state.node(late).is_none() && !test.machines[&id].contains_key("i-1"));
+}
+
+#[test]
+fn a_pool_does_not_adopt_the_machine_of_another_pool() {
+    let (mut test, id) = started(1);
+    let (other, machines) = (test.add(pool("other", 0, 3)), test.machines[&id].clone());
+    test.machines.insert(other, machines);
+    test.wait(1);
+    assert_eq!(test.phases(other), []);
+}
+
+#[test]
+fn a_machine_that_cannot_be_deleted_counts_toward_the_target_size() {
+    let (mut test, _) = started(1);
+    let id = test.add(PoolSpec { provider: counted(), ..pool("group", 0, 3) });
+    test.add_machine(id, "i-1", String::new());
+    for change in [PoolChange::Ask, PoolChange::Seen { provider_id: "i-1".to_owned() }, PoolChange::GiveUp] {
+        test.apply_step(id, "old", change, "");
+    }
+    test.apply_step(id, "", PoolChange::Fail, "delete: min size reached");
+    test.apply_step(id, "new", PoolChange::Ask, "");
+    test.cluster.pass(seconds(61));
+    test.list();
+    let calls = test.keeper.due(&test.cluster.state, &test.listings, test.cluster.now, |_| true);
+    assert_eq!((calls[0].verb, calls[0].wanted), (NodeOperation::Create, 2));
+}
+
+#[test]
+fn a_new_leader_does_not_trust_a_list_that_a_node_may_have_disproved() {
+    let (mut test, id) = started(1);
+    let node = test.nodes(id)[0];
+    test.machines.clear();
+    test.wait(2);
+    test.judge_all(id, Liveness::Down);
+    test.keeper = PoolController::new(test.cluster.now, GRACE);
+    test.wait(9);
+    assert!(test.cluster.state.node(node).is_some());
+    test.wait(2);
+    assert!(test.cluster.state.node(node).is_none());
+}
+
+#[test]
+fn a_booting_machine_delays_a_removal_without_restarting_the_quiet_period() {
+    let (mut test, id) = started(3);
+    let other = test.add(pool("other", 0, 1));
+    test.drop_minimum(id);
+    test.pass(seconds(1));
+    test.apply_step(other, "new", PoolChange::Ask, "");
+    test.pass(QUIET);
+    assert_eq!(test.phases(id), [PoolPhase::Joined]);
+    test.apply_step(other, "new", PoolChange::GiveUp, "");
+    test.pass(seconds(1));
+    assert_ne!(test.phases(id), [PoolPhase::Joined]);
+}
