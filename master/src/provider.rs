@@ -21,9 +21,10 @@ use skein_common::{
 };
 use skein_master_planner::{
     disruption::DeletionPermit,
-    node_pools::{NodeFailures, NodeOperation, ProviderCall, ProviderListing},
+    node_pools::{FRESH, NodeFailures, NodeOperation, ProviderCall, ProviderListing},
 };
 use skein_os::settings::with_causes;
+use tokio::time::Instant;
 
 use self::{
     exec::ExecutableProvider, externalgrpc::ExternalGrpc, hetzner::Hetzner, r#static::StaticPoolProvider,
@@ -98,6 +99,19 @@ pub fn of(spec: &PoolSpec, context: &ProviderContext) -> Arc<dyn Provider> {
     }
 }
 
+/// Fails a list that is too old to be used when it arrives. The pool would otherwise stop without a reason.
+pub(crate) async fn require_fresh(
+    list: impl Future<Output = Result<ProviderListing, ProviderError>>,
+) -> Result<ProviderListing, ProviderError> {
+    let started = Instant::now();
+    let listing = list.await?;
+    if started.elapsed() < FRESH {
+        return Ok(listing);
+    }
+    let limit = FRESH.as_secs();
+    Err(ProviderError::Refused(format!("a list must take less than {limit} s, regardless of call_timeout")))
+}
+
 /// Runs an operation for the nodes of a call, in batches.
 async fn for_each_node<'a>(
     call: &'a ProviderCall,
@@ -137,4 +151,20 @@ fn check_word(what: &str, text: &str) -> Result<(), String> {
 /// Truncates a string that may be long.
 fn cut(text: &str) -> String {
     text.trim().chars().take(300).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_list_that_is_stale_on_arrival_fails() {
+        for (takes, is_ok) in [(FRESH / 2, true), (FRESH, false)] {
+            let list = async {
+                tokio::time::advance(takes).await;
+                Ok(ProviderListing::default())
+            };
+            assert_eq!(require_fresh(list).await.is_ok(), is_ok);
+        }
+    }
 }

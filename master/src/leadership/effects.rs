@@ -60,7 +60,8 @@ impl Effects {
             Effect::List(settings, at) => {
                 let provider = self.provider(&settings);
                 self.spawn(async move {
-                    let result = provider.list().await.map(Box::new).map_err(|error| with_causes(&error));
+                    let listing = provider::require_fresh(provider.list()).await;
+                    let result = listing.map(Box::new).map_err(|error| with_causes(&error));
                     Event::Listed(settings.pool, at, result)
                 });
             }

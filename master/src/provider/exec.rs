@@ -33,7 +33,7 @@ use super::{
     MAX_MACHINES, Provider, ProviderContext, ProviderError, boot_script::BootScript, check_word, cut,
     for_each_node,
 };
-use crate::security::credentials::SecretValues;
+use crate::security::{credentials::SecretValues, pool_join_tokens::PoolJoinTokens};
 
 /// Maximum size of an executable's output.
 const MAX_OUTPUT: u64 = 1 << 20;
@@ -172,6 +172,9 @@ impl ExecutableProvider {
         };
         let name = Some(node.name.as_str());
         let boot = BootScript::for_node(&self.spec, &node.name, &self.context).await;
+        if boot.is_none() && self.context.tokens.as_ref().is_some_and(PoolJoinTokens::are_supported) {
+            return Err(ProviderError::Refused("cannot issue a join token".to_owned()));
+        }
         let request = ProviderInput { name, boot, node: Some(wanted), ..self.input("create") };
         self.run(|commands| &commands.create, &request).await.map(drop)
     }

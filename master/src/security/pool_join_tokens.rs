@@ -29,6 +29,12 @@ impl PoolJoinTokens {
         Self { store, security }
     }
 
+    /// Whether [`Self::for_node`] fails only because of a fault, such as an election.
+    #[must_use]
+    pub fn are_supported(&self) -> bool {
+        self.security.cluster_key().is_some() && self.store.snapshot().maintains_pools()
+    }
+
     /// Creates a single-use token for the node with this name. Returns `None` if the cluster has no cluster key, or if
     /// the token cannot be recorded now, for example because a master running an earlier version does not support it.
     pub async fn for_node(&self, name: &str, note: &str, allow_rename: bool) -> Option<TokenText> {

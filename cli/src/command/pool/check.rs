@@ -82,7 +82,15 @@ impl PoolCheck<'_> {
             ));
         }
         self.passed("create", &format!("{name} is booting"))?;
-        self.wait("join", |pool| is_past(pool, PoolPhase::Arriving)).await?;
+        let is_blocked = |pool: &Pool| obstacle(pool, name).is_some();
+        let pool = self.wait("join", |pool| is_past(pool, PoolPhase::Arriving) || is_blocked(pool)).await?;
+        if let Some(why) = obstacle(&pool, name).filter(|_| !is_past(&pool, PoolPhase::Arriving)) {
+            return Err(self.failed(
+                "join",
+                why,
+                "make machines join with the requested --name or their --provider-id",
+            ));
+        }
         let Some(took) = self.reason(name, "joined").await? else {
             let remedy = "make sure that new machines can install Skein and reach the masters' API port; during a \
                 check, the boot script's output is in the machine's /var/log/cloud-init-output.log";
@@ -112,7 +120,15 @@ impl PoolCheck<'_> {
         }
         let (cores, memory) = (text::cores(size.cpu_millis), text::bytes(size.memory_bytes));
         self.passed("network", &format!("the node can run instances, and has {cores} cores and {memory}"))?;
-        let pool = self.wait("delete", |pool| matches!(phase(pool), None | Some(PoolPhase::Joined))).await?;
+        let has_ended = |pool: &Pool| matches!(phase(pool), None | Some(PoolPhase::Joined));
+        let pool = self.wait("delete", |pool| has_ended(pool) || is_blocked(pool)).await?;
+        if let Some(why) = obstacle(&pool, name).filter(|_| !has_ended(&pool)) {
+            return Err(self.failed(
+                "delete",
+                why,
+                "make sure that the provider lists the machine with its name",
+            ));
+        }
         if let Some(why) = self.reason(name, "kept").await? {
             return Err(self.failed("delete", &why, &format!("{name} stays in the pool; see skein pool ls")));
         }
@@ -179,5 +195,24 @@ impl PoolCheck<'_> {
     fn failed(&self, step: &str, why: &str, remedy: &str) -> Failure {
         let why = why.trim_start_matches("create: ");
         Failure::Failed(format!("pool {}: the step {step} failed: {why}\nnext: {remedy}", self.pool))
+    }
+}
+
+/// Why the pool will not finish with this machine on its own.
+fn obstacle<'a>(pool: &'a Pool, name: &str) -> Option<&'a str> {
+    let texts = ["drain", "unverified"].into_iter().filter_map(|kind| pool.obstacles.get(kind));
+    texts.map(String::as_str).find(|text| text.split([' ', ',', ';']).any(|word| word == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_obstacle_that_names_the_machine_ends_the_check() {
+        let obstacles = [("drain", "node a-1 is running"), ("unverified", "kept: a-2, a-30; check each")];
+        let obstacles = obstacles.map(|(kind, text)| (kind.to_owned(), text.to_owned())).into();
+        let pool = Pool { obstacles, ..Pool::default() };
+        assert_eq!(["a-1", "a-2", "a-3"].map(|name| obstacle(&pool, name).is_some()), [true, true, false]);
     }
 }
