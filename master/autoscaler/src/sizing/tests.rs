@@ -395,7 +395,7 @@ fn a_learned_reservation_does_not_protect_a_leak() {
     let [cache, leak] = [("cache", 2_000), ("leak", 6_000)].map(|(name, mib)| world.add(name, 1, (10, mib)));
     world.change(cache, |spec| spec.update.order = UpdateOrder::StopFirst);
     world.change(leak, |spec| {
-        (spec.update.order, spec.sizing) = (UpdateOrder::StopFirst, Some(Box::default()))
+        (spec.update.order, spec.sizing) = (UpdateOrder::StopFirst, Some(Box::default()));
     });
     world.run(120);
     let (state, leaking) = (&world.cluster.state, &world.cluster.live(leak)[0]);
