@@ -140,7 +140,8 @@ fn may_finish_starting(record: &InstanceRecord, situation: &LifecycleInput<'_>) 
 /// Stopping a project's container that is never restarted would turn a busy moment into a permanent outage.
 fn is_irreplaceable(situation: &LifecycleInput<'_>) -> bool {
     matches!(situation.goal, InstanceGoal::Run(assignment)
-        if assignment.container.is_in_project() && assignment.restart.condition == RestartCondition::None)
+        if assignment.container.is_in_project()
+            && (assignment.restart.condition == RestartCondition::None || assignment.restart.max_attempts == Some(0)))
 }
 
 fn with_output(what: &str, output: &str) -> String {
