@@ -35,7 +35,7 @@ use skein_common::{
 
 use self::{configs_and_secrets::ConfigsAndSecrets, networks::DeclaredNetworks, volumes::DeclaredVolumes};
 use super::{
-    STACK_LABEL, StackService,
+    STACK_LABEL, StackDependency, StackService,
     diagnostic::DiagnosticReport,
     field::{Field, Section},
     keys,
@@ -125,16 +125,7 @@ pub fn read(
     if report.errors() == errors_before {
         report_violations(&spec, &origins, report);
     }
-    let depends_on = section.get("depends_on").map_or_else(Vec::new, |field| {
-        origins.add("depends_on", &field.path, field.node.at);
-        origins.add("spec.depends_on", &field.path, field.node.at);
-        depends_on::read(&field, around.services, report)
-    });
-    let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };
-    spec.depends_on = depends_on.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
-    if let Some(field) = section.get("depends_on") {
-        spec.set_optional_dependencies(&depends_on::optional(&field, &names));
-    }
+    let depends_on = dependencies(&section, around, &mut spec, &mut origins, report);
     Some(StackService {
         key: key.to_owned(),
         spec,
@@ -147,6 +138,23 @@ pub fn read(
         has_default_restart: section.get("restart").is_none() && !has_restart_policy(&section),
         origins,
     })
+}
+
+fn dependencies(
+    section: &Section<'_>,
+    around: &StackContext<'_>,
+    spec: &mut ServiceSpec,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) -> Vec<StackDependency> {
+    let Some(field) = section.get("depends_on") else { return Vec::new() };
+    origins.add("depends_on", &field.path, field.node.at);
+    origins.add("spec.depends_on", &field.path, field.node.at);
+    let found = depends_on::read(&field, around.services, report);
+    let names = extension::ServiceNameResolver { stack: around.stack, services: around.services, own: "" };
+    spec.depends_on = found.iter().map(|each| depends_on::in_cluster(each, &names)).collect();
+    spec.set_optional_dependencies(&depends_on::optional(&field, &names));
+    found
 }
 
 fn container_origins(field: &Field<'_>, section: &Section<'_>) -> FieldOrigins {
