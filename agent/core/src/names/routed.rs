@@ -137,6 +137,9 @@ impl RoutedZone {
         let name = name.to_ascii_lowercase();
         let mut answer = match name.strip_suffix(REVERSE) {
             _ if kind == ZoneQueryType::Other => DnsAnswer::NotOurs,
+            None if kind == ZoneQueryType::Mail && !client.internal && self.is_public(&name) => {
+                DnsAnswer::NotOurs
+            }
             Some(reversed) => self.reverse(client, reversed, kind),
             None => self.look_up(flat, client, &ParsedName::read(&name), kind),
         };
@@ -250,6 +253,12 @@ impl RoutedZone {
                     || self.scaled.contains(&claim.service)
             });
         }
+    }
+
+    /// Whether the name is only an alias or hostname that looks like a public one.
+    fn is_public(&self, name: &str) -> bool {
+        let is_chosen = |claim: &NameClaim| !claim.is_qualified && claim.kind != NameKind::Service;
+        name.contains('.') && self.names.get(name).is_some_and(|claims| claims.iter().all(is_chosen))
     }
 
     /// Returns all meanings of a name, including those that the client cannot see.

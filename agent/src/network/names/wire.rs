@@ -92,6 +92,7 @@ fn kind(asked: RecordType) -> ZoneQueryType {
         RecordType::PTR => ZoneQueryType::Ptr,
         RecordType::ANY => ZoneQueryType::Any,
         RecordType::NS | RecordType::SOA | RecordType::DS | RecordType::DNSKEY => ZoneQueryType::Other,
+        RecordType::MX | RecordType::TXT => ZoneQueryType::Mail,
         _ => ZoneQueryType::Nothing,
     }
 }

@@ -292,3 +292,14 @@ fn a_reserved_name_does_not_mean_a_replica() {
     let cases = [(WEB, "db-1", "unknown"), (WEB, "shop_db.1", "20"), (WEB, "db-4", "24"), (WEB, "db", "2")];
     check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &cases);
 }
+
+#[test]
+fn a_dotted_hostname_does_not_hide_its_mail_records() {
+    let mut view = view();
+    view.members.get_mut(&at(WEB)).unwrap().hostname = "mail.example".to_owned();
+    let zone = RoutedZone::new(&Arc::new(view));
+    let cases =
+        [(WEB, "mail.example", "forwarded"), (DB, "mail.example", ""), (WEB, "db.shop", ""), (WEB, "db", "")];
+    check(&zone, ZoneQueryType::Mail, &cases);
+    check(&zone, ZoneQueryType::Nothing, &[(WEB, "mail.example", "")]);
+}
