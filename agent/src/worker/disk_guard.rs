@@ -21,7 +21,7 @@ use skein_agent_core::{
 };
 use skein_common::{
     instance::assignment::Assignment,
-    service::{MountKind, is_system_path},
+    service::{Mount, MountKind, is_system_path},
 };
 use skein_os::durable_file;
 use tokio::task;
@@ -47,15 +47,13 @@ pub(super) async fn check(
     engine: &Path,
     assignment: &Assignment,
 ) -> Result<(), RuntimeError> {
-    let binds = assignment.container.mounts.iter().filter(|mount| mount.kind == MountKind::Bind);
-    let paths = binds.filter(|mount| !is_system_path(&mount.source));
+    let paths = assignment.container.mounts.iter().filter_map(guarded_path);
     let directory = engine.is_absolute().then(|| engine.join("volumes"));
     let volumes = directory.clone().map(Storage::Volumes);
     let named = assignment.container.mounts.iter().filter(|mount| mount.is_local_volume());
     let names = named.map(|mount| &mount.source).chain(assignment.anonymous_volumes.values());
     let names = Vec::from_iter(names.cloned());
-    let all: Vec<_> =
-        paths.map(|mount| Storage::HostPath(PathBuf::from(&mount.source))).chain(volumes).collect();
+    let all: Vec<_> = paths.map(|path| Storage::HostPath(path.to_owned())).chain(volumes).collect();
     if all.is_empty() || !cfg!(target_os = "linux") {
         return Ok(());
     }
@@ -72,6 +70,15 @@ pub(super) async fn check(
             false => RuntimeError::MissingFile(problem),
         }
     })
+}
+
+/// With shared propagation, the container itself may mount the path, as rclone does, and would wait for itself.
+fn guarded_path(mount: &Mount) -> Option<&Path> {
+    if mount.kind != MountKind::Bind || is_system_path(&mount.source) {
+        return None;
+    }
+    let path = Path::new(&mount.source);
+    if mount.options.propagation.ends_with("shared") { path.parent() } else { Some(path) }
 }
 
 /// Blocks.
@@ -152,6 +159,8 @@ impl Storage {
 
 #[cfg(test)]
 mod tests {
+    use skein_common::service::MountOptions;
+
     use super::*;
 
     const ROOT: &str = "/dev/vda / ext4 rw 0 0\n";
@@ -170,6 +179,20 @@ mod tests {
             assert_eq!(storage.check(&records, &mounted), Ok(()));
             fs::remove_dir_all(&records).unwrap();
             assert_eq!(storage.check(&records, ROOT), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_container_does_not_wait_for_its_own_mount() {
+        for (propagation, expected) in [("", "/mnt/cloud"), ("rslave", "/mnt/cloud"), ("rshared", "/mnt")] {
+            let mount = Mount {
+                kind: MountKind::Bind,
+                source: "/mnt/cloud".to_owned(),
+                target: "/data".to_owned(),
+                read_only: false,
+                options: MountOptions { propagation: propagation.to_owned(), ..MountOptions::default() },
+            };
+            assert_eq!(guarded_path(&mount), Some(Path::new(expected)), "{propagation}");
         }
     }
 
