@@ -6,7 +6,7 @@ use skein_common::{
     NodeId,
     node::{Liveness, Node},
     placement::constraint::POOL_LABEL,
-    pool::{PROVIDER_ID_LABEL, Pool, PoolAction, PoolActionKind, VERIFIED_LABEL},
+    pool::{PROVIDER_ID_LABEL, Pool, PoolAction, PoolActionKind, ProviderSpec, VERIFIED_LABEL},
 };
 
 use crate::{ClusterState, FeatureLevel, apply::ApplyContext};
@@ -34,9 +34,10 @@ pub(super) fn possible_node<'a>(state: &'a ClusterState, pool: &Pool, name: &str
             one.node == Some(node.id) || one.is_node(&node.description.name, node.label(PROVIDER_ID_LABEL))
         })
     };
-    // Without a boot script, nothing ensures that a machine names its pool.
+    // Only the boot script ensures that a machine names its pool, and an executable need not use it.
+    let is_scripted = matches!(pool.spec.provider, ProviderSpec::Hetzner(_));
     let may_belong =
-        |node: &Node| node.label(POOL_LABEL).map_or(!takes_names, |label| label == pool.spec.name);
+        |node: &Node| node.label(POOL_LABEL).map_or(!is_scripted, |label| label == pool.spec.name);
     let found =
         state.nodes().find(|node| node.created_at > asked_at && may_belong(node) && !is_recorded(node))?;
     Some(&found.description.name)

@@ -211,12 +211,12 @@ fn a_withdrawn_interruption_does_not_undo_a_users_drain() {
 
 #[test]
 fn a_machine_that_may_have_joined_under_another_name_is_kept() {
-    for (label, is_kept) in [("burst", true), ("other", false)] {
+    for (label, is_kept) in [(Some("burst"), true), (None, true), (Some("other"), false)] {
         let (mut test, id) = started(3);
         test.update_pool(id, pool("burst", 2, 3));
         test.wait(1);
         let mut unmatched = node("ip-10-0-0-7");
-        unmatched.labels.insert(POOL_LABEL.to_owned(), label.to_owned());
+        unmatched.labels.extend(label.map(|label| (POOL_LABEL.to_owned(), label.to_owned())));
         test.cluster.add_node(unmatched);
         test.wait(16);
         assert_eq!(test.calls.iter().all(|(verb, _)| *verb == NodeOperation::Create), is_kept);
