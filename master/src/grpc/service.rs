@@ -107,12 +107,19 @@ impl ServiceService for Api {
         let before =
             if expected.is_some() { self.linearizable_state().await? } else { read::snapshot(&self.store) };
         let is_retry = write.original_outcome(&self.store.snapshot()).is_some();
-        let present = before.service_by_name(&spec.name).filter(|_| !is_retry && !knows_rules);
-        present.map_or(Ok(()), |one| check_rules_are_kept(&one.spec, &spec)).map_err(CallError::from)?;
+        let present = before.service_by_name(&spec.name).filter(|_| !is_retry);
+        let removal = match present.and_then(|one| check_rules_are_kept(&one.spec, &spec).err()) {
+            // Without an etag, this is how clients of version 0.4 remove rules on purpose.
+            Some(rejection) if expected.is_some() && !knows_rules => {
+                return Err(CallError::from(rejection).into());
+            }
+            Some(_) => Some("spec.routes: this removes auth and allow_from from all routes".to_owned()),
+            None => None,
+        };
         let written = apply(self, &spec, expected, &write).await?;
         let service = shown(&written)?;
         let result = apply_result(&service, written.revision).into();
-        let warnings = write_warnings(&self.store, &written, &spec);
+        let warnings = removal.into_iter().chain(write_warnings(&self.store, &written, &spec)).collect();
         Ok(Response::new(v1::ApplyServiceResponse { service: Some(service), result, warnings }))
     }
 

@@ -200,11 +200,11 @@ async fn a_spec_that_is_written_back_does_not_silently_lose_its_access_rules() {
     let mut protected = open.clone();
     protected.routes[0].rules.allow_from.push("10.0.0.0/8".parse().unwrap());
     let etag = cluster.apply(0, &protected).await.service.unwrap().etag;
-    for etag in [etag, String::new()] {
-        let request = v1::ApplyServiceRequest { etag, ..apply_request(&open) };
-        assert_eq!(fields(&cluster.services(0).apply_service(request).await.unwrap_err()), ["spec.routes"]);
-    }
-    let mut request = apply_request(&open);
+    let request = v1::ApplyServiceRequest { etag, ..apply_request(&open) };
+    assert_eq!(fields(&cluster.services(0).apply_service(request).await.unwrap_err()), ["spec.routes"]);
+    assert!(cluster.apply(0, &open).await.warnings.concat().contains("removes auth and allow_from"));
+    let etag = cluster.apply(0, &protected).await.service.unwrap().etag;
+    let mut request = v1::ApplyServiceRequest { etag, ..apply_request(&open) };
     request.spec.as_mut().unwrap().routes[0].rules = Some(v1::RouteRules::default());
     cluster.services(0).apply_service(request).await.unwrap();
     cluster.stop().await;
