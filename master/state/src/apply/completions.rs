@@ -146,9 +146,12 @@ pub(super) fn restore_expired(
         let may_repeat = old.job.backoff_limit > 0 && old.container.configs != job.spec.container.configs;
         is_same_work(old, &job.spec) && !may_repeat && is_rollback_target(before, old)
     };
+    let rest = || before.services_of_stack(job.spec.stack());
+    // A stack from version 0.4 may use the TTL to run a job with each deployment.
     if before.service_by_name(name).is_none()
         && expired.iter().any(is_same)
-        && before.services_of_stack(job.spec.stack()).next().is_some()
+        && rest().next().is_some()
+        && !rest().any(|one| before.predates_guards(one))
     {
         let (at, reason) = (step.state.time, "it completed earlier, and has not changed".to_owned());
         let run = JobRun {

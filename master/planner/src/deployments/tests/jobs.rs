@@ -220,4 +220,12 @@ fn an_expired_job_runs_again_only_if_it_has_changed_or_failed() {
     let mut alone = Test::deployed(stack([expiring("v1")]));
     alone.finish(stack([expiring("v1")]));
     assert_eq!(alone.runs.len(), 2, "the stack was gone");
+
+    let (mut old, release) =
+        (Test::at(FeatureLevel::FOURTH), || stack([expiring("v1"), service("web", "v1")]));
+    old.finish(release());
+    old.cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
+    old.finish(release());
+    old.finish(release());
+    assert_eq!(old.runs.len(), 3, "a stack from version 0.4 keeps its behavior");
 }
