@@ -72,9 +72,9 @@ fn write_backups(
         return;
     };
     let is_suspended = state.settings().may_share_backups
-        || slots.iter().zip(&known).any(|(slot, one)| {
-            one.failure.is_some()
-                && (one.last.is_none() || !state.missing_from_backups(service, *slot).is_empty())
+        || slots.iter().zip(&known).any(|(slot, one)| match one.last {
+            Some(_) => !state.missing_from_backups(service, *slot).is_empty(),
+            None => one.failure.is_some(),
         });
     samples.put_bool("skein_service_backup_suspended", labels, is_suspended);
     let seconds = |at: Timestamp| at.unix_ms() / 1_000;

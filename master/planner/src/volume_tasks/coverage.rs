@@ -5,7 +5,7 @@
 use skein_common::{NodeId, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataRecord},
+    state::{DataKind, DataRecord, backup_gaps::is_inside_saved_volume},
     volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
@@ -16,15 +16,18 @@ fn current_data(state: &ClusterState, (id, slot): ReplicaKey) -> Vec<&DataRecord
     state.service(id).map(|service| state.data_in_use(service, slot)).unwrap_or_default()
 }
 
-/// Why a backup that was saved does not count as a success.
+/// Why a backup that was saved does not count as a success. Data next to the saved volumes only raises an alert,
+/// because it is often just configuration.
 pub(super) fn incompleteness(state: &ClusterState, (id, slot): ReplicaKey) -> Option<String> {
-    let missing = state.missing_from_backups(state.service(id)?, slot);
+    let service = state.service(id)?;
+    let mut missing = state.missing_from_backups(service, slot);
+    missing.retain(|one| is_inside_saved_volume(&service.spec, one));
     let describe = |one: &&DataRecord| format!("{} ({} {})", one.target, one.kind, one.source);
     let paths: Vec<_> = missing.iter().map(describe).collect();
     (!paths.is_empty()).then(|| {
         format!(
-            "the named volumes were saved, but the backup does not contain {}: keep that data in a named volume, list \
-             the path in x-skein.data.disposable, or, if it is outside them, select them in x-skein.backup.volumes",
+            "the named volumes were saved, but the backup does not contain {}: keep that data in a named volume, or \
+             list the path in x-skein.data.disposable",
             paths.join(", ")
         )
     })

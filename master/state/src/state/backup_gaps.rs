@@ -6,7 +6,7 @@ use std::path::Path;
 use skein_common::{
     instance::Slot,
     node::{Liveness, Node},
-    service::BackupMethod,
+    service::{BackupMethod, ServiceSpec},
 };
 
 use super::{ClusterState, DataKind, DataRecord, Service};
@@ -15,6 +15,15 @@ use super::{ClusterState, DataKind, DataRecord, Service};
 #[must_use]
 pub fn is_dispensable(path: &str) -> bool {
     ["/tmp", "/var/cache", "/var/log", "/var/tmp"].iter().any(|tree| Path::new(path).starts_with(tree))
+}
+
+/// Whether the data is in an anonymous volume that hides a part of a volume which backups save.
+#[must_use]
+pub fn is_inside_saved_volume(spec: &ServiceSpec, data: &DataRecord) -> bool {
+    let listed = spec.backup.as_deref().map(|policy| policy.volumes.as_slice()).unwrap_or_default();
+    let mut saved = spec.local_volumes().filter(|mount| listed.is_empty() || listed.contains(&mount.source));
+    data.kind == DataKind::AnonymousVolume
+        && saved.any(|mount| Path::new(&data.target).starts_with(&mount.target))
 }
 
 impl ClusterState {
@@ -36,21 +45,13 @@ impl ClusterState {
         if is_dump || !(self.guards_data() && service.spec.has_local_volumes()) {
             return Vec::new();
         }
-        let listed = policy.map(|policy| policy.volumes.as_slice()).unwrap_or_default();
-        let expects_all = listed.is_empty() && !self.predates_guards(service);
-        let is_nested = |one: &DataRecord| {
-            let mut saved = service
-                .spec
-                .local_volumes()
-                .filter(|mount| listed.is_empty() || listed.contains(&mount.source));
-            one.kind == DataKind::AnonymousVolume
-                && saved.any(|mount| Path::new(&one.target).starts_with(&mount.target))
-        };
+        let expects_all =
+            policy.is_none_or(|policy| policy.volumes.is_empty()) && !self.predates_guards(service);
         let mut data = self.data_in_use(service, slot);
         data.retain(|one| {
             one.kind != DataKind::Volume
                 && !(is_dispensable(&one.source) || is_dispensable(&one.target))
-                && (expects_all || is_nested(one))
+                && (expects_all || is_inside_saved_volume(&service.spec, one))
         });
         data
     }

@@ -237,8 +237,8 @@ fn a_backup_names_the_data_that_it_omits() {
 }
 
 #[test]
-fn a_host_path_fails_a_backup_unless_it_has_logs_or_the_volumes_are_listed() {
-    for (path, is_listed, fails) in
+fn a_host_path_fails_no_backup_but_is_missed_unless_it_has_logs_or_the_volumes_are_listed() {
+    for (path, is_listed, is_missed) in
         [("/srv/up", false, true), ("/srv/up", true, false), ("/var/log/db", false, false)]
     {
         let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data", "uploads"]));
@@ -249,7 +249,10 @@ fn a_host_path_fails_a_backup_unless_it_has_logs_or_the_volumes_are_listed() {
         leader.deploy(spec);
         leader.complete(TaskStep::Opening);
         leader.complete(TaskStep::Saving);
-        assert_eq!(leader.planner().tasks.all().any(|task| task.step == TaskStep::Failed), fails, "{path}");
+        assert!(leader.planner().tasks.all().all(|task| task.step != TaskStep::Failed), "{path}");
+        let state = &leader.0.state;
+        let missing = state.missing_from_backups(state.service_by_name("db").unwrap(), SLOT);
+        assert_eq!(!missing.is_empty(), is_missed, "{path}");
     }
 }
 
