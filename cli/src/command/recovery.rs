@@ -3,7 +3,7 @@
 //! See `skein-master restore` for the restore itself. The masters decide what happens to each instance.
 
 use skein_output::{OutputFormat, text};
-use skein_proto::v1::{RecoveryAction, RecoveryFinding};
+use skein_proto::v1::{RecoveryAction, RecoveryFinding, Severity};
 
 use crate::{app::App, failure::Failure};
 
@@ -91,6 +91,14 @@ async fn list(app: &App) -> Result<(), Failure> {
 async fn finish(app: &App, discard: bool) -> Result<(), Failure> {
     let was_open = app.api.recovery().await?.backup_created_at.is_some();
     let findings = app.api.finish_recovery(discard).await?;
+    if was_open {
+        // After a rebuild, this event says that volume backups wait for a confirmation.
+        let events = app.api.events("cluster", 20).await.unwrap_or_default();
+        let finished = events.iter().rfind(|one| one.reason == "RecoveryFinished");
+        if let Some(event) = finished.filter(|one| one.severity() == Severity::Warning) {
+            app.terminal.print_stderr(&format!("warning: {}", event.message));
+        }
+    }
     if matches!(app.format, OutputFormat::Json | OutputFormat::Yaml | OutputFormat::Name) {
         return app.print_list(&findings);
     }

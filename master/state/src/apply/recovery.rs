@@ -29,6 +29,9 @@ use crate::{
     state::{AutoscaleState, ClusterSettings, Recovery, Service},
 };
 
+const BACKUPS_SUSPENDED: &str = "; volume backups are suspended, because the original cluster may still use them. If it \
+                                 is gone, restore your volumes, then run skein volume backup REPLICA --fresh-start";
+
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> ApplyCommandResult {
     let settings = ClusterSettings::clone(&step.state.settings);
     match command {
@@ -87,8 +90,13 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             let may_share_backups = step.state.may_share_backups();
             step.put_settings(ClusterSettings { recovery: None, may_share_backups, ..settings });
             completions::record_all(step);
-            let message = format!("recovery finished; instances adopted: {count}");
-            step.event(EventSeverity::Info, "RecoveryFinished", EventSubject::Cluster, message);
+            let (severity, rest) = if may_share_backups {
+                (EventSeverity::Warning, BACKUPS_SUSPENDED)
+            } else {
+                (EventSeverity::Info, "")
+            };
+            let message = format!("recovery finished; instances adopted: {count}{rest}");
+            step.event(severity, "RecoveryFinished", EventSubject::Cluster, message);
         }
     }
     Ok(CommandOutcome::Done)

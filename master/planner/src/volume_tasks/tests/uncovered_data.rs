@@ -268,6 +268,7 @@ fn a_rebuilt_cluster_neither_saves_nor_prunes_until_a_user_confirms() {
     let new = leader.0.add_node(node("n1"));
     let (adopt, specs, forget, moves) = Default::default();
     leader.0.accept(CommandKind::Recovery(RecoveryCommand::Finish { adopt, specs, forget, moves }));
+    assert!(leader.has_event("volume backups are suspended"));
     leader.restore(db, new).unwrap();
     leader.complete(TaskStep::Writing);
     leader.0.pass(Duration::from_hours(24));
