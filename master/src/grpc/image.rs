@@ -70,9 +70,7 @@ impl ImageService for Api {
                 found
             }
             None if request.reuse_known
-                && let Some(reference) = state
-                    .project_digest(&request.stack, &request.image)
-                    .or_else(|| state.removed_digest(&request.stack, &request.image)) =>
+                && let Some(reference) = state.project_digest(&request.stack, &request.image) =>
             {
                 v1::ResolveImageResponse { reference: reference.to_owned(), ..Default::default() }
             }

@@ -70,7 +70,10 @@ pub fn query(spec: &ServiceSpec, deployed: Option<&ServiceSpec>, when: ResolveWh
     // Pinning alone must not restart a service that was deployed without a digest.
     let is_unchanged = deployed.is_some_and(|deployed| has_same_containers(deployed, spec));
     // As with Docker Compose, only a pull upgrades a project's tag. A service that exists only for `run` follows the others.
-    let is_idle = deployed.is_some_and(|deployed| deployed.mode == ServiceMode::Replicated { replicas: 0 });
+    // One with data does not, because it may only be scaled down, which is also how 0.4 stopped it.
+    let is_idle = deployed.is_some_and(|deployed| {
+        deployed.mode == ServiceMode::Replicated { replicas: 0 } && deployed.data_mounts().next().is_none()
+    });
     let may_reuse = spec.is_in_project() && when != ResolveWhen::Always && !follows_tag(spec);
     Some(ImageQuery {
         image: container.image.clone(),
@@ -172,7 +175,8 @@ pub fn pinned_name(spec: &ServiceSpec) -> Option<&str> {
 /// The reference that the deployed service has for the same name. It applies when a lookup returns none.
 fn current_pin<'a>(spec: &ServiceSpec, deployed: Option<&'a ServiceSpec>) -> Option<&'a str> {
     let deployed = deployed.filter(|deployed| is_pushed(&deployed.container.image) || !follows_tag(spec))?;
-    (pinned_name(deployed)? == spec.container.image).then_some(deployed.container.image.as_str())
+    let is_same = with_tag(pinned_name(deployed)?) == with_tag(&spec.container.image);
+    is_same.then_some(deployed.container.image.as_str())
 }
 
 pub fn pin(spec: &mut ServiceSpec, reference: &str) {

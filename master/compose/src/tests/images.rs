@@ -148,7 +148,7 @@ fn a_project_reuses_a_known_digest_unless_the_service_has_its_own() {
     for (deployed, expected) in [
         (None, true),
         (Some(&changed), true),
-        (Some(&respelled), true),
+        (Some(&respelled), false),
         (Some(&idle), true),
         (Some(&pinned), false),
         (Some(&new), false),
@@ -160,6 +160,16 @@ fn a_project_reuses_a_known_digest_unless_the_service_has_its_own() {
         );
         assert!(!query(&new, deployed, ResolveWhen::Always).unwrap().reuse_known);
     }
+}
+
+#[test]
+fn a_service_with_data_keeps_its_digest_while_it_has_no_replicas() {
+    let read = project("services: { db: { image: db, volumes: ['data:/data'] } }\nvolumes: { data: {} }");
+    let spec = &read.services[0].spec;
+    let mut stopped = ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..spec.clone() };
+    pin(&mut stopped, "db:latest@sha256:1");
+    let asked = query(spec, Some(&stopped), ResolveWhen::Changed).unwrap();
+    assert!(asked.pushed_only && !asked.reuse_known);
 }
 
 #[test]

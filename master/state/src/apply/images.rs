@@ -194,6 +194,12 @@ mod tests {
         assert_eq!(cluster.state.project_digest("shop", "web"), Some(running.as_str()));
         assert_eq!(cluster.state.project_digest("shop", "web:2"), None);
         assert_eq!(cluster.state.project_digest("bank", "web"), None);
+        cluster.state.level = crate::feature_level::FeatureLevel::NEWEST;
+        for name in ["web", "migrate"] {
+            let id = cluster.state.service_by_name(name).unwrap().id;
+            cluster.state.drop_service(id);
+            assert_eq!(cluster.state.project_digest("shop", "web"), Some(running.as_str()), "{name}");
+        }
     }
 
     #[test]

@@ -13,6 +13,10 @@ use skein_common::{
 use super::ClusterState;
 use crate::images::PushedImage;
 
+pub(super) fn has_no_replicas(spec: &ServiceSpec) -> bool {
+    spec.mode == ServiceMode::Replicated { replicas: 0 }
+}
+
 impl ClusterState {
     /// The reference that the stack has last pulled under this name, unless it has used another image since.
     #[must_use]
@@ -37,23 +41,28 @@ impl ClusterState {
         versions.filter(|image| !image.untagged).max_by_key(|image| image.pushed_revision)
     }
 
-    /// The digest that the project's services have for this name. One without replicas counts last, because it only
-    /// exists for `run`, and may have missed an upgrade.
+    /// The digest that the project's services have or had for this name. One without replicas counts last, because it may
+    /// only exist for `run`, and have missed an upgrade.
     #[must_use]
     pub fn project_digest<'a>(&'a self, stack: &'a str, name: &str) -> Option<&'a str> {
+        let user = self.digest_user(stack, name);
+        let active = user.filter(|spec| !has_no_replicas(spec)).map(|spec| spec.container.image.as_str());
+        active.or_else(|| self.removed_digest(stack, name)).or(user.map(|spec| spec.container.image.as_str()))
+    }
+
+    /// The service that best shows the name's digest. A run shows only what it was when the run began.
+    fn digest_user<'a>(&'a self, stack: &'a str, name: &str) -> Option<&'a ServiceSpec> {
         let prefix = format!("{}@", with_tag(name));
-        let users = self
-            .services_of_stack(stack)
-            .filter(|one| one.spec.is_in_project() && one.spec.container.image.starts_with(&prefix));
-        let idle = ServiceMode::Replicated { replicas: 0 };
-        let latest = users.max_by_key(|one| (one.spec.mode != idle, one.user_revision))?;
-        Some(&latest.spec.container.image)
+        let users = self.services_of_stack(stack).filter(|one| {
+            one.owner.is_none() && one.spec.is_in_project() && one.spec.container.image.starts_with(&prefix)
+        });
+        users.max_by_key(|one| (!has_no_replicas(&one.spec), one.user_revision)).map(|one| &*one.spec)
     }
 
     /// Whether a project gets this name from its registry, so that a node's own image of that name is a leftover.
     #[must_use]
     pub fn uses_registry(&self, stack: &str, name: &str) -> bool {
-        self.pulled_image(stack, name).is_some() || self.project_digest(stack, name).is_some()
+        self.pulled_image(stack, name).is_some() || self.digest_user(stack, name).is_some()
     }
 
     /// The references of the pushed images that a service runs, or that a service or stack can roll back to.

@@ -2,7 +2,7 @@
 
 use skein_common::{image::with_tag, service::ServiceSpec};
 
-use super::{ClusterState, Service};
+use super::{ClusterState, Service, images::has_no_replicas};
 use crate::lifecycle::RemovedImage;
 
 /// Bounds the state of a cluster that keeps deploying projects under new names. The oldest entry is dropped first.
@@ -25,6 +25,11 @@ impl ClusterState {
         let applies = self.guards_data() && removed.owner.is_none() && removed.spec.is_in_project();
         let Some(key) = self.image_key(&removed.spec).filter(|_| applies) else { return };
         let reference = removed.spec.container.image.clone();
+        // A service that exists only for `run` may have missed an upgrade.
+        let is_idle = has_no_replicas(&removed.spec) && removed.spec.data_mounts().next().is_none();
+        if is_idle && reference.contains('@') && self.removed_digest(&key.0, &key.1).is_some() {
+            return;
+        }
         self.removed_images.insert(key, RemovedImage { reference, removed_at: self.time });
         if self.removed_images.len() > MAX_REMOVED_IMAGES
             && let Some((oldest, _)) =
