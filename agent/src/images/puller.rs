@@ -33,6 +33,8 @@ const DIRECTORY: &str = "layers";
 const BUFFER_BYTES: usize = 256 * 1024;
 /// The engine reports no progress while it loads. This is enough for the largest image at 10 MB/s.
 const LOAD_LIMIT: Duration = Duration::from_mins(40);
+/// An instance that could already start waits for this lookup.
+const LOOKUP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Cheap to clone.
 #[derive(Debug, Clone)]
@@ -107,13 +109,21 @@ impl ImagePuller {
     }
 
     /// Whether the name refers to an image that was built or loaded here. A registry's may be unrelated to it.
-    pub(crate) async fn has_own(&self, runtime: &dyn ContainerRuntime, image: &str) -> bool {
-        !is_pushed(image)
-            && self
-                .tracker
-                .inspect(runtime, &with_tag(image))
-                .await
-                .is_ok_and(|found| found.is_some_and(|one| one.is_own))
+    pub(crate) async fn has_own(
+        &self,
+        runtime: &dyn ContainerRuntime,
+        image: &str,
+        login: Option<&RegistryLogin>,
+    ) -> bool {
+        if is_pushed(image) {
+            return false;
+        }
+        let name = with_tag(image);
+        let found = self.tracker.inspect(runtime, &name).await.ok().flatten();
+        let Some(own) = found.filter(|one| one.is_own) else { return false };
+        // In the containerd image store, an image that a user has pulled or pushed can look like a build.
+        let reference = format!("{name}@{}", own.digest);
+        !matches!(timeout(LOOKUP_LIMIT, runtime.resolve_tag(&reference, login)).await, Ok(Ok(_)))
     }
 
     async fn load_pushed(&self, runtime: &dyn ContainerRuntime, image: &str) -> Result<(), RuntimeError> {

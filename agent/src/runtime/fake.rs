@@ -51,6 +51,8 @@ pub struct Faults {
     pub hang: bool,
     /// Pulls fail, for this reason.
     pub pull: Option<String>,
+    /// The digest that every lookup returns; `None` = lookups fail.
+    pub registry_digest: Option<String>,
     /// Creates are rejected, for this reason.
     pub reject_create: Option<String>,
     /// Starts fail, for this reason.
@@ -391,7 +393,8 @@ impl ContainerRuntime for FakeRuntime {
     }
 
     async fn resolve_tag(&self, _: &str, _: Option<&RegistryLogin>) -> Result<String, String> {
-        Err("the in-memory engine has no registry".to_owned())
+        let digest = self.engine().faults.registry_digest.clone();
+        digest.ok_or_else(|| "the in-memory engine has no registry".to_owned())
     }
 
     async fn load_image(

@@ -238,11 +238,11 @@ impl Executor {
         let ExecutorShared { heavy, pulls, stops, .. } = &*self.shared;
         let done = match action {
             EngineAction::Pull { image, spares_own } => {
-                if *spares_own && self.puller.has_own(&*self.runtime, image).await {
-                    return Ok(ActionOutput::Done);
-                }
                 let _permit = pulls.acquire().await;
                 let login = self.files.registry_login(image).await;
+                if *spares_own && self.puller.has_own(&*self.runtime, image, login.as_ref()).await {
+                    return Ok(ActionOutput::Done);
+                }
                 with_timeout(PULL_LIMIT, self.puller.pull(&*self.runtime, image, login.as_ref())).await
             }
             EngineAction::Create { assignment, attempt, image, exposed } => {

@@ -223,8 +223,11 @@ async fn worker_recovers_from_a_hung_or_unavailable_engine() {
 async fn a_latest_image_that_was_built_on_the_node_is_replaced_only_on_request() {
     use skein_common::service::PullPolicy;
 
-    for (pull, pulls) in [(PullPolicy::ByTag, 0), (PullPolicy::Always, 1)] {
+    for (pull, is_published, pulls) in
+        [(PullPolicy::ByTag, false, 0), (PullPolicy::ByTag, true, 1), (PullPolicy::Always, false, 1)]
+    {
         let engine = FakeRuntime::new();
+        engine.set_faults(|faults| faults.registry_digest = is_published.then(|| "sha256:1".to_owned()));
         let mut running = WorkerFixture::joined(&engine).await;
         let mut own = assignment(1, DesiredState::Run);
         (own.container.image, own.container.pull) = ("web".to_owned(), pull);
