@@ -91,7 +91,7 @@ impl Stack {
     /// Copies each service's last restart, last pull, anonymous volumes and default restart policy, so that applying
     /// the files renews none.
     pub fn keep_restarts(&mut self, deployed: &DeployedSpecs) {
-        self.keep_unlimited_restarts(deployed);
+        self.keep_restart_limits(deployed);
         for service in &mut self.services {
             let Some(before) = deployed.get(&service.spec.name).map(|spec| &spec.container) else { continue };
             let container = &mut service.spec.container;

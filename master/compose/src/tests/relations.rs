@@ -19,20 +19,35 @@ fn a_script_without_a_restart_key_is_not_repeated() {
         ("command: seed, deploy: { restart_policy: { condition: on-failure } }", "", None),
         ("command: serve, expose: [80]", "", None),
         ("command: work, scale: 2", "", None),
-        ("command: serve", "web: { <<: *a, profiles: [web], depends_on: [app] }", None),
+        ("command: serve", "web: { <<: *a, profiles: [web], depends_on: [seed] }", None),
     ] {
-        let stack = project(&format!("services: {{ app: {{ <<: *a, {keys} }}, {others} }}"));
-        assert_eq!(spec(&stack, "app").restart.max_attempts, limit, "{keys}");
+        let stack = project(&format!("services: {{ seed: {{ <<: *a, {keys} }}, {others} }}"));
+        assert_eq!(spec(&stack, "seed").restart.max_attempts, limit, "{keys}");
+    }
+}
+
+#[test]
+fn a_worker_or_database_without_a_restart_key_is_restarted() {
+    for (keys, limit) in [
+        (["worker", "redis", "db", "import-worker", "cassandra-seed"], None),
+        (["import", "minio-init", "init_db", "db-seed", "app-migrations"], Some(0)),
+    ] {
+        for key in keys {
+            let stack = project(&format!("services: {{ {key}: {{ <<: *a, command: run }} }}"));
+            assert_eq!(spec(&stack, key).restart.max_attempts, limit, "{key}");
+        }
     }
 }
 
 #[test]
 fn a_deployed_service_keeps_its_restarts() {
-    let text = "services: { app: { <<: *a, command: work } }";
-    for before in [text.to_owned(), text.replace("work", "work, restart: on-failure")] {
-        let (mut stack, deployed) = (project(text), spec(&project(&before), "app").clone());
+    let text = "services: { seed: { <<: *a, command: work } }";
+    let restarted = text.replace("work", "work, restart: on-failure");
+    let awaited = text.replace("} }", "}, web: { <<: *a, depends_on: [seed] } }");
+    for (before, after) in [(text, text), (restarted.as_str(), text), (text, awaited.as_str())] {
+        let (mut stack, deployed) = (project(after), spec(&project(before), "seed").clone());
         stack.keep_restarts(&[(deployed.name.clone(), deployed.clone())].into());
-        assert!(spec(&stack, "app").can_reuse_instances(&deployed), "{before}");
+        assert!(spec(&stack, "seed").can_reuse_instances(&deployed), "{before} {after}");
     }
 }
 
