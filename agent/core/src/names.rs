@@ -46,8 +46,8 @@ pub enum ZoneQueryType {
     Any,
     /// A type that services never have, such as AAAA. This zone may still be authoritative for the name.
     Nothing,
-    /// MX or TXT. Like [`Self::Nothing`], except that an alias or hostname with a dot does not hide the public records.
-    Mail,
+    /// Like [`Self::Nothing`], except that an alias or hostname with a dot does not hide the public records.
+    Txt,
     /// A type that describes the DNS hierarchy, which this zone does not serve: NS, SOA, keys.
     Other,
 }

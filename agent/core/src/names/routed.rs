@@ -137,7 +137,7 @@ impl RoutedZone {
         let name = name.to_ascii_lowercase();
         let mut answer = match name.strip_suffix(REVERSE) {
             _ if kind == ZoneQueryType::Other => DnsAnswer::NotOurs,
-            None if kind == ZoneQueryType::Mail && !client.internal && self.is_public(&name) => {
+            None if kind == ZoneQueryType::Txt && !client.internal && self.is_public(&name) => {
                 DnsAnswer::NotOurs
             }
             Some(reversed) => self.reverse(client, reversed, kind),

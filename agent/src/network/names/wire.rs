@@ -92,7 +92,8 @@ fn kind(asked: RecordType) -> ZoneQueryType {
         RecordType::PTR => ZoneQueryType::Ptr,
         RecordType::ANY => ZoneQueryType::Any,
         RecordType::NS | RecordType::SOA | RecordType::DS | RecordType::DNSKEY => ZoneQueryType::Other,
-        RecordType::MX | RecordType::TXT => ZoneQueryType::Mail,
+        RecordType::TXT => ZoneQueryType::Txt,
+        // This includes MX: an empty answer makes a mail server deliver to the container itself (RFC 5321, 5.1).
         _ => ZoneQueryType::Nothing,
     }
 }
@@ -296,6 +297,11 @@ mod tests {
             ParsedPacket::Question(question) => question,
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn mail_for_a_dotted_alias_stays_in_the_cluster() {
+        assert_eq!([RecordType::MX, RecordType::TXT].map(kind), [ZoneQueryType::Nothing, ZoneQueryType::Txt]);
     }
 
     fn refusal(packet: &[u8]) -> Option<ResponseCode> {

@@ -294,12 +294,12 @@ fn a_reserved_name_does_not_mean_a_replica() {
 }
 
 #[test]
-fn a_dotted_hostname_does_not_hide_its_mail_records() {
+fn a_dotted_hostname_does_not_hide_its_txt_records() {
     let mut view = view();
     view.members.get_mut(&at(WEB)).unwrap().hostname = "mail.example".to_owned();
     let zone = RoutedZone::new(&Arc::new(view));
     let cases =
         [(WEB, "mail.example", "forwarded"), (DB, "mail.example", ""), (WEB, "db.shop", ""), (WEB, "db", "")];
-    check(&zone, ZoneQueryType::Mail, &cases);
+    check(&zone, ZoneQueryType::Txt, &cases);
     check(&zone, ZoneQueryType::Nothing, &[(WEB, "mail.example", "")]);
 }
