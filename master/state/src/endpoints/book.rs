@@ -131,8 +131,9 @@ pub fn touched<'a>(
     if has_new_files {
         touched.extend(state.with_user_lists());
         // The routes that await a certificate depend on the history of their stack.
+        let is_awaited = |host: &str| state.acme.certificate(host).is_none();
         touched
-            .extend(state.services().filter(|one| one.spec.acme_hosts().next().is_some()).map(|one| one.id));
+            .extend(state.services().filter(|one| one.spec.acme_hosts().any(is_awaited)).map(|one| one.id));
     }
     touched
 }

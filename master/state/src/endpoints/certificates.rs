@@ -47,7 +47,8 @@ impl ClusterState {
     /// The port on which a route that awaits its first certificate was served without TLS, and would now redirect.
     fn earlier_plain_port(&self, spec: &ServiceSpec, route: &Route) -> Option<u16> {
         let listen = route.tls.as_ref().filter(|tls| tls.acme.is_some())?.redirect_from?;
-        if self.acme.certificate(&route.host).is_some() {
+        // A password may be new, and must not be sent unencrypted once its owner has asked for TLS.
+        if route.rules.auth.is_some() || self.acme.certificate(&route.host).is_some() {
             return None;
         }
         let deployments = self.deployments(spec.stack()).iter().rev();
@@ -58,8 +59,6 @@ impl ClusterState {
             (old.listen, &old.host, &old.path) == (listen, &route.host, &route.path)
                 && old.tls.is_none()
                 && !old.rules.tls_passthrough
-                // A new password must not be sent unencrypted.
-                && (old.rules.auth.is_some() || route.rules.auth.is_none())
         };
         before.spec.routes.iter().any(was_plain).then_some(listen)
     }

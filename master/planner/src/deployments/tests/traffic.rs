@@ -260,6 +260,11 @@ fn a_plain_site_is_not_redirected_before_its_first_certificate() {
     }
     test.finish(secured(true));
     assert_eq!(ports(&test), [(443, Some(80))], "a new password");
+    let mut plain = front("web", "v1", 80);
+    plain.routes[0].rules.auth = Some(RouteAuth::Basic(ConfigRef::named("users")));
+    let mut test = Test::deployed(DeployStack { configs: vec![config("users")], ..stack([plain]) });
+    test.finish(secured(true));
+    assert_eq!(ports(&test), [(443, Some(80))], "an existing password");
 }
 
 #[test]
