@@ -144,8 +144,8 @@ impl Autoscaler {
         if lacks_capacity_target(service) {
             signals.awaited_milli = quantity::milli(demand.awaited);
             signals.occupied = demand.occupied;
-            signals.is_queueing =
-                has_default_target(service) && watched.queue.shows_queue(&demand, signals.ready);
+            signals.awaited_limit = has_default_target(service)
+                .then(|| watched.queue.limit(&demand, current, signals.ready, now));
         }
         if !signals.held && sleeps_without_requests(&service.spec) {
             signals.shared.extend(

@@ -113,6 +113,8 @@ pub struct MeasuredDemand {
     pub rate: f64,
     /// The request rate over the short window.
     pub rate_now: f64,
+    /// Responses per second.
+    pub throughput: f64,
     /// Average number of requests in flight, plus those that are waiting.
     pub in_flight: f64,
     /// Like `in_flight`, over the short window.
@@ -256,6 +258,7 @@ impl NodeLoad {
                 latencies.merge(&totals.latencies);
                 demand.wanted |= totals.asked > 0;
                 demand.rate += rate(totals.asked, long);
+                demand.throughput += rate(totals.outcomes.answered, long);
                 demand.in_flight += mean(totals.busy, long);
                 demand.awaited += mean(totals.awaited, long);
                 demand.outcomes.add(totals.outcomes);

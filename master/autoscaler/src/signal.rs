@@ -20,8 +20,8 @@ pub struct Signals {
     pub awaited_milli: u64,
     /// The number of instances with a long request or an active connection. It is set and used like `awaited_milli`.
     pub occupied: u32,
-    /// The waiting requests have become slow or fail, so they may also add instances.
-    pub is_queueing: bool,
+    /// The most instances that the waiting requests justify. `None` = the current number.
+    pub awaited_limit: Option<u32>,
     /// Service-wide metrics.
     pub shared: ByMetric<ServiceReading>,
 }
