@@ -47,6 +47,8 @@ use crate::transport::{
 const BUFFER_BYTES: usize = 32 << 10;
 /// How long a receiver may take to accept the bytes that were sent before a reset.
 const SENT_WITHIN: Duration = Duration::from_secs(60);
+/// A connection without a request is counted after this long. Until then, the autoscaler takes it for an open request.
+const SILENT_AFTER: Duration = Duration::from_secs(5);
 const NOT_ACCEPTED: &str = "no instance accepted the connection";
 
 thread_local! {
@@ -229,6 +231,7 @@ impl<'a> TcpRelay<'a> {
         let (mut departure, mut is_watched) = (pin!(departure.cancelled()), false);
         let (mut agent_stops, mut quiet) = (pin!(permit.agent_stops()), pin!(self.until_quiet()));
         let mut still = pin!(self.until_expired(idle));
+        let mut silence = pin!(time::sleep(SILENT_AFTER));
         let node = NodeWatch::new(self.held.endpoint().address.ip());
         let is_released = || self.held.load().is_closed() && self.is_idle();
         // Allocated only for the connections of a removed endpoint.
@@ -258,6 +261,9 @@ impl<'a> TcpRelay<'a> {
             }
             if is_released() {
                 return Poll::Ready(Ok(RelayOutcome::Released));
+            }
+            if !self.is_counted.get() && silence.as_mut().poll(context).is_ready() {
+                self.count_connection();
             }
             if self.held.load().is_closed() {
                 let count = || Box::pin(self.held.count_idleness(&self.activity, || self.is_waiting()));

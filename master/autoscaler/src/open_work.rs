@@ -14,6 +14,8 @@ use super::load_window::WINDOW;
 
 /// A connection counts as active for this long after it has carried data. Heartbeats are usually more frequent.
 const ACTIVE_FOR: Duration = Duration::from_secs(60);
+/// Connections that are all replaced within this time are ordinary keep-alive connections.
+const SHORT_LIVED: Duration = Duration::from_secs(120);
 
 /// The open work that one node has sent, by instance, container port and published port.
 #[derive(Debug, Default)]
@@ -24,12 +26,17 @@ struct OpenConnections {
     service: ServiceId,
     /// Every report since then has had open requests or connections.
     since: Timestamp,
+    in_flight: u64,
+    /// How many have closed since `replaced_at`.
+    closed: u64,
+    /// When as many had closed as were open.
+    replaced_at: Option<Timestamp>,
     unanswered: u64,
     /// The latest report in which every request had its response.
     answered_at: Timestamp,
     /// The latest report with more requests than connections, which shows that the balancer recognizes the requests.
     reused_at: Option<Timestamp>,
-    /// The latest report with data that no request explains.
+    /// The latest report with data that neither a request nor the start of the first connection explains.
     streamed_at: Option<Timestamp>,
 }
 
@@ -43,6 +50,9 @@ impl OpenWork {
                 let mut open = before.get(&key).copied().unwrap_or(OpenConnections {
                     service: port.service,
                     since: now,
+                    in_flight: 0,
+                    closed: 0,
+                    replaced_at: None,
                     unanswered: 0,
                     answered_at: now,
                     reused_at: None,
@@ -57,8 +67,8 @@ impl OpenWork {
     /// An instance can occur once for each of its ports.
     pub fn occupied(&self, now: Timestamp) -> impl Iterator<Item = (ServiceId, InstanceId)> {
         let busy = self.0.iter().filter(move |(_, open)| {
-            now.since(open.answered_at) >= WINDOW
-                || (now.since(open.since) >= WINDOW && is_recent(open.streamed_at, now))
+            let is_lasting = open.replaced_at.is_none_or(|at| now.since(at) > SHORT_LIVED);
+            now.since(open.answered_at) >= WINDOW || (is_lasting && is_recent(open.streamed_at, now))
         });
         busy.map(|((instance, ..), open)| (open.service, *instance))
     }
@@ -73,11 +83,17 @@ impl OpenConnections {
         if self.unanswered == 0 {
             self.answered_at = now;
         }
+        let before = std::mem::replace(&mut self.in_flight, load.in_flight.into());
+        self.closed =
+            self.closed.saturating_add(before.saturating_add(*tries).saturating_sub(self.in_flight));
+        if self.closed >= self.in_flight && *tries > 0 {
+            (self.closed, self.replaced_at) = (0, Some(now));
+        }
         if is_reused {
             self.reused_at = Some(now);
         }
         let has_requests = (*tries > 0 || ended > 0) && is_recent(self.reused_at, now);
-        if (*bytes_in > 0 || *bytes_out > 0) && !has_requests {
+        if (*bytes_in > 0 || *bytes_out > 0) && !has_requests && now.since(self.since) >= WINDOW {
             self.streamed_at = Some(now);
         }
     }

@@ -214,3 +214,24 @@ async fn a_reset_reaches_the_other_side() {
     }
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn a_silent_connection_is_no_open_request() {
+    let one = TestEndpoint::start(1).await;
+    let rig = TestBalancer::start(tcp(), &[&one]).await;
+    let stream = rig.connect().await;
+    let counted = async {
+        while !rig
+            .report()
+            .ports
+            .iter()
+            .flat_map(|port| &port.instances)
+            .any(|load| load.counts.endings.ok > 0)
+        {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(SOON, counted).await.unwrap();
+    drop(stream);
+    rig.stop().await;
+}

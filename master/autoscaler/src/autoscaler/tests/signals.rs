@@ -180,31 +180,40 @@ impl AutoscalerFixture {
 }
 
 #[test]
-fn the_default_target_grows_once_requests_queue() {
-    // Only the first server queues. The others are concurrent, or use long polling.
-    for (calm, busy, expected) in [(400, 3_000, 6), (100, 500, 1), (30_000, 30_000, 1)] {
-        let mut world = AutoscalerFixture::new(AutoscalePolicy::new(6), 1);
-        for (count, millis) in [(2, calm), (50, busy)] {
+fn the_default_target_grows_only_while_that_shortens_a_queue() {
+    // The responses per pass, in total and for each replica; the highest and the final replica count.
+    for (case, calm, busy, (shared, each), expected) in [
+        ("serial", 400, 3_000, (0, 12), (6, 6)),
+        ("slow database", 400, 3_000, (50, 0), (2, 1)),
+        ("concurrent", 100, 500, (50, 0), (1, 1)),
+        ("long polling", 30_000, 30_000, (50, 0), (1, 1)),
+    ] {
+        let (mut world, mut most) = (AutoscalerFixture::new(AutoscalePolicy::new(6), 1), 0);
+        for pass in 0..200 {
             let mut report = world.report(PASS);
+            let (count, millis) =
+                if pass < 20 { (2, calm) } else { (shared + each * u64::from(world.number()), busy) };
             respond(&mut report.ports[0], count, millis);
-            (0..60).for_each(|_| world.pass_with(vec![report.clone(), world.report(PASS)], 0));
+            world.pass_with(vec![report, world.report(PASS)], 0);
+            most = most.max(world.number());
         }
-        assert_eq!(world.number(), expected, "{calm} ms, then {busy} ms");
+        assert_eq!((most, world.number()), expected, "{case}");
     }
 }
 
 #[test]
 fn long_requests_and_active_connections_keep_their_instances() {
-    for (case, connections, tries, answered, bytes_in, expected) in [
-        ("idle", 0, 0, 0, 0, 1),
-        ("WebSockets", 0, 0, 0, 10, 2),
-        ("TLS", 8, 4, 4, 10, 2),
-        ("keep-alive", 0, 4, 4, 10, 1),
+    for (case, open, connections, tries, answered, bytes_in, expected) in [
+        ("idle", 5, 0, 0, 0, 0, 1),
+        ("WebSockets", 5, 0, 0, 0, 10, 2),
+        ("lasting TLS", 900, 8, 4, 4, 10, 2),
+        ("short-lived TLS", 50, 8, 4, 4, 10, 1),
+        ("keep-alive", 900, 0, 4, 4, 10, 1),
     ] {
         let (least, _) = counts_with(AutoscalePolicy::new(9), |port| {
             respond(port, answered, 1);
             let first = &mut port.instances[0];
-            (first.in_flight, first.counts.tries, first.counts.bytes_in) = (5, tries, bytes_in);
+            (first.in_flight, first.counts.tries, first.counts.bytes_in) = (open, tries, bytes_in);
             let second = InstanceLoad { instance: InstanceId::from_random(2), ..first.clone() };
             port.instances.push(second);
             port.front.connections = connections;
