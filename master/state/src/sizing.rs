@@ -74,6 +74,14 @@ pub enum SizingChange {
     Resize { instance: InstanceId, reservation: Resources },
 }
 
+impl UsageHistory {
+    /// The memory that the service has needed in every completed hour, which excludes a leak.
+    #[must_use]
+    pub fn steady_memory(&self) -> u64 {
+        self.memory_peaks.iter().rev().skip(1).copied().filter(|peak| *peak > 0).min().unwrap_or(0)
+    }
+}
+
 impl ReplicaLoad {
     #[must_use]
     pub fn of(&self, slot: Slot) -> Resources {

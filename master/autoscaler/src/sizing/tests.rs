@@ -405,3 +405,16 @@ fn a_learned_reservation_does_not_protect_a_leak() {
     world.run(600);
     assert_eq!(world.nodes_of(cache), ["n1"]);
 }
+
+#[test]
+fn a_learned_reservation_protects_steady_usage() {
+    let mut world = SizedCluster::at(FeatureLevel::FIFTH);
+    let db = world.add("db", 1, (10, 2_000));
+    world.change(db, |spec| spec.sizing = Some(Box::default()));
+    for mib in [2_000, 4_000] {
+        world.usage.insert("db", (10, mib));
+        world.run(3 * 3_600);
+        let resources = world.cluster.state.resized_resources(&world.cluster.live(db)[0]).unwrap();
+        assert_eq!(resources.reservation.memory_bytes, 2_000 * MIB);
+    }
+}

@@ -9,7 +9,7 @@ use skein_common::{NodeId, ServiceId, event::EventSeverity, instance::Instance, 
 use super::{ApplyCommandResult, ApplyContext};
 use crate::{
     command::CommandOutcome,
-    sizing::{NodePressure, RaisedLimit, SizingChange},
+    sizing::{NodePressure, RaisedLimit, SizingChange, UsageHistory},
     state::{Service, StateChange},
 };
 
@@ -17,9 +17,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, changes: &[SizingChange]) -> Ap
     for change in changes {
         match change {
             SizingChange::Load { service, load } => step.state.put_load(*service, load),
-            SizingChange::History { service, history } => {
-                step.state.change_sizing(*service, |sizing| sizing.history = Arc::clone(history));
-            }
+            SizingChange::History { service, history } => set_history(step, *service, history),
             SizingChange::Limit { service, limit } => raise_limit(step, *service, *limit),
             SizingChange::Pressure { node, pressure } => set_pressure(step, *node, *pressure),
             SizingChange::Resize { instance, reservation } => {
@@ -31,6 +29,17 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, changes: &[SizingChange]) -> Ap
         }
     }
     Ok(CommandOutcome::Done)
+}
+
+fn set_history(step: &mut ApplyContext<'_>, id: ServiceId, history: &Arc<UsageHistory>) {
+    let before = step.state.steady_memory(id);
+    step.state.change_sizing(id, |sizing| sizing.history = Arc::clone(history));
+    // The agents need the new value to choose the victim of a shortage.
+    if step.state.steady_memory(id) != before
+        && let Some(service) = step.state.service(id).cloned()
+    {
+        step.put_service(Arc::unwrap_or_clone(service));
+    }
 }
 
 fn raise_limit(step: &mut ApplyContext<'_>, id: ServiceId, limit: RaisedLimit) {

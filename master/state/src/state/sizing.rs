@@ -41,13 +41,21 @@ impl ClusterState {
     }
 
     /// The memory that spares the instance in a shortage. A learned reservation also follows a leak, so it counts only up
-    /// to what the user has declared.
+    /// to what the user has declared, or the service has always needed.
     #[must_use]
     pub fn protected_memory(&self, instance: &Instance) -> u64 {
         let declared = self.spec_of(instance).map_or(0, |spec| spec.resources.reservation.memory_bytes);
         let Some(resized) = instance.resized else { return declared };
         let policy = self.service(instance.service).and_then(|service| service.spec.sizing.as_deref());
-        resized.memory_bytes.min(declared.max(policy.map_or(0, |policy| policy.min.memory_bytes)))
+        let least = policy.map_or(0, |policy| policy.min.memory_bytes);
+        resized.memory_bytes.min(declared.max(least).max(self.steady_memory(instance.service)))
+    }
+
+    /// Zero unless the service has a sizing policy.
+    pub(crate) fn steady_memory(&self, service: ServiceId) -> u64 {
+        let applies =
+            self.guards_data() && self.service(service).is_some_and(|one| one.spec.sizing.is_some());
+        self.sizing(service).filter(|_| applies).map_or(0, |sizing| sizing.history.steady_memory())
     }
 
     /// What the replica was measured to use; zero = unknown.
