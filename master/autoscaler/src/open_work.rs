@@ -10,8 +10,8 @@ use skein_common::{
     metric::load::{InstanceLoad, LoadReport, RequestCounts},
 };
 
-use super::load_window::WINDOW;
-
+/// A request or connection is no longer new after this time.
+const LONG: Duration = Duration::from_secs(20);
 /// A connection counts as active for this long after it has carried data. Heartbeats are usually more frequent.
 const ACTIVE_FOR: Duration = Duration::from_secs(60);
 /// Connections that are all replaced within this time are ordinary keep-alive connections.
@@ -68,7 +68,7 @@ impl OpenWork {
     pub fn occupied(&self, now: Timestamp) -> impl Iterator<Item = (ServiceId, InstanceId)> {
         let busy = self.0.iter().filter(move |(_, open)| {
             let is_lasting = open.replaced_at.is_none_or(|at| now.since(at) > SHORT_LIVED);
-            now.since(open.answered_at) >= WINDOW || (is_lasting && is_recent(open.streamed_at, now))
+            now.since(open.answered_at) >= LONG || (is_lasting && is_recent(open.streamed_at, now))
         });
         busy.map(|((instance, ..), open)| (open.service, *instance))
     }
@@ -93,7 +93,7 @@ impl OpenConnections {
             self.reused_at = Some(now);
         }
         let has_requests = (*tries > 0 || ended > 0) && is_recent(self.reused_at, now);
-        if (*bytes_in > 0 || *bytes_out > 0) && !has_requests && now.since(self.since) >= WINDOW {
+        if (*bytes_in > 0 || *bytes_out > 0) && !has_requests && now.since(self.since) >= LONG {
             self.streamed_at = Some(now);
         }
     }

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_bypass_the_balancers_prevent_sleep() {
+    fn names_that_bypass_the_balancers_keep_a_service_awake() {
         for (hostname, dnsrr, expected) in [
             ("", false, None),
             ("api", false, None),

@@ -56,7 +56,7 @@ pub struct SecuredCluster {
 }
 
 impl SecuredCluster {
-    /// A new cluster of one master.
+    /// A new cluster of one master, which has elected itself.
     pub async fn start() -> Self {
         Self::start_with(|_| {}).await
     }
@@ -74,6 +74,12 @@ impl SecuredCluster {
         let bound = Master::bind(config).await.unwrap();
         let masters = vec![("m1".to_owned(), bound.cluster_address().to_string())];
         cluster.masters.push(bound.with_initial_masters(masters).start().await.unwrap());
+        eventually(async || {
+            let mut client = ClusterServiceClient::new(cluster.root());
+            let status = client.get_status(v1::GetStatusRequest {}).await.ok()?;
+            (!status.get_ref().leader.is_empty()).then_some(())
+        })
+        .await;
         cluster
     }
 

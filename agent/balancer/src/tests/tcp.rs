@@ -228,7 +228,7 @@ async fn a_silent_connection_is_no_open_request() {
             .flat_map(|port| &port.instances)
             .any(|load| load.counts.endings.ok > 0)
         {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(Duration::from_millis(50)).await; // polls: the report
         }
     };
     timeout(SOON, counted).await.unwrap();

@@ -224,7 +224,7 @@ fn release_name(step: &mut ApplyContext<'_>, spec: &ServiceSpec) -> Result<(), R
         for one in remains {
             step.drop_instance(one.id);
         }
-        super::plan::finish(step, id);
+        service::finish_deletion(step, id);
     }
     step.state.service(id).map_or(Ok(()), |_| Err(service::being_deleted(&spec.name)))
 }

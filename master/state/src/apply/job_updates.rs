@@ -7,10 +7,11 @@ use std::sync::Arc;
 use skein_common::{
     config::ConfigMount,
     instance::DesiredState,
+    placeholder,
     service::{JobPhase, JobRun, ServiceMode, ServiceSpec},
 };
 
-use super::{ApplyContext, generation::SpecOrigin, scheduled_jobs::spec_of_run};
+use super::{ApplyContext, generation::SpecOrigin};
 use crate::{
     deployments::{DeploymentOutcome, ServiceChange},
     state::{ClusterState, Service, completions::keeps_results},
@@ -109,4 +110,13 @@ fn without_tuning(before: &ServiceSpec, mut after: ServiceSpec) -> ServiceSpec {
         after.placement.max_replicas_per_node = before.placement.max_replicas_per_node;
     }
     after
+}
+
+/// A job from version 0.4 may rely on getting new volumes for each run.
+pub(super) fn spec_of_run(state: &ClusterState, owner: &Service, name: String) -> Arc<ServiceSpec> {
+    let mut spec = ServiceSpec::clone(&owner.spec);
+    if state.guards_data() && !state.predates_guards(owner) {
+        placeholder::fill_volume_names(&mut spec, owner.id);
+    }
+    Arc::new(ServiceSpec { name, schedule: None, ..spec })
 }

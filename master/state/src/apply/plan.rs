@@ -25,7 +25,7 @@ use skein_common::{
 use super::{
     ApplyCommandResult, ApplyContext, job, lost_instances, networks, node_data,
     observe::progress::{self, ProgressEvent, ProgressOutcome},
-    rebalance, rollout, scheduled_jobs,
+    rebalance, rollout, scheduled_jobs, service,
 };
 use crate::{
     command::{CommandOutcome, DesiredChange, NewInstance, PendingExplanation, Placement, Plan},
@@ -44,7 +44,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandRes
     let placed = plan.place.iter().filter(|placement| !torn.contains(&placement.instance));
     placed.for_each(|placement| place(step, placement));
     plan.explain.iter().for_each(|explanation| explain(step, explanation));
-    plan.finish.iter().for_each(|service| finish(step, *service));
+    plan.finish.iter().for_each(|id| service::finish_deletion(step, *id));
     plan.jobs.iter().for_each(|conclusion| job::conclude(step, conclusion));
     plan.steps.iter().for_each(|launch| super::command_runs::launch_step(step, *launch));
     plan.expire.iter().for_each(|service| job::expire(step, *service));
@@ -266,18 +266,4 @@ fn explain(step: &mut ApplyContext<'_>, explanation: &PendingExplanation) {
     if before.node.is_none() && before.explanation != explanation.text {
         step.put_instance(Instance { explanation: explanation.text.clone(), ..Instance::clone(&before) });
     }
-}
-
-/// Instances that were lost with their node can outlive their service. They are removed when the node comes back or is
-/// deleted.
-pub(super) fn finish(step: &mut ApplyContext<'_>, id: ServiceId) {
-    let Some(service) = step.state.service(id).cloned() else { return };
-    let left =
-        step.state.instances_of(id).any(|instance| !instance.lost) || step.state.runs_of(id).next().is_some();
-    if !service.deleting || left {
-        return;
-    }
-    step.drop_service(id);
-    let message = format!("service {} deleted", service.spec.name);
-    step.service_event(EventSeverity::Info, "ServiceDeleted", &service, message);
 }

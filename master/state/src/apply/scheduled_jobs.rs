@@ -12,7 +12,6 @@ use std::sync::Arc;
 use skein_common::{
     Revision, ServiceId, Timestamp,
     event::EventSeverity,
-    placeholder,
     service::{
         ConcurrencyPolicy, Generation, JobPhase, JobRun, Schedule, ScheduleState, ServiceSpec,
         rollout::Rollout,
@@ -20,7 +19,9 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, config, generation, precondition,
+    ApplyCommandResult, ApplyContext, config, generation,
+    job_updates::spec_of_run,
+    precondition,
     service::{changeable, check_no_run, delete},
     stops,
 };
@@ -29,7 +30,7 @@ use crate::{
         CommandOutcome, DependencyRelease, MOST_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
     },
     lifecycle::Lifecycle,
-    state::{ClusterState, Service},
+    state::Service,
 };
 
 /// Maximum number of concurrent runs of one schedule.
@@ -110,15 +111,6 @@ fn begin(step: &mut ApplyContext<'_>, owner: &Service, id: ServiceId, at: Timest
     let run = new_run(step, owner, id, spec_of_run(step.state, owner, name), at);
     step.put_service(run.clone());
     run
-}
-
-/// A job from version 0.4 may rely on getting new volumes for each run.
-pub(super) fn spec_of_run(state: &ClusterState, owner: &Service, name: String) -> Arc<ServiceSpec> {
-    let mut spec = ServiceSpec::clone(&owner.spec);
-    if state.guards_data() && !state.predates_guards(owner) {
-        placeholder::fill_volume_names(&mut spec, owner.id);
-    }
-    Arc::new(ServiceSpec { name, schedule: None, ..spec })
 }
 
 pub(super) fn new_run(

@@ -417,6 +417,20 @@ pub(super) fn not_found(id: ServiceId) -> Rejection {
     Rejection::NotFound { kind: ObjectKind::Service, id: id.to_string() }
 }
 
+/// Instances that were lost with their node can outlive their service. They are removed when the node comes back or is
+/// deleted.
+pub(super) fn finish_deletion(step: &mut ApplyContext<'_>, id: ServiceId) {
+    let Some(service) = step.state.service(id).cloned() else { return };
+    let left =
+        step.state.instances_of(id).any(|instance| !instance.lost) || step.state.runs_of(id).next().is_some();
+    if !service.deleting || left {
+        return;
+    }
+    step.drop_service(id);
+    let message = format!("service {} deleted", service.spec.name);
+    step.service_event(EventSeverity::Info, "ServiceDeleted", &service, message);
+}
+
 fn exists(name: &str) -> Rejection {
     Rejection::AlreadyExists { kind: ObjectKind::Service, name: name.to_owned() }
 }

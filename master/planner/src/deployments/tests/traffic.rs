@@ -273,7 +273,9 @@ fn an_automatic_rollback_of_a_service_keeps_the_current_certificate() {
         let mut spec = front("web", image, 80);
         spec.update.failure_action = skein_common::service::FailureAction::Rollback;
         (spec.routes[0].listen, spec.routes[0].tls) = (443, Some(RouteTls::named(certificate, None)));
-        DeployStack { configs: vec![config(certificate)], ..stack([spec]) }
+        let content = b"-----BEGIN CERTIFICATE-----\n-----BEGIN PRIVATE KEY-----\n".to_vec().into();
+        let pem = Arc::new(ConfigSpec { content, ..ConfigSpec::clone(&config(certificate)) });
+        DeployStack { configs: vec![pem], ..stack([spec]) }
     };
     let mut test = Test::deployed(secured("v1", "expiring"));
     test.finish(secured(BROKEN, "renewed"));
