@@ -107,14 +107,6 @@ impl ServiceSpec {
         listed.chain(self.default_network().map(|name| (name, self.aliases.clone()))).collect()
     }
 
-    /// The service's networks that its stack defines under its own name.
-    #[must_use]
-    pub fn own_networks(&self) -> Vec<String> {
-        let prefix = format!("{}_", self.stack());
-        let defined = self.networking.networks.iter().filter(|one| !one.external).map(|one| one.name.clone());
-        defined.chain(self.default_network()).filter(|name| name.starts_with(&prefix)).collect()
-    }
-
     /// Whether connections from other services to the declared ports pass through the balancer.
     #[must_use]
     pub fn is_proxied(&self) -> bool {

@@ -90,8 +90,7 @@ fn other_proxies(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
     })
 }
 
-/// Warns if the service moves to other networks together with a client, whose running instances stay behind. They
-/// follow only into the stack's own networks.
+/// Warns if the service moves to other networks together with a client, whose running instances stay behind.
 fn stranded_clients(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
     let networks = |spec: &ServiceSpec| spec.networks().into_keys().collect::<BTreeSet<_>>();
     let earlier = |service: &Service| -> BTreeSet<String> {
@@ -107,7 +106,6 @@ fn stranded_clients(state: &ClusterState, spec: &ServiceSpec) -> Option<String> 
         other.id != service.id
             && !running.is_disjoint(&before)
             && running.is_disjoint(&after)
-            && other.spec.own_networks().iter().all(|joined| !after.contains(joined))
             && !networks(&other.spec).is_disjoint(&after)
     })?;
     Some(format!(

@@ -80,11 +80,9 @@ impl NetworkBook {
         for (service, slot) in changed_keys(&before.backups, &state.backups) {
             instances.extend(state.instances_in(service, slot).map(|instance| instance.id));
         }
-        // A host name can contain a label, which changes without a rollout. Old instances join new networks.
-        let shared = |state: &ClusterState, id| {
-            state.service(id).map(|service| (service.spec.labels.clone(), service.spec.own_networks()))
-        };
-        for id in services.iter().filter(|id| shared(before, **id) != shared(state, **id)) {
+        // A host name can contain a label, which changes without a rollout.
+        let labels = |state: &ClusterState, id| state.service(id).map(|service| service.spec.labels.clone());
+        for id in services.iter().filter(|id| labels(before, **id) != labels(state, **id)) {
             instances.extend(state.instances_of(*id).map(|instance| instance.id));
         }
         if has_new_settings {

@@ -116,19 +116,11 @@ impl ClusterState {
                 .spec
                 .networks()
                 .into_keys()
-                .chain(self.joined_networks(instance))
                 .chain(is_switching.then(|| SHARED_NETWORK.to_owned()))
                 .collect(),
             internal: !is_switching && names.spec.networking.is_internal(),
             state,
         })
-    }
-
-    /// The stack's own networks that the service has joined since the instance was created. Without them, the instance
-    /// would lose the services that move with it, until its own update succeeds.
-    fn joined_networks(&self, instance: &Instance) -> Vec<String> {
-        let service = self.service(instance.service).filter(|one| one.generation != instance.generation);
-        service.map(|service| service.spec.own_networks()).unwrap_or_default()
     }
 }
 

@@ -218,25 +218,3 @@ fn only_other_services_reach_a_project_that_is_not_ready() {
         assert!(ports[0].endpoints.is_empty());
     }
 }
-
-#[test]
-fn old_instances_follow_their_service_into_the_networks_of_its_stack() {
-    let in_shop = |name, networks: &[&str]| {
-        let mut spec = in_networks(spec(name), networks);
-        spec.labels.insert(skein_common::service::STACK_LABEL.to_owned(), "shop".to_owned());
-        spec
-    };
-    for (network, stays_connected) in [("shop_back", true), ("public", false)] {
-        let (mut cluster, mut book) = (Cluster::routed(1), NetworkBook::default());
-        let [web, _] =
-            [("web", "shop_old"), ("api", network)].map(|(name, at)| cluster.create(in_shop(name, &[at])));
-        cluster.settle();
-        book.follow(&cluster.state);
-        cluster.update(web, in_shop("web", &[network]));
-        let mut followed = NetworkView::default();
-        followed.apply(book.follow(&cluster.state).update_since(None).unwrap());
-        assert_eq!(followed, view(&cluster));
-        let members = Vec::from_iter(followed.members.keys().copied());
-        assert_eq!(followed.connects(members[0], members[1]), stays_connected, "{network}");
-    }
-}
