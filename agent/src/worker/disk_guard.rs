@@ -102,9 +102,10 @@ fn check_left_behind(records: &Path, current: &Path, names: &[String]) -> Result
     let missing = names.iter().filter(|name| !current.join(name).exists());
     let mut earlier = missing.flat_map(|name| known.lines().map(move |line| Path::new(line).join(name)));
     let Some(left) = earlier.find(|path| path.exists()) else { return Ok(()) };
+    // A volume that is moved without Docker's metadata loses its labels, and would be reported as recreated.
     Err(format!(
-        "Docker's data-root has changed, and {} was left behind: move it to {} and restart Docker, or delete {} to \
-         start without its data",
+        "Docker's data-root has changed, and {} was left behind: change it back, or stop Docker and move all volumes \
+         with their metadata.db to {}, or delete {} to start without its data",
         left.display(),
         current.display(),
         file.display()
@@ -204,7 +205,7 @@ mod tests {
         assert_eq!(check(&old, "db"), Ok(()));
         fs::create_dir_all(old.join("db")).unwrap();
         assert_eq!(check(&new, "other"), Ok(()));
-        assert!(check(&new, "db").unwrap_err().contains("was left behind"));
+        assert!(check(&new, "db").unwrap_err().contains("with their metadata.db"));
         fs::create_dir_all(new.join("db")).unwrap();
         assert_eq!(check(&new, "db"), Ok(()));
     }
