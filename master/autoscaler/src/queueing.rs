@@ -74,10 +74,21 @@ impl QueueDetector {
         if let Some(median) = demand.median_ms {
             let unqueued = self.unqueued_ms.filter(|_| is_crowded).map_or(median, |known| known.min(median));
             self.unqueued_ms = Some(unqueued);
-            is_slow = median >= SLOW_MS.max(2.0 * unqueued);
+            is_slow = median >= SLOW_MS.max(2.0 * unqueued) || has_unordered_queue(demand, ready, unqueued);
         }
         is_crowded && (is_slow || demand.outcomes.shows_overload())
     }
+}
+
+/// A server that takes waiting requests in any order serves many at once, so its median latency hardly rises. The mean
+/// does, but long polling also raises that. It therefore counts only if the instances respond at the rate of servers that
+/// handle one request at a time, and if the queue is short.
+fn has_unordered_queue(demand: &MeasuredDemand, ready: u32, unqueued_ms: f64) -> bool {
+    let in_progress = demand.throughput * unqueued_ms / 1_000.0;
+    let mean_ms = demand.awaited / demand.throughput * 1_000.0;
+    (0.7..=1.3).contains(&(in_progress / f64::from(ready)))
+        && (2.0..=10.0).contains(&(mean_ms / unqueued_ms))
+        && mean_ms >= SLOW_MS
 }
 
 impl GrowthTrial {
@@ -85,5 +96,25 @@ impl GrowthTrial {
     fn has_helped(&self, throughput: f64) -> bool {
         let added = f64::from(self.peak.0 - self.ready) / f64::from(self.ready);
         throughput - self.throughput >= (self.throughput * added / 2.0).max(LEAST_GAIN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MeasuredDemand, QueueDetector};
+
+    #[test]
+    fn an_unordered_queue_is_detected_although_its_median_stays_low() {
+        for (case, throughput, awaited, median_ms, expected) in [
+            ("unordered queue", 1.2, 3.0, 800.0, true),
+            ("concurrent", 12.0, 30.0, 800.0, false),
+            ("fast", 12.0, 3.0, 80.0, false),
+            ("some long polling", 200.0, 300.0, 5.0, false),
+            ("no responses", 0.0, 3.0, 800.0, false),
+        ] {
+            let median_ms = Some(median_ms);
+            let demand = MeasuredDemand { throughput, awaited, median_ms, ..MeasuredDemand::default() };
+            assert_eq!(QueueDetector::default().shows_queue(&demand, 1), expected, "{case}");
+        }
     }
 }
