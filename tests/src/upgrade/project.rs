@@ -1,27 +1,26 @@
 //! Upgrades a cluster that runs a `skein compose` project under load, and then manages the project with the earlier CLI.
 //!
-//! Invariant: neither the upgrade nor an unchanged `up` of either version touches a container, repeats the migration
-//! or loses a row.
+//! Invariant: no row is lost, and only `up` repeats the migration, as with Docker Compose. Neither the upgrade nor an
+//! unchanged `up` touches a container, except that the new CLI moves a writable single file into a volume.
 
 use std::{path::Path, time::Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 
 use super::{LIMIT, PORT, REPLICAS, UPGRADE_DELAY, UpgradeReport, UpgradeRun};
 use crate::{
     deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
     machines::BINARIES,
-    wait,
 };
 
 const WEB: &str = "shop_web";
-/// Each kind of storage that a project can have. `db` appends consecutive numbers to all of them.
-const ROWS: [&str; 4] = ["/named/rows", "/data/rows", "/single.db", "/anonymous/rows"];
+/// A service and a file for each kind of storage that a project can have.
+const ROWS: [(&str, &str); 4] =
+    [("db", "/named/rows"), ("db", "/data/rows"), ("db", "/anonymous/rows"), ("notes", "/single.db")];
 
 fn compose_file() -> String {
-    let rows = ROWS.join(" ");
     format!(
-        "x-box: &box {{ image: 'box:1', init: true }}
+        "x-box: &box {{ image: 'box:1', init: true, command: sleep 9999 }}
 services:
   web:
     image: skein-sample:v1
@@ -34,16 +33,13 @@ services:
     volumes: ['named:/named']
   db:
     <<: *box
-    command:
-      - sh
-      - -c
-      - >-
-        trap 'exit 0' TERM; for file in {rows}; do touch $$file; done;
-        while sleep 0.2; do for file in {rows}; do echo $$(($$(wc -l <$$file) + 1)) >>$$file; done; done
     depends_on: {{ migrate: {{ condition: service_completed_successfully }} }}
     env_file: .env
     secrets: [password]
-    volumes: ['named:/named', './data:/data', './single.db:/single.db', /anonymous, './site.conf:/site.conf:ro']
+    volumes: ['named:/named', './data:/data', /anonymous, './site.conf:/site.conf:ro']
+  notes:
+    <<: *box
+    volumes: ['./single.db:/single.db']
 volumes: {{ named: }}
 secrets: {{ password: {{ file: password.txt }} }}
 "
@@ -63,7 +59,8 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
     server.run(&format!("mkdir -p shop/data; cd shop; echo seed >data/seed; {files}")).await?;
     server.write("shop/compose.yaml", compose_file())?;
     compose(&cluster, EARLIER_BINARIES, "up -d --wait").await?;
-    let mut rows = check_data(&cluster, "first", [0; 4]).await?;
+    let mut rows = 0;
+    check_data(&cluster, "first", &mut rows).await?;
 
     let mut upgrade = UpgradeRun::watch(cluster, WEB).await?;
     for index in 0..upgrade.cluster.masters.len() {
@@ -74,13 +71,17 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
         }
     }
     upgrade.level_rises().await?;
+    check_data(&upgrade.cluster, "first", &mut rows).await?;
+    let migrations = compose(&upgrade.cluster, EARLIER_BINARIES, "exec -T db cat /named/migrations").await?;
+    ensure!(migrations == "ran\n", "the upgrade has repeated the migration: {migrations:?}");
     for (version, binaries) in
         [("earlier", EARLIER_BINARIES), ("new", BINARIES), ("earlier", EARLIER_BINARIES)]
     {
         let (began, before) = (Instant::now(), upgrade.counts());
         compose(&upgrade.cluster, binaries, "up -d --wait").await?;
         upgrade.record(format!("unchanged: {version} CLI"), began, &before, None).await?;
-        rows = check_data(&upgrade.cluster, "first", rows).await?;
+        upgrade.containers.retain(|container| !container.name.contains("shop_notes"));
+        check_data(&upgrade.cluster, "first", &mut rows).await?;
     }
 
     let UpgradeRun { cluster, edges, report, .. } = upgrade;
@@ -94,10 +95,10 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
     Ok(report)
 }
 
-async fn manage_with_earlier_cli(cluster: &Deployment, rows: [usize; 4]) -> Result<()> {
+async fn manage_with_earlier_cli(cluster: &Deployment, mut rows: usize) -> Result<()> {
     cluster.masters[0].machine.write("shop/site.conf", "second\n")?;
     compose(cluster, EARLIER_BINARIES, "up -d --wait").await?;
-    let rows = check_data(cluster, "second", rows).await?;
+    check_data(cluster, "second", &mut rows).await?;
 
     compose(cluster, EARLIER_BINARIES, "stop").await?;
     let running = cluster.containers().await?;
@@ -105,7 +106,7 @@ async fn manage_with_earlier_cli(cluster: &Deployment, rows: [usize; 4]) -> Resu
     compose(cluster, EARLIER_BINARIES, "start").await?;
     cluster.ready(WEB, REPLICAS, LIMIT).await?;
     cluster.published(PORT).await?;
-    check_data(cluster, "second", rows).await?;
+    check_data(cluster, "second", &mut rows).await?;
 
     compose(cluster, EARLIER_BINARIES, "down").await?;
     cluster.no_containers(LIMIT).await
@@ -116,22 +117,17 @@ async fn compose(cluster: &Deployment, binaries: &str, arguments: &str) -> Resul
     cluster.masters[0].machine.run(&format!("cd shop; {binaries}/skein compose {arguments}")).await
 }
 
-/// Checks the project's files, and that each of [`ROWS`] has grown beyond `before`. Returns their lengths.
-async fn check_data(cluster: &Deployment, site: &str, before: [usize; 4]) -> Result<[usize; 4]> {
-    let read =
-        async |paths: &str| compose(cluster, EARLIER_BINARIES, &format!("exec -T db cat {paths}")).await;
-    let files = read("/site.conf /data/seed /run/secrets/password /named/migrations").await?;
-    ensure!(files == format!("{site}\nseed\nexample\nran\n"), "the project's files have {files:?}");
-    let mut lengths = before;
-    for (path, length) in ROWS.into_iter().zip(&mut lengths) {
-        let rows = wait::until("db has written a row", LIMIT, async || {
-            let rows = read(path).await.map_err(|error| format!("{error:#}"))?;
-            wait::expect(rows.lines().count() != *length, || format!("{path} has {length} rows"))?;
-            Ok(rows)
-        });
-        let rows = rows.await.with_context(|| path.to_owned())?;
-        ensure!(rows.lines().count() > *length, "{path} had {length} rows, and now has {rows:?}");
-        *length = rows.lines().count();
+/// Checks the project's files. Then appends a row to each of [`ROWS`], which must still have the earlier `rows`.
+async fn check_data(cluster: &Deployment, site: &str, rows: &mut usize) -> Result<()> {
+    let run = async |service: &str, script: &str| {
+        compose(cluster, EARLIER_BINARIES, &format!("exec -T {service} sh -c '{script}'")).await
+    };
+    let files = run("db", "cat /site.conf /data/seed /run/secrets/password").await?;
+    ensure!(files == format!("{site}\nseed\nexample\n"), "the project's files have {files:?}");
+    *rows += 1;
+    for (service, path) in ROWS {
+        let found = run(service, &format!("echo row >>{path}; cat {path}")).await?;
+        ensure!(found == "row\n".repeat(*rows), "{path} should have {rows} rows, but has {found:?}");
     }
-    Ok(lengths)
+    Ok(())
 }
