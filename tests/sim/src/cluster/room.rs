@@ -161,8 +161,12 @@ impl SimCluster {
         let has_rebooted = machine.system.rebooted_at.is_some_and(|at| self.is_within(at, REBOOT_WAIT));
         let limit = if machine.system.is_in_maintenance() || has_rebooted { REBOOT_WAIT } else { DATA_WAIT };
         let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
+        // A reader stays with the service that writes to its storage.
+        let storage = storage_of(&spec.name, &spec.container);
+        let specs = self.raft.state.services().map(|one| one.spec.as_ref());
+        let sharers = specs.filter(|one| storage_of(&one.name, &one.container) == storage);
         !is_named
-            && !waits_for_only_copy(spec)
+            && !sharers.chain([spec]).any(waits_for_only_copy)
             && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
     }
 
