@@ -13999,8 +13999,8 @@ pub struct Assignment {
     /// The resources can change while the container runs.
     #[prost(bool, tag = "19")]
     pub resizable: bool,
-    /// The instance's volumes may be restored on another node while this one is down. An agent that has just started does
-    /// not start a container for it until a master has confirmed the assignment.
+    /// An agent that has just started does not start a container for the instance until a master has confirmed the
+    /// assignment. Set for a job, which may have finished, and for a replica whose volumes may be restored on another node.
     #[prost(bool, tag = "18")]
     pub fenced: bool,
     /// The volumes and host paths to which no container outside the cluster may write.

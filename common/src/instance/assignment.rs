@@ -43,7 +43,7 @@ pub struct Assignment {
     /// Other containers reach the service by name, also on the ports that its image exposes.
     #[serde(default)]
     pub is_named: bool,
-    /// See [`crate::service::ServiceSpec::is_fenced`].
+    /// Set for jobs, and for the services of [`crate::service::ServiceSpec::is_fenced`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fenced: bool,
     /// The volumes and host paths to which no container outside the cluster may write.

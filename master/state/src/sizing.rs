@@ -75,7 +75,7 @@ pub enum SizingChange {
 }
 
 impl UsageHistory {
-    /// The memory that the service has needed in every completed hour, which excludes a leak.
+    /// The lowest memory peak of the completed hours. A leak counts only as far as it grows in every one of them.
     #[must_use]
     pub fn steady_memory(&self) -> u64 {
         self.memory_peaks.iter().rev().skip(1).copied().filter(|peak| *peak > 0).min().unwrap_or(0)

@@ -1,7 +1,7 @@
 //! Upgrades a cluster that runs a `skein compose` project under load, and then manages the project with the earlier CLI.
 //!
 //! Invariant: no row is lost, and only `up` repeats the migration, as with Docker Compose. Neither the upgrade nor an
-//! unchanged `up` touches a container, except that the new CLI moves a writable single file into a volume.
+//! unchanged `up` touches a container, except one with a writable single file, which the two CLIs mount differently.
 
 use std::{path::Path, time::Instant};
 
