@@ -1,4 +1,4 @@
-//! Runs a cluster in this process: real masters with real gRPC and real disks, real agents, and in-memory container
+//! Runs a cluster in this process: real masters with real gRPC and real files, real agents, and in-memory container
 //! engines.
 //!
 //! Invariant: every master and agent has its own runtime. [`InProcessCluster::kill_master`] can therefore kill a master between
@@ -7,7 +7,7 @@
 
 mod machine;
 
-use std::{sync::Arc, time::Duration};
+use std::{env, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 use skein_agent::runtime::{ContainerStatus, ContainerView, fake::FakeRuntime};
@@ -57,13 +57,22 @@ pub struct InProcessCluster {
     folder: TempDir,
 }
 
+/// Prefers memory: on a busy disk, one fsync can take longer than the periods that tests observe.
+fn data_root() -> PathBuf {
+    const MEMORY: &str = "/dev/shm";
+    // A container has only 64 MB there, and masters reject writes on a nearly full disk.
+    let has_room =
+        rustix::fs::statvfs(MEMORY).is_ok_and(|memory| memory.f_bavail * memory.f_frsize >= 2 << 30);
+    if has_room { MEMORY.into() } else { env::temp_dir() }
+}
+
 impl InProcessCluster {
     /// Starts the cluster, and waits for a leader and all nodes.
     ///
     /// # Errors
     /// When it does not form.
     pub async fn start(masters: usize, agents: usize) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("skein-it-").tempdir()?;
+        let folder = tempfile::Builder::new().prefix("skein-it-").tempdir_in(data_root())?;
         let masters = machine::masters(masters, folder.path())?;
         let client = Arc::new(RetryingClient::new(masters.iter().map(|master| master.api.address())));
         let mut cluster = Self { client, masters, agents: Vec::new(), folder };
