@@ -68,7 +68,7 @@ test('a failed deployment shows its log as text, and its automatic rollback', as
   await enter(page, 'api', { web: { ...WEB, image: 'skein-sample:v2' }, migrate });
   await page.getByLabel('Message').fill(MARKUP);
   await page.getByLabel('Roll back on failure').check();
-  await expect(region(page, 'Plan')).toContainText(`--name api --rollback-on-failure '--message=${MARKUP}'`);
+  await expect(region(page, 'Plan')).toContainText(`--rollback-on-failure '--message=${MARKUP}' api`);
   await inspect(page, 'plan-');
   await button(page, 'Apply').click();
   await expect(region(page, 'Deployment 2')).toContainText(/Rolled back.*api_migrate: .*Undone by deployment 3/s, {
