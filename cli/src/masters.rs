@@ -123,6 +123,16 @@ fn classify_error(status: &Status, repeat: RetrySafety) -> NextStep {
     }
 }
 
+/// Explains a transport error of a request that cannot be retried.
+fn lost_connection(address: &str, status: &Status) -> Status {
+    let message = format!(
+        "the connection to {address} was lost ({}), and the request may have taken effect\n\
+         next: check the current state before retrying",
+        last_source(status)
+    );
+    Status::new(status.code(), message)
+}
+
 impl FailoverClient {
     /// # Panics
     /// Never. An empty list is a usage error of the caller, and every call then fails as unreachable.
@@ -265,12 +275,11 @@ impl FailoverClient {
                         }
                     };
                     match classify_error(&status, repeat) {
-                        NextStep::Final => {
-                            if std::error::Error::source(&status).is_some() {
-                                self.check_encryption(&address).await?;
-                            }
-                            return Err(Failure::Refused(ApiRejection::from(status)));
+                        NextStep::Final if std::error::Error::source(&status).is_some() => {
+                            self.check_encryption(&address).await?;
+                            return Err(lost_connection(&address, &status).into());
                         }
+                        NextStep::Final => return Err(status.into()),
                         NextStep::Again { reason, outcome_unknown, connection_lost, pause } => {
                             if !connection_lost {
                                 self.reached.set(true);

@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, path::Path};
 
+use tokio::net::TcpListener;
 use tonic::{Code, Status};
 
 use super::{
@@ -107,6 +108,21 @@ async fn non_idempotent_call_is_not_retried_after_an_unknown_outcome() {
         .insert("transfer_leadership", VecDeque::from([Status::unavailable("lost")]));
     assert_eq!(skein(&[&a], line).await.code, 1);
     assert_eq!(world.lock().unwrap().keys("transfer_leadership").len(), 1);
+}
+
+#[tokio::test]
+async fn a_lost_connection_is_reported_as_an_unknown_outcome() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((connection, _)) = listener.accept().await {
+            connection.readable().await.unwrap();
+        }
+    });
+    let ended = skein(&[&address], "cluster transfer-leadership m2").await;
+    assert_eq!(ended.code, 1, "{}", ended.err);
+    assert!(ended.err.contains(&format!("the connection to {address} was lost")), "{}", ended.err);
+    assert!(ended.err.contains("may have taken effect"), "{}", ended.err);
 }
 
 #[tokio::test]
