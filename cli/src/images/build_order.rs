@@ -1,6 +1,9 @@
 //! Decides which images can be built concurrently.
 //!
 //! Invariant: two builds keep their order unless their Dockerfiles and options show that neither needs the other.
+//!
+//! Builds of one Dockerfile also keep it. Docker's classic builder would cache two results of each step and later pick
+//! either, so that a rebuild of unchanged sources would replace containers.
 
 use std::fs;
 
@@ -16,6 +19,8 @@ pub(super) struct BuildFootprint {
     names: Vec<String>,
     /// `$` starts an unknown remainder.
     reads: Vec<String>,
+    context: String,
+    dockerfile: String,
 }
 
 fn values<'a>(build: &'a ImageBuild, option: &'a str) -> impl Iterator<Item = &'a str> {
@@ -70,7 +75,8 @@ impl BuildFootprint {
         let writes = values(build, "--tag=").chain([image]).chain(locations("--cache-to="));
         let names: Vec<_> = writes.map(|name| with_tag(short(name))).collect();
         let writes = names.iter().map(|name| repository(name)).collect();
-        Self { writes, names, reads: reads.map(repository).collect() }
+        let reads = reads.map(repository).collect();
+        Self { writes, names, reads, context: build.context.clone(), dockerfile }
     }
 
     fn affects(&self, other: &Self) -> bool {
@@ -82,7 +88,8 @@ impl BuildFootprint {
     }
 
     pub fn is_independent_of(&self, other: &Self) -> bool {
-        !self.affects(other) && !other.affects(self)
+        let shares_steps = self.context == other.context && self.dockerfile == other.dockerfile;
+        !shares_steps && !self.affects(other) && !other.affects(self)
     }
 }
 
@@ -102,11 +109,12 @@ mod tests {
 
     #[test]
     fn builds_are_ordered_if_one_may_use_the_other() {
-        let base = footprint("base:1", Some("FROM node"), "--tag=host:5000/team/base");
+        let base = footprint("base:1", Some("FROM node AS shared"), "--tag=host:5000/team/base");
         for (dockerfile, option, is_independent) in [
             ("FROM node:${VERSION} AS a\n# FROM base\nCOPY --from=a / /\nRUN echo $A base", "", true),
             ("FROM database", "--cache-from=type=registry,ref=web", true),
             ("FROM node", "--tag=base:2", true),
+            ("FROM node AS shared", "--target=shared", false),
             ("FROM base", "", false),
             ("from --platform=$A \\\n  docker.io/library/base:1 AS a", "", false),
             ("FROM ${IMAGE:-team/other}", "", false),

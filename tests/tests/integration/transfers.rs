@@ -38,7 +38,7 @@ async fn compose(cluster: &InProcessCluster, directory: &Path, line: &str) -> Re
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn independent_images_are_built_concurrently() -> Result<()> {
     let (cluster, directory) = (InProcessCluster::start(1, 2).await?, tempfile::tempdir()?);
-    let services = [("base", "scratch"), ("other", "scratch"), ("web", "base")].map(|(name, from)| {
+    let services = [("base", "scratch"), ("other", "busybox"), ("web", "base")].map(|(name, from)| {
         format!("{name}: {{ image: {name}, build: {{ dockerfile_inline: FROM {from} }} }}")
     });
     for (name, content) in [
