@@ -203,5 +203,7 @@ pub async fn every_command_reads_a_project_as_compose_does() -> Result<()> {
     run("sed -i 's|./note:/note|./other:/note|; s/retries: 1/retries: 60/' whole.yaml").await?;
     run("skein stack deploy -c whole.yaml peers").await?;
     ensure!(run("skein compose exec -T b cat /note /data/rows").await? == "new\n1\n2\n");
+    run("skein stack rm peers").await?;
+    cluster.no_containers(LIMIT).await?;
     cluster.finish(&[]).await
 }

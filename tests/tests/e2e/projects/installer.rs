@@ -63,7 +63,9 @@ pub async fn the_installer_runs_and_a_dry_run_changes_nothing() -> Result<()> {
         for line in ["stack history installer -q", "image ls -q", "secret ls -o json"] {
             seen += &laptop.run(&format!("{skein} {line}")).await?;
         }
-        anyhow::Ok(seen + &compose("exec -T db ls /tmp").await? + &laptop.run("docker images -q").await?)
+        anyhow::Ok(
+            seen + &compose("exec -T db ls /tmp").await? + &laptop.run("docker images -q | sort").await?,
+        )
     };
     let before = snapshot().await?;
     for line in CHANGES {
