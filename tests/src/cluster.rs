@@ -54,7 +54,7 @@ pub struct InProcessCluster {
     pub client: Arc<RetryingClient>,
     masters: Vec<MasterMachine>,
     agents: Vec<AgentMachine>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 /// Prefers memory: on a busy disk, one fsync can take longer than the periods that tests observe.
@@ -72,10 +72,10 @@ impl InProcessCluster {
     /// # Errors
     /// When it does not form.
     pub async fn start(masters: usize, agents: usize) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("skein-it-").tempdir_in(data_root())?;
-        let masters = machine::masters(masters, folder.path())?;
+        let directory = tempfile::Builder::new().prefix("skein-it-").tempdir_in(data_root())?;
+        let masters = machine::masters(masters, directory.path())?;
         let client = Arc::new(RetryingClient::new(masters.iter().map(|master| master.api.address())));
-        let mut cluster = Self { client, masters, agents: Vec::new(), folder };
+        let mut cluster = Self { client, masters, agents: Vec::new(), directory };
         for index in 0..cluster.masters.len() {
             cluster.start_master(index).await?;
         }
@@ -157,7 +157,7 @@ impl InProcessCluster {
     /// When the backup cannot be restored.
     pub async fn restore_master(&mut self, index: usize, backup: &[u8]) -> Result<()> {
         self.kill_master(index).await?;
-        let file = self.folder.path().join("backup");
+        let file = self.directory.path().join("backup");
         std::fs::write(&file, backup)?;
         let master = &self.masters[index];
         // The killed master may keep its directory locked for a moment.
@@ -174,7 +174,7 @@ impl InProcessCluster {
     /// When it does not start.
     pub async fn add_master(&mut self) -> Result<NewMaster> {
         let index = self.masters.len();
-        let master = machine::lone_master(&format!("m{}", index + 1), self.folder.path())?;
+        let master = machine::lone_master(&format!("m{}", index + 1), self.directory.path())?;
         let new = NewMaster {
             index,
             name: master.name.clone(),
@@ -215,7 +215,7 @@ impl InProcessCluster {
     async fn spawn_new_agent(&mut self, labels: &[(&str, &str)]) -> Result<()> {
         let name = format!("n{}", self.agents.len() + 1);
         let addresses = self.masters.iter().map(|master| master.api.address()).collect();
-        let mut agent = AgentMachine::new(&name, addresses, labels, self.folder.path());
+        let mut agent = AgentMachine::new(&name, addresses, labels, self.directory.path());
         agent.start().await?;
         self.agents.push(agent);
         Ok(())

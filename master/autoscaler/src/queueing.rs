@@ -80,9 +80,9 @@ impl QueueDetector {
     }
 }
 
-/// A server that takes waiting requests in any order serves many at once, so its median latency hardly rises. The mean
-/// does, but long polling also raises that. It therefore counts only if the instances respond at the rate of servers that
-/// handle one request at a time, and if the queue is short.
+/// A server that takes waiting requests in any order serves many of them immediately, so its median latency hardly
+/// rises. The mean does, but long polling also raises that. It therefore counts only if the instances respond at the rate
+/// of servers that handle one request at a time, and if the queue is short.
 fn has_unordered_queue(demand: &MeasuredDemand, ready: u32, unqueued_ms: f64) -> bool {
     let in_progress = demand.throughput * unqueued_ms / 1_000.0;
     let mean_ms = demand.awaited / demand.throughput * 1_000.0;
