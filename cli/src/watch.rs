@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
 use skein_proto::v1::{
     self, ChangeType, Event, Instance, Node, Service, watch_events_response as event_word,
     watch_instances_response as instance_word, watch_nodes_response as node_word,
@@ -56,7 +57,45 @@ pub enum WatchUpdate<T> {
     Gone(T),
 }
 
-pub struct ResumableWatch<'a, S: WatchSubject> {
+/// The stream owns a reconnection in progress, so that a reader that stops waiting does not restart it.
+pub struct ResumableWatch<'a, S: WatchSubject>(LocalBoxStream<'a, Result<WatchUpdate<S::Item>, Failure>>);
+
+impl<'a, S: WatchSubject + 'a> ResumableWatch<'a, S> {
+    pub fn new(masters: &'a FailoverClient, subject: S) -> Self {
+        let state = WatchState {
+            masters,
+            subject,
+            stream: None,
+            revision: 0,
+            snapshot: Vec::new(),
+            ready: VecDeque::new(),
+            search: None,
+            address: String::new(),
+        };
+        Self(stream::unfold(state, |mut state| async { Some((state.next().await, state)) }).boxed_local())
+    }
+}
+
+impl<S: WatchSubject> ResumableWatch<'_, S> {
+    /// Returns the next change. Cancel-safe: the future may be dropped and the method called again at any time.
+    ///
+    /// # Errors
+    /// When the cluster rejects the watch, or no master is reachable within the timeout.
+    pub async fn next(&mut self) -> Result<WatchUpdate<S::Item>, Failure> {
+        self.0.next().await.unwrap_or_else(|| Err(Failure::Failed("the watch has ended".to_owned())))
+    }
+
+    /// Returns the next change, or `None` at the deadline. Changes that have already arrived are returned even after
+    /// the deadline, so that a slow reader does not fall further and further behind.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub async fn next_until(&mut self, deadline: Instant) -> Result<Option<WatchUpdate<S::Item>>, Failure> {
+        timeout_at(deadline, self.next()).await.ok().transpose()
+    }
+}
+
+struct WatchState<'a, S: WatchSubject> {
     masters: &'a FailoverClient,
     subject: S,
     stream: Option<Streaming<S::Message>>,
@@ -68,25 +107,8 @@ pub struct ResumableWatch<'a, S: WatchSubject> {
     address: String,
 }
 
-impl<'a, S: WatchSubject> ResumableWatch<'a, S> {
-    pub fn new(masters: &'a FailoverClient, subject: S) -> Self {
-        Self {
-            masters,
-            subject,
-            stream: None,
-            revision: 0,
-            snapshot: Vec::new(),
-            ready: VecDeque::new(),
-            search: None,
-            address: String::new(),
-        }
-    }
-
-    /// Returns the next change. Cancel-safe: the future may be dropped and the method called again at any time.
-    ///
-    /// # Errors
-    /// When the cluster rejects the watch, or no master is reachable within the timeout.
-    pub async fn next(&mut self) -> Result<WatchUpdate<S::Item>, Failure> {
+impl<S: WatchSubject> WatchState<'_, S> {
+    async fn next(&mut self) -> Result<WatchUpdate<S::Item>, Failure> {
         loop {
             if let Some(news) = self.ready.pop_front() {
                 return Ok(news);
@@ -107,15 +129,6 @@ impl<'a, S: WatchSubject> ResumableWatch<'a, S> {
                 Err(status) => self.broken(&status).await?,
             }
         }
-    }
-
-    /// Returns the next change, or `None` at the deadline. Changes that have already arrived are returned even after
-    /// the deadline, so that a slow reader does not fall further and further behind.
-    ///
-    /// # Errors
-    /// As [`Self::next`].
-    pub async fn next_until(&mut self, deadline: Instant) -> Result<Option<WatchUpdate<S::Item>>, Failure> {
-        timeout_at(deadline, self.next()).await.ok().transpose()
     }
 
     async fn open(&mut self) -> Result<(), Failure> {
@@ -150,7 +163,7 @@ impl<'a, S: WatchSubject> ResumableWatch<'a, S> {
             | Code::Unauthenticated
             | Code::Unimplemented => Err(Failure::Refused(status.clone().into())),
             _ => {
-                self.masters.fail_over();
+                self.masters.fail_over_from(&self.address);
                 self.wait(FailedMasterAttempt {
                     address: self.address.clone(),
                     reason: status.message().to_owned().into(),

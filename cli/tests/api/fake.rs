@@ -66,6 +66,8 @@ pub struct FakeClusterState {
     pub refusals: HashMap<&'static str, VecDeque<Status>>,
     /// How long the master takes to read a service.
     pub read_time: Duration,
+    /// How long the master takes to open a watch of instances.
+    pub open_time: Duration,
     /// Scripts for the next watches of instances. Without a script, a watch sends the instances and stays open.
     pub instance_watches: VecDeque<Vec<Result<v1::WatchInstancesResponse, Status>>>,
     /// The instances as watches have last reported them, by ID.

@@ -100,6 +100,8 @@ async fn watch_restarts_after_compaction() {
             vec![Err(status(Code::OutOfRange, "COMPACTED", "too old"))],
             vec![Ok(snapshot(instance("web", 1, Phase::Ready))), Ok(synced(80))],
         ]);
+        // Longer than the interval in which the command checks the service.
+        world.open_time = Duration::from_millis(200);
     }
     let ended = skein(&[&a], "service scale web=1").await;
     assert_eq!(ended.code, 0, "{}", ended.err);

@@ -102,21 +102,25 @@ impl InstanceService for FakeMasterServer {
         &self,
         request: Request<v1::WatchInstancesRequest>,
     ) -> FakeResult<Self::WatchInstancesStream> {
-        let mut world = self.call("watch_instances", request.into_inner().after_revision)?;
-        let script = world.instance_watches.pop_front().unwrap_or_else(|| {
-            let all = world.instances.iter().cloned().map(|instance| Ok(snapshot(instance)));
-            all.chain([Ok(synced(1))]).collect()
-        });
-        for message in script.iter().flatten().filter_map(|response| response.message.clone()) {
-            let instances = match message {
-                Message::Snapshot(instance) => vec![instance],
-                Message::Changes(all) => {
-                    all.changes.into_iter().filter_map(|change| change.instance).collect()
-                }
-                Message::Synced(_) | Message::Bookmark(_) => Vec::new(),
-            };
-            world.reported.extend(instances.into_iter().map(|instance| (instance.id.clone(), instance)));
-        }
+        let (script, open_time) = {
+            let mut world = self.call("watch_instances", request.into_inner().after_revision)?;
+            let script = world.instance_watches.pop_front().unwrap_or_else(|| {
+                let all = world.instances.iter().cloned().map(|instance| Ok(snapshot(instance)));
+                all.chain([Ok(synced(1))]).collect()
+            });
+            for message in script.iter().flatten().filter_map(|response| response.message.clone()) {
+                let instances = match message {
+                    Message::Snapshot(instance) => vec![instance],
+                    Message::Changes(all) => {
+                        all.changes.into_iter().filter_map(|change| change.instance).collect()
+                    }
+                    Message::Synced(_) | Message::Bookmark(_) => Vec::new(),
+                };
+                world.reported.extend(instances.into_iter().map(|instance| (instance.id.clone(), instance)));
+            }
+            (script, world.open_time)
+        };
+        tokio::time::sleep(open_time).await; // polls: nothing, the time itself is the fault
         Ok(Response::new(scripted_stream(script)))
     }
 
