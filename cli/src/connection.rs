@@ -22,6 +22,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 /// A dead connection is detected within twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
+/// The kernel closes a local socket when its master exits, so silence there usually means that the machine is busy.
+const SOCKET_SILENCE: Duration = Duration::from_secs(30);
 /// The prefix of local socket addresses.
 const SOCKET: &str = "unix:/";
 
@@ -156,12 +158,13 @@ async fn open_first(trust: &ConnectionTrust, address: &str) -> Result<Channel, M
 }
 
 async fn open(trust: &ConnectionTrust, uri: String, origin: Option<Uri>) -> Result<Channel, MasterProblem> {
+    let silence = if is_socket(&uri) { SOCKET_SILENCE } else { KEEP_ALIVE };
     let mut endpoint = Endpoint::from_shared(uri)
         .map_err(|error| last_source(&error))?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
+        .keep_alive_timeout(silence)
         .keep_alive_while_idle(true);
     if let Some(origin) = origin {
         endpoint = endpoint.origin(origin);

@@ -2,6 +2,7 @@
 # Runs in the Debian 13 guest: installs the tarball in the current directory, and leaves a stack running.
 
 set -euxo pipefail
+trap 'journalctl --unit "skein-*" --output short-precise --lines 100 --no-pager' ERR
 
 # An ordinary user with a private umask unpacks it, and sudo keeps that umask.
 (
