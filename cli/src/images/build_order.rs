@@ -2,8 +2,8 @@
 //!
 //! Invariant: two builds keep their order unless their Dockerfiles and options show that neither needs the other.
 //!
-//! Builds of one Dockerfile also keep it. Docker's classic builder would cache two results of each step and later pick
-//! either, so that a rebuild of unchanged sources would replace containers.
+//! With Docker's classic builder, builds that share a step also keep it. That builder would cache two results of the
+//! step and later pick either, so that a rebuild of unchanged sources would replace containers.
 
 use std::fs;
 
@@ -19,8 +19,7 @@ pub(super) struct BuildFootprint {
     names: Vec<String>,
     /// `$` starts an unknown remainder.
     reads: Vec<String>,
-    context: String,
-    dockerfile: String,
+    first_steps: Vec<String>,
 }
 
 fn values<'a>(build: &'a ImageBuild, option: &'a str) -> impl Iterator<Item = &'a str> {
@@ -57,6 +56,18 @@ fn sources(dockerfile: &str) -> Vec<&str> {
     found
 }
 
+/// Each stage's base image with the line after it. Later steps can be shared only if this one is.
+fn first_steps(dockerfile: &str) -> Vec<String> {
+    let lines = dockerfile.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = Vec::from_iter(lines.filter(|line| !line.is_empty() && !line.starts_with('#')));
+    let step = |(position, line): (usize, &&str)| {
+        let mut words = line.split_whitespace().filter(|word| !word.starts_with("--"));
+        words.next().filter(|word| word.eq_ignore_ascii_case("from"))?;
+        Some(format!("{} {}", with_tag(short(words.next()?)), lines.get(position + 1).unwrap_or(&"")))
+    };
+    lines.iter().enumerate().filter_map(step).collect()
+}
+
 impl BuildFootprint {
     pub fn of(image: &str, build: &ImageBuild) -> Self {
         let default = format!("{}/Dockerfile", build.context);
@@ -76,7 +87,7 @@ impl BuildFootprint {
         let names: Vec<_> = writes.map(|name| with_tag(short(name))).collect();
         let writes = names.iter().map(|name| repository(name)).collect();
         let reads = reads.map(repository).collect();
-        Self { writes, names, reads, context: build.context.clone(), dockerfile }
+        Self { writes, names, reads, first_steps: first_steps(&dockerfile) }
     }
 
     fn affects(&self, other: &Self) -> bool {
@@ -88,8 +99,11 @@ impl BuildFootprint {
     }
 
     pub fn is_independent_of(&self, other: &Self) -> bool {
-        let shares_steps = self.context == other.context && self.dockerfile == other.dockerfile;
-        !shares_steps && !self.affects(other) && !other.affects(self)
+        !self.affects(other) && !other.affects(self)
+    }
+
+    pub fn shares_steps_with(&self, other: &Self) -> bool {
+        self.first_steps.iter().any(|step| other.first_steps.contains(step))
     }
 }
 
@@ -114,7 +128,6 @@ mod tests {
             ("FROM node:${VERSION} AS a\n# FROM base\nCOPY --from=a / /\nRUN echo $A base", "", true),
             ("FROM database", "--cache-from=type=registry,ref=web", true),
             ("FROM node", "--tag=base:2", true),
-            ("FROM node AS shared", "--target=shared", false),
             ("FROM base", "", false),
             ("from --platform=$A \\\n  docker.io/library/base:1 AS a", "", false),
             ("FROM ${IMAGE:-team/other}", "", false),
@@ -131,5 +144,22 @@ mod tests {
             assert_eq!(found, [is_independent; 2], "{dockerfile} {option}");
         }
         assert!(!footprint("web", None, "--file=Cargo.toml").is_independent_of(&base));
+    }
+
+    #[test]
+    fn builds_share_steps_if_a_stage_starts_alike() {
+        let api = footprint("api", Some("FROM node\nWORKDIR /app\nCOPY api ."), "");
+        for (dockerfile, is_shared) in [
+            ("from library/node:latest AS web\r\n\r\n# Sources\r\n  WORKDIR /app\r\nCOPY web .", true),
+            ("FROM nginx\nEXPOSE 80\nFROM --platform=$A node\nWORKDIR /app", true),
+            ("FROM node:22\nWORKDIR /app", false),
+            ("FROM node\nCOPY web .\nWORKDIR /app", false),
+        ] {
+            assert_eq!(
+                footprint("web", Some(dockerfile), "").shares_steps_with(&api),
+                is_shared,
+                "{dockerfile}"
+            );
+        }
     }
 }

@@ -51,6 +51,11 @@ async fn supports(subcommand: &str, flag: &str) -> bool {
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).split_whitespace().any(|word| word == flag))
 }
 
+/// Only BuildKit has a choice of progress displays.
+pub(super) async fn uses_buildkit() -> bool {
+    supports("build", "--progress").await
+}
+
 /// With a label, the output is shown line by line, so that it can be mixed with that of other builds.
 pub(super) async fn build(
     app: &App,
