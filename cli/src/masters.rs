@@ -123,14 +123,10 @@ fn classify_error(status: &Status, repeat: RetrySafety) -> NextStep {
     }
 }
 
-/// Explains a transport error of a request that cannot be retried.
-fn lost_connection(address: &str, status: &Status) -> Status {
-    let message = format!(
-        "the connection to {address} was lost ({}), and the request may have taken effect\n\
-         next: check the current state before retrying",
-        last_source(status)
-    );
-    Status::new(status.code(), message)
+/// Explains why a request that cannot be retried has no response.
+fn unanswered(code: Code, cause: &str) -> Failure {
+    let hint = "next: check the current state before retrying";
+    Status::new(code, format!("{cause}, and the request may have taken effect\n{hint}")).into()
 }
 
 impl FailoverClient {
@@ -186,7 +182,10 @@ impl FailoverClient {
         if let Some(channel) = self.channels.borrow().get(&index) {
             return Ok((address.clone(), channel.clone()));
         }
-        match self.access.connect(address).await {
+        let opened = self.access.connect(address).await;
+        // A concurrent call may have connected in the meantime.
+        let shared = self.channels.borrow().get(&index).cloned();
+        match shared.map_or(opened, Ok) {
             Ok(channel) => {
                 if self.access.is_plain(address) {
                     self.plain.borrow_mut().entry(address.clone()).or_insert(true);
@@ -271,13 +270,19 @@ impl FailoverClient {
                         }
                         Ok(Err(status)) => status,
                         Err(_) => {
-                            Status::deadline_exceeded(format!("no response within {}", exact_duration(limit)))
+                            let cause = format!("no response within {}", exact_duration(limit));
+                            if repeat == RetrySafety::WhenNotDone {
+                                return Err(unanswered(Code::DeadlineExceeded, &cause));
+                            }
+                            Status::deadline_exceeded(cause)
                         }
                     };
                     match classify_error(&status, repeat) {
                         NextStep::Final if std::error::Error::source(&status).is_some() => {
                             self.check_encryption(&address).await?;
-                            return Err(lost_connection(&address, &status).into());
+                            let cause =
+                                format!("the connection to {address} was lost ({})", last_source(&status));
+                            return Err(unanswered(status.code(), &cause));
                         }
                         NextStep::Final => return Err(status.into()),
                         NextStep::Again { reason, outcome_unknown, connection_lost, pause } => {

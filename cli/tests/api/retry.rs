@@ -126,6 +126,16 @@ async fn a_lost_connection_is_reported_as_an_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn a_timeout_is_reported_as_an_unknown_outcome() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    let ended = skein(&[&address], "--timeout 1s cluster transfer-leadership m2").await;
+    assert_eq!(ended.code, 1, "{}", ended.err);
+    assert!(ended.err.contains("no response within"), "{}", ended.err);
+    assert!(ended.err.contains("may have taken effect"), "{}", ended.err);
+}
+
+#[tokio::test]
 async fn membership_change_is_retried_after_transient_errors() {
     let world = world();
     let a = serve("a", &world).await;
