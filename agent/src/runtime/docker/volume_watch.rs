@@ -49,6 +49,13 @@ struct WatchedContainer {
     volumes: Vec<MountedVolume>,
     /// `None` = the container cannot write anything new.
     scan_at: Option<Instant>,
+    is_scanned: bool,
+}
+
+impl WatchedContainer {
+    fn new(instance: InstanceId, volumes: Vec<MountedVolume>) -> Self {
+        Self { instance, volumes, scan_at: Some(Instant::now()), is_scanned: false }
+    }
 }
 
 #[derive(Debug)]
@@ -120,20 +127,24 @@ impl VolumeWatch {
             {
                 self.register(connection, observed).await?;
             }
-            let watched =
-                WatchedContainer { instance: view.identity.instance, volumes, scan_at: Some(Instant::now()) };
+            let watched = WatchedContainer::new(view.identity.instance, volumes);
             self.containers.lock().entry(view.id.clone()).or_insert(watched);
         }
-        let has_exited = matches!(view.status, ContainerStatus::Exited { .. });
-        if is_new || has_exited {
-            self.scan(&view.id, has_exited).await;
+        Ok(self.reported(&view.id, matches!(view.status, ContainerStatus::Exited { .. })).await)
+    }
+
+    /// Does not rely on a concurrent call's first scan, because no event announces its result.
+    async fn reported(&self, id: &str, has_exited: bool) -> Vec<ObservedVolume> {
+        let is_scanned = self.containers.lock().get(id).is_some_and(|watched| watched.is_scanned);
+        if has_exited || !is_scanned {
+            self.scan(id, has_exited).await;
         }
         let containers = self.containers.lock();
-        let volumes = containers.get(&view.id).into_iter().flat_map(|watched| &watched.volumes);
-        Ok(volumes
+        let volumes = containers.get(id).into_iter().flat_map(|watched| &watched.volumes);
+        volumes
             .filter(|volume| volume.unwritten.is_none() || !volume.observed.conflicts.is_empty())
             .map(|volume| volume.observed.clone())
-            .collect())
+            .collect()
     }
 
     /// Records that a container mounts the volume. Call it before the container starts, so that every later change counts
@@ -190,6 +201,7 @@ impl VolumeWatch {
             .iter_mut()
             .for_each(|volume| drop(volume.unwritten.take_if(|one| written.contains(one))));
         let continues = !is_last && watched.volumes.iter().any(|volume| volume.unwritten.is_some());
+        watched.is_scanned = true;
         watched.scan_at = continues.then(|| Instant::now() + took * SCAN_SHARE);
         (!written.is_empty())
             .then(|| RuntimeEvent::Changed { instance: watched.instance, container: id.to_owned() })
@@ -260,5 +272,30 @@ impl VolumeWatch {
             }
         }
         Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_inspections_both_report_a_pruned_volume() {
+        let directory = tempfile::tempdir().unwrap();
+        let watch = VolumeWatch::new(directory.path().join("ledger"));
+        let observed = ObservedVolume {
+            name: "shop_project.data".to_owned(),
+            target: "/data".to_owned(),
+            anonymous: false,
+            origin: "second".to_owned(),
+            conflicts: Vec::new(),
+        };
+        assert!(watch.written.check(&observed, || true));
+        let volume =
+            MountedVolume { observed: observed.clone(), unwritten: Some(directory.path().join("empty")) };
+        let watched = WatchedContainer::new(InstanceId::from_random(1), vec![volume]);
+        watch.containers.lock().insert("db".to_owned(), watched);
+        let both = tokio::join!(watch.reported("db", false), watch.reported("db", false));
+        assert_eq!(both, (vec![observed.clone()], vec![observed]));
     }
 }
