@@ -48,7 +48,14 @@ pub async fn docker_compose_prints_the_recorded_session() -> Result<()> {
 pub async fn containers_see_what_they_see_with_docker_compose() -> Result<()> {
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     let skein = log_in(&cluster, &["--role", "operator"]).await?;
-    check_session(&laptop(&cluster.machines).await?, &format!("{skein} compose")).await?;
+    let laptop = laptop(&cluster.machines).await?;
+    // This store does not show that `box:1` is local, so the CLI does not send it while the registry is unreachable.
+    if laptop.run("docker info").await?.contains("containerd.snapshotter") {
+        for agent in &cluster.agents {
+            agent.machine.import_busybox().await?;
+        }
+    }
+    check_session(&laptop, &format!("{skein} compose")).await?;
     cluster.finish(&[]).await
 }
 
