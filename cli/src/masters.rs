@@ -261,7 +261,8 @@ impl FailoverClient {
                         // A write that started near the end of the timeout still gets this time, so that its outcome is
                         // known.
                         RetrySafety::Write => ATTEMPT_TIMEOUT.min(search.left().max(LAST_WRITE)),
-                        RetrySafety::Resumable | RetrySafety::WhenNotDone => search.left(),
+                        RetrySafety::WhenNotDone => search.left().max(LAST_WRITE.min(self.patience)),
+                        RetrySafety::Resumable => search.left(),
                     };
                     let status = match timeout(limit, ask(channel)).await {
                         Ok(Ok(())) => {

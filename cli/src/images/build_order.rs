@@ -98,12 +98,9 @@ impl BuildFootprint {
         other.reads.iter().any(is_written) || other.names.iter().any(|name| self.names.contains(name))
     }
 
-    pub fn is_independent_of(&self, other: &Self) -> bool {
-        !self.affects(other) && !other.affects(self)
-    }
-
-    pub fn shares_steps_with(&self, other: &Self) -> bool {
-        self.first_steps.iter().any(|step| other.first_steps.contains(step))
+    pub fn is_independent_of(&self, other: &Self, uses_buildkit: bool) -> bool {
+        let shares_steps = self.first_steps.iter().any(|step| other.first_steps.contains(step));
+        !self.affects(other) && !other.affects(self) && (uses_buildkit || !shares_steps)
     }
 }
 
@@ -140,14 +137,14 @@ mod tests {
             ("FROM node", "--tag=base:1", false),
         ] {
             let web = footprint("web", Some(dockerfile), option);
-            let found = [web.is_independent_of(&base), base.is_independent_of(&web)];
+            let found = [web.is_independent_of(&base, true), base.is_independent_of(&web, true)];
             assert_eq!(found, [is_independent; 2], "{dockerfile} {option}");
         }
-        assert!(!footprint("web", None, "--file=Cargo.toml").is_independent_of(&base));
+        assert!(!footprint("web", None, "--file=Cargo.toml").is_independent_of(&base, true));
     }
 
     #[test]
-    fn builds_share_steps_if_a_stage_starts_alike() {
+    fn the_classic_builder_orders_builds_if_a_stage_starts_alike() {
         let api = footprint("api", Some("FROM node\nWORKDIR /app\nCOPY api ."), "");
         for (dockerfile, is_shared) in [
             ("from library/node:latest AS web\r\n\r\n# Sources\r\n  WORKDIR /app\r\nCOPY web .", true),
@@ -155,11 +152,9 @@ mod tests {
             ("FROM node:22\nWORKDIR /app", false),
             ("FROM node\nCOPY web .\nWORKDIR /app", false),
         ] {
-            assert_eq!(
-                footprint("web", Some(dockerfile), "").shares_steps_with(&api),
-                is_shared,
-                "{dockerfile}"
-            );
+            let web = footprint("web", Some(dockerfile), "");
+            let found = [false, true].map(|uses_buildkit| web.is_independent_of(&api, uses_buildkit));
+            assert_eq!(found, [!is_shared, true], "{dockerfile}");
         }
     }
 }

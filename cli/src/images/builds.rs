@@ -82,11 +82,9 @@ fn limit(app: &App) -> usize {
 /// Returns the reference of each image.
 async fn run(app: &App, stack: &Stack, jobs: &[BuildJob<'_>]) -> Result<Vec<String>, Failure> {
     let (limit, push_turn) = (limit(app), &Mutex::new(()));
-    let is_classic = jobs.len() > 1 && !docker::uses_buildkit().await;
-    let is_independent = |a: usize, b: usize| {
-        let (a, b) = (&jobs[a].footprint, &jobs[b].footprint);
-        a.is_independent_of(b) && !(is_classic && a.shares_steps_with(b))
-    };
+    let uses_buildkit = jobs.len() > 1 && docker::uses_buildkit().await;
+    let is_independent =
+        |a: usize, b: usize| jobs[a].footprint.is_independent_of(&jobs[b].footprint, uses_buildkit);
     // A build that runs alone keeps Docker's own progress display.
     let is_alone =
         |own| limit == 1 || (0..jobs.len()).all(|other| other == own || !is_independent(own, other));
