@@ -6303,6 +6303,10 @@ pub struct BackUpVolumes {
     /// Files to skip, in .gitignore syntax and relative to the root of each volume.
     #[prost(string, repeated, tag = "9")]
     pub excludes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `VOLUME=ORIGIN` for each volume whose origin the masters know (see `ObservedVolume.origin`). The backup fails if a
+    /// volume has another origin, because it has been deleted and created again.
+    #[prost(string, repeated, tag = "10")]
+    pub origins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// How the data is kept consistent during the backup. If unset, volumes are copied while in use. If the instance must
     /// be stopped, the masters stop it themselves.
     #[prost(oneof = "back_up_volumes::Consistency", tags = "5, 6, 7")]

@@ -23,6 +23,8 @@ pub struct VolumeView {
     pub mounts: Option<String>,
     /// The agent that created the volume, directly or for a container.
     pub owner: Option<Owner>,
+    /// See [`skein_common::instance::ObservedVolume::origin`].
+    pub origin: String,
     /// The volume whose previous content this one holds.
     pub moved_from: Option<String>,
     pub users: Vec<VolumeUser>,

@@ -32,13 +32,16 @@ pub(super) async fn back_up(
     task: v1::BackUpVolumes,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
-    let v1::BackUpVolumes { instance_id, service, slot, volumes, consistency, stack, excludes } = task;
+    let v1::BackUpVolumes { instance_id, service, slot, volumes, consistency, stack, excludes, origins } =
+        task;
+    let name = if slot == 0 { format!("{service}.{}", node.name) } else { format!("{service}.{slot}") };
     let replica =
         Replica { service, slot, node: node.name.clone(), cluster: node.owner()?.cluster.to_string(), stack };
     let volumes = match consistency {
         Some(Consistency::Dump(_)) => Vec::new(),
         _ => folders(node, &volumes).await?,
     };
+    check_origins(node, &name, &origins).await?;
     let saved: Vec<_> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let options = BackupOptions { excludes, waits_for_start: true };
     let work = RepositoryOperation::BackUp { replica, volumes, options };
@@ -87,9 +90,27 @@ pub(super) async fn back_up(
             }
         }
     }
+    // A volume may have been replaced in the meantime.
+    check_origins(node, &name, &origins).await?;
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
     output.finish(progress).await
+}
+
+/// The masters learn of a recreated volume only once a container has run with it.
+async fn check_origins(node: &VolumeTaskContext, replica: &str, origins: &[String]) -> Result<(), String> {
+    let volumes = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
+    let mut expected = origins.iter().filter_map(|entry| entry.split_once('='));
+    match expected
+        .find(|(name, origin)| !volumes.iter().any(|one| one.name == *name && one.origin == *origin))
+    {
+        Some((name, _)) => Err(format!(
+            "{replica} has a new volume, because {name} was deleted on {} outside Skein: run skein volume restore \
+             {replica}, or keep the new data with skein volume backup {replica} --fresh-start",
+            node.name
+        )),
+        None => Ok(()),
+    }
 }
 
 /// The IDs of our running containers that can write to these volumes.
@@ -191,6 +212,7 @@ mod tests {
             created_at: None,
             mounts: Some(bound.path().display().to_string()),
             owner: None,
+            origin: String::new(),
             moved_from: None,
             users: Vec::new(),
         };

@@ -189,6 +189,21 @@ async fn restore_keeps_previous_content_and_rejects_volumes_in_use() {
     site.agent.stop().await;
 }
 
+#[tokio::test]
+async fn a_volume_with_another_origin_is_not_backed_up() {
+    let mut site = VolumeTaskFixture::start(None).await;
+    site.run(Task::Open(v1::OpenVolumeRepository {})).await.unwrap();
+    let expecting = |origin: &str| {
+        let Task::BackUp(task) = backup(None) else { unreachable!() };
+        Task::BackUp(v1::BackUpVolumes { origins: vec![format!("data={origin}")], ..task })
+    };
+    let reason = site.run(expecting("earlier.1")).await.unwrap_err();
+    assert!(reason.starts_with("shop_db.1 has a new volume, because data was deleted on n1"), "{reason}");
+    site.run(expecting("")).await.unwrap();
+    assert_eq!(site.backups().await, 1);
+    site.agent.stop().await;
+}
+
 fn save_copy(while_used: bool) -> Task {
     Task::SaveCopy(v1::SaveVolumeCopy { volume: "data".to_owned(), while_used })
 }

@@ -211,7 +211,7 @@ impl VolumePlanner {
         if !awaits_boot && liveness(task.node).is_none_or(|liveness| liveness == Liveness::Down) {
             return Some(format!("{} went down", self.state.node_name(task.node)));
         }
-        let VolumeWork::Restore(restore) = &task.work else { return None };
+        let VolumeWork::Restore(restore) = &task.work else { return self.expected_origins(task).err() };
         let back = restore
             .lost
             .filter(|lost| liveness(*lost) == Some(Liveness::Ready) && task.step < TaskStep::Starting);

@@ -111,7 +111,9 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
     let restore =
         v1::RestoreVolumes { backup_id, volumes, restore_id: task.id.to_string(), ..Default::default() };
     Ok(match (task.work.clone(), task.step) {
-        (VolumeWork::Backup { service, slot, .. }, _) => Task::BackUp(back_up(state, task, (service, slot))?),
+        (VolumeWork::Backup { service, slot, .. }, _) => {
+            Task::BackUp(back_up(planner, task, (service, slot))?)
+        }
         (VolumeWork::Restore(work), TaskStep::Loading) => {
             let replica = (work.service, work.slot);
             let policy = service(state, replica)?.spec.backup.as_deref();
@@ -153,10 +155,11 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
 }
 
 fn back_up(
-    state: &ClusterState,
+    planner: &VolumePlanner,
     task: &VolumeTask,
     replica: ReplicaKey,
 ) -> Result<v1::BackUpVolumes, VolumeError> {
+    let state = &*planner.state;
     let service = service(state, replica)?;
     let policy = service.spec.backup.as_deref().cloned().unwrap_or_default();
     let consistency = match policy.method {
@@ -166,11 +169,15 @@ fn back_up(
         BackupMethod::Pause => Some(Consistency::Pause(v1::PauseContainer {})),
     };
     let instance = ready_instance(state, task, replica);
+    let volumes = state.saved_volumes(service, replica.1, task.node);
+    let known = planner.expected_origins(task).map_err(VolumeError::Rejected)?;
+    let origins = volumes.iter().filter_map(|name| Some(format!("{name}={}", known.get(name.as_str())?)));
     Ok(v1::BackUpVolumes {
+        origins: origins.collect(),
         instance_id: if consistency.is_some() { instance? } else { instance.unwrap_or_default() },
         service: service.spec.name.clone(),
         slot: number(replica.1),
-        volumes: state.saved_volumes(service, replica.1, task.node),
+        volumes,
         consistency,
         stack: task.stack.clone(),
         excludes: policy.exclude,

@@ -155,13 +155,23 @@ pub async fn project_data_is_imported_and_survives_a_clone_and_a_prune() -> Resu
 
     let node = cluster.node(&cluster.ready("shop_db", 1, LIMIT).await?[0].node_name)?;
     run("skein compose stop").await?;
-    node.run("docker container prune -f && docker volume rm $(docker volume ls -q)").await?;
+    // No container has run with these volumes, so only the agent can tell that they are new.
+    node.run("docker container prune -f && docker volume rm $(docker volume ls -q) | xargs -n1 docker volume create").await?;
+    let is_suspended = async || {
+        let refusal = cluster
+            .skein(&["volume", "backup", "shop_db"])
+            .await
+            .err()
+            .context("empty volumes were saved")?;
+        ensure!(format!("{refusal:#}").contains("has a new volume"), "{refusal:#}");
+        anyhow::Ok(())
+    };
+    is_suspended().await?;
+    node.run("docker volume rm $(docker volume ls -q)").await?;
     let error = run("! skein compose start 2>&1").await?;
     ensure!(error.contains("no longer exists on"), "{error}");
     run("skein compose up -d --accept-storage-change").await?;
-    let refusal =
-        cluster.skein(&["volume", "backup", "shop_db"]).await.err().context("empty volumes were saved")?;
-    ensure!(format!("{refusal:#}").contains("has a new volume"), "{refusal:#}");
+    is_suspended().await?;
     cluster.skein(&["volume", "restore", "shop_db.1"]).await?;
     cluster.ready("shop_db", 1, LIMIT).await?;
     ensure!(inside(content).await? == expected);

@@ -206,6 +206,7 @@ mod tests {
             created_at: None,
             mounts: None,
             owner: None,
+            origin: String::new(),
             moved_from: None,
             users,
         };

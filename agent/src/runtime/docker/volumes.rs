@@ -120,7 +120,10 @@ impl VolumeRuntime for DockerRuntime {
         name: &str,
         moved_from: Option<&str>,
     ) -> Result<PathBuf, RuntimeError> {
-        self.create_labeled_volume(name, labels::of_volume(owner, moved_from)).await
+        let mut labels = labels::of_volume(owner, moved_from);
+        // Distinguishes the volume from one that is created again outside Skein.
+        labels.insert(labels::ORIGIN.to_owned(), format!("agent-{:016x}", rand::random::<u64>()));
+        self.create_labeled_volume(name, labels).await
     }
 
     async fn create_volume_for(
@@ -174,6 +177,7 @@ fn view(volume: Volume) -> VolumeView {
         created_at: volume.created_at.as_deref().and_then(skein_common::Timestamp::parse_rfc3339),
         mounts: options.remove(DEVICE).or_else(|| foreign.map(|driver| format!("the driver {driver}"))),
         owner: labels::owner(&volume.labels),
+        origin: volume.labels.get(labels::ORIGIN).cloned().unwrap_or_default(),
         moved_from: labels::moved_from(&volume.labels),
         users: Vec::new(),
     }

@@ -49,6 +49,7 @@ impl FakeRuntime {
             created_at: Some(self.now()),
             mounts: None,
             owner,
+            origin: String::new(),
             moved_from: moved_from.map(str::to_owned),
             users: Vec::new(),
         };

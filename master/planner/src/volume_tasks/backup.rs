@@ -3,12 +3,13 @@
 //! Invariant: nothing is stopped before the repository has been opened. Data that is incomplete, or that does not
 //! descend from the existing backups, is not saved without a user's confirmation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{NodeId, instance::Instance, service::BackupMethod};
 use skein_master_state::{
+    state::DataKind,
     volume_backups::{StopCause, VolumeChange},
-    volume_tasks::{TaskStep, VolumeEffect, VolumeTask},
+    volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeWork},
 };
 
 use super::{
@@ -93,6 +94,29 @@ impl VolumePlanner {
         }
         let stop = |replica| change(replica, VolumeChange::Stop { cause: StopCause::Backup });
         self.enter(task, TaskStep::Stopping, replicas.into_iter().map(stop).collect())
+    }
+
+    /// The origins that the volumes of an opened backup must have on its node, by name.
+    ///
+    /// # Errors
+    /// A volume has turned out to be new since the backup was requested, so the opening may have missed that.
+    pub fn expected_origins(&self, task: &VolumeTask) -> Result<BTreeMap<&str, &str>, String> {
+        let (state, name) = (&*self.state, &task.target);
+        let records = match task.work {
+            VolumeWork::Backup { service, slot, fresh_start: false } if task.step > TaskStep::Opening => {
+                state.service(service).map(|service| state.data_records(service, slot)).unwrap_or_default()
+            }
+            _ => &[],
+        };
+        let records = records.iter().filter(|one| one.node == task.node && one.kind == DataKind::Volume);
+        let mut recreations = records.clone().filter_map(|one| one.recreated_at);
+        if recreations.any(|at| at > task.created_at && !state.is_in_future(at)) {
+            return Err(format!(
+                "{name} has a new volume since this backup was requested: run skein volume restore {name}, or keep \
+                 the new data with skein volume backup {name} --fresh-start"
+            ));
+        }
+        Ok(records.filter_map(|one| Some((one.source.as_str(), one.origin.as_deref()?))).collect())
     }
 
     /// An incomplete backup is still the latest one, so it is not retried before the next scheduled time.

@@ -4,7 +4,11 @@
 
 use std::sync::Arc;
 
-use skein_common::event::{EventSeverity, EventSubject};
+use skein_common::{
+    NodeId, ServiceId,
+    event::{EventSeverity, EventSubject},
+    instance::Slot,
+};
 
 use super::{ApplyCommandResult, ApplyContext, precondition, volume_backups};
 use crate::{
@@ -70,15 +74,18 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
 /// Records the effects of a task that do not belong to a replica.
 fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
     match (&task.work, task.step) {
+        // After a failed or partial restore, a recreated volume still lacks its data.
+        (VolumeWork::Restore(RestoreWork { volumes, path, .. }), reached) if step.state.guards_data() => {
+            if reached == TaskStep::Succeeded && path.is_empty() {
+                step.state.forget_origins(task.node, volumes);
+            }
+        }
         (
             VolumeWork::Restore(RestoreWork { volumes, .. }) | VolumeWork::Extract { volumes, .. },
             TaskStep::Writing,
         ) => step.state.forget_origins(task.node, volumes),
-        (VolumeWork::Backup { fresh_start: true, .. }, TaskStep::Saving)
-            if step.state.settings.may_share_backups =>
-        {
-            let settings = ClusterSettings::clone(&step.state.settings);
-            step.put_settings(ClusterSettings { may_share_backups: false, ..settings });
+        (VolumeWork::Backup { service, slot, fresh_start: true }, TaskStep::Saving) => {
+            accept_volumes(step, task.node, *service, *slot);
         }
         (VolumeWork::Copy(copy), TaskStep::Writing) => {
             step.state.forget_origins(copy.to, std::slice::from_ref(&copy.new_volume));
@@ -103,6 +110,22 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
         }
         _ => {}
     }
+}
+
+/// The user has confirmed that the replica's current volumes supersede its backups.
+fn accept_volumes(step: &mut ApplyContext<'_>, node: NodeId, service: ServiceId, slot: Slot) {
+    if step.state.settings.may_share_backups {
+        let settings = ClusterSettings::clone(&step.state.settings);
+        step.put_settings(ClusterSettings { may_share_backups: false, ..settings });
+    }
+    let state = &*step.state;
+    let Some(service) = state.service(service).filter(|_| state.guards_data()) else { return };
+    // The origin of a volume that a running container reports is current.
+    let running = state.instances_on(node).filter(|one| one.observed.progress.phase.is_running());
+    let reported: Vec<_> = running.flat_map(|one| &one.observed.volumes).map(|one| &one.name).collect();
+    let mut volumes = state.saved_volumes(service, slot, node);
+    volumes.retain(|volume| !reported.contains(&volume));
+    step.state.forget_origins(node, &volumes);
 }
 
 /// The tasks in a restored state may have finished long ago, so they must not run again.
