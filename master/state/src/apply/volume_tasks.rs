@@ -75,15 +75,19 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
 fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
     match (&task.work, task.step) {
         // After a failed or partial restore, a recreated volume still lacks its data.
-        (VolumeWork::Restore(RestoreWork { volumes, path, .. }), reached) if step.state.guards_data() => {
-            if reached == TaskStep::Succeeded && path.is_empty() {
-                step.state.forget_origins(task.node, volumes);
-            }
+        (VolumeWork::Restore(RestoreWork { volumes, path, .. }), TaskStep::Succeeded)
+            if step.state.guards_data() && path.is_empty() =>
+        {
+            step.state.forget_origins(task.node, volumes);
         }
-        (
-            VolumeWork::Restore(RestoreWork { volumes, .. }) | VolumeWork::Extract { volumes, .. },
-            TaskStep::Writing,
-        ) => step.state.forget_origins(task.node, volumes),
+        (VolumeWork::Restore(RestoreWork { volumes, .. }), TaskStep::Writing)
+            if !step.state.guards_data() =>
+        {
+            step.state.forget_origins(task.node, volumes);
+        }
+        (VolumeWork::Extract { volumes, .. }, TaskStep::Writing) => {
+            step.state.forget_origins(task.node, volumes);
+        }
         (VolumeWork::Backup { service, slot, fresh_start: true }, TaskStep::Saving) => {
             accept_volumes(step, task.node, *service, *slot);
         }
