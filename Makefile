@@ -112,7 +112,9 @@ test-all-packages: setup build ## Check the files of a release, and run stacks f
 	@for step in packaging guest; do tests/setup.sh $$step; done
 	SKEIN_TEST_ALL=1 tests/run.sh --system -E 'test(/^install::release::/)' $(ARGS)
 
+# Cargo assumes that a Git checkout never changes, so it would reuse the crates of an earlier commit.
 test-all-source: setup build ## Install the last commit with `cargo install --git`, and run a stack with it
+	$(CARGO) clean --workspace -p h2 -p rustic_core --target-dir $(TARGET)/cargo-install
 	cd / && $(CARGO) install --locked --debug --force --git 'file://$(CURDIR)' --rev $(shell git rev-parse HEAD) \
 	    --root $(TARGET)/cargo-install --target-dir $(TARGET)/cargo-install $(filter-out -p,$(PROGRAMS))
 	SKEIN_TEST_ALL=1 tests/run.sh --system -E 'test(/^install::source::/)' $(ARGS)
