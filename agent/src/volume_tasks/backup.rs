@@ -99,6 +99,9 @@ pub(super) async fn back_up(
 
 /// The masters learn of a recreated volume only once a container has run with it.
 async fn check_origins(node: &VolumeTaskContext, replica: &str, origins: &[String]) -> Result<(), String> {
+    if origins.is_empty() {
+        return Ok(());
+    }
     let volumes = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
     let mut expected = origins.iter().filter_map(|entry| entry.split_once('='));
     match expected

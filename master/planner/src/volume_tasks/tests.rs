@@ -1,5 +1,6 @@
 //! Examples of scheduling, deadlines and the identity of volumes. See `simulation` for faults.
 
+mod origins;
 mod uncovered_data;
 
 use skein_common::{
@@ -21,10 +22,7 @@ use super::{
     restore_request::{RestoreError, RestoreRequest},
     *,
 };
-use crate::{
-    data_placement::tests::report_volume,
-    testing::{Cluster, EPOCH, Planning as _, replicated},
-};
+use crate::testing::{Cluster, EPOCH, Planning as _, replicated};
 
 pub const SLOT: Slot = Slot::Number(1);
 
@@ -394,53 +392,6 @@ fn an_older_instance_proves_nothing_after_a_wrong_clock_or_a_rollback() {
     let reset = skein_master_state::command::RecoveryCommand::ResetIncarnation { node, drawn_from };
     leader.0.accept(CommandKind::Recovery(reset));
     assert!(is_suspended(&leader, taken_at));
-}
-
-#[test]
-fn a_backup_fails_if_its_volume_turns_out_to_be_new_after_the_opening() {
-    for fresh_start in [false, true] {
-        let mut leader = Leader::new();
-        let service = leader.deploy(with_volumes("db", &["data"]));
-        report_volume(&mut leader.0, service, false, "a.1");
-        let node = leader.runs_on(service).unwrap();
-        leader.submit(VolumeWork::Backup { service, slot: SLOT, fresh_start }, node).unwrap();
-        assert_eq!(leader.complete(TaskStep::Opening), ["backup saving"]);
-        let planner = leader.planner();
-        let origins = planner.expected_origins(planner.tasks.active().next().unwrap()).unwrap();
-        assert_eq!(origins.get("data"), (!fresh_start).then_some(&"a.1"));
-
-        leader.0.pass(Duration::from_secs(1));
-        report_volume(&mut leader.0, service, false, "b.1");
-        leader.complete(TaskStep::Saving);
-        assert_eq!(leader.0.state.backups_of(service, SLOT).last.is_some(), fresh_start);
-    }
-}
-
-#[test]
-fn only_a_complete_restore_or_a_fresh_start_accepts_another_origin() {
-    let origin = |leader: &Leader| leader.0.state.all_data().next().unwrap().1.origin.clone();
-    for restores in [false, true] {
-        let mut leader = Leader::new();
-        let service = leader.deploy(with_volumes("db", &["data"]));
-        report_volume(&mut leader.0, service, false, "a.1");
-        let node = leader.runs_on(service).unwrap();
-        let fresh_start = VolumeWork::Backup { service, slot: SLOT, fresh_start: true };
-        leader.submit(fresh_start.clone(), node).unwrap();
-        leader.complete(TaskStep::Opening);
-        leader.complete(TaskStep::Saving);
-        assert_eq!(origin(&leader).as_deref(), Some("a.1"), "a running container reports the volume");
-        if restores {
-            assert_eq!(leader.restore(service, node).unwrap(), ["restore writing"]);
-            assert_eq!(origin(&leader).as_deref(), Some("a.1"), "the restore can still fail");
-            leader.respond(TaskStep::Writing);
-        } else {
-            leader.0.scale(service, 0);
-            leader.settle();
-            leader.submit(fresh_start, node).unwrap();
-            leader.complete(TaskStep::Opening);
-        }
-        assert_eq!(origin(&leader), None);
-    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use skein_common::{
 use super::{ApplyCommandResult, ApplyContext, precondition, volume_backups};
 use crate::{
     command::{CommandOutcome, Precondition, Rejection},
-    state::{ClusterSettings, VolumeRecord},
+    state::{ClusterSettings, DataRecord, VolumeRecord},
     volume_backups::ReplicaBackups,
     volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
 };
@@ -74,10 +74,12 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
 /// Records the effects of a task that do not belong to a replica.
 fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
     match (&task.work, task.step) {
-        // After a failed or partial restore, a recreated volume still lacks its data.
-        (VolumeWork::Restore(RestoreWork { volumes, path, .. }), TaskStep::Succeeded)
-            if step.state.guards_data() && path.is_empty() =>
-        {
+        // After a failed or partial restore, a recreated volume still lacks its data. The container that loads a dump
+        // has already reported the origins.
+        (
+            VolumeWork::Restore(RestoreWork { backup: Some(backup), volumes, path, .. }),
+            TaskStep::Succeeded,
+        ) if step.state.guards_data() && path.is_empty() && !backup.volumes.is_empty() => {
             step.state.forget_origins(task.node, volumes);
         }
         (VolumeWork::Restore(RestoreWork { volumes, .. }), TaskStep::Writing)
@@ -116,7 +118,8 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
     }
 }
 
-/// The user has confirmed that the replica's current volumes supersede its backups.
+/// The user has confirmed that the replica's current volumes supersede its backups, but not those of other replicas
+/// that mount them.
 fn accept_volumes(step: &mut ApplyContext<'_>, node: NodeId, service: ServiceId, slot: Slot) {
     if step.state.settings.may_share_backups {
         let settings = ClusterSettings::clone(&step.state.settings);
@@ -124,12 +127,19 @@ fn accept_volumes(step: &mut ApplyContext<'_>, node: NodeId, service: ServiceId,
     }
     let state = &*step.state;
     let Some(service) = state.service(service).filter(|_| state.guards_data()) else { return };
-    // The origin of a volume that a running container reports is current.
+    let (replica, volumes) = (state.data_owner(service, slot), state.saved_volumes(service, slot, node));
+    // The origin that a running container reports is current.
     let running = state.instances_on(node).filter(|one| one.observed.progress.phase.is_running());
-    let reported: Vec<_> = running.flat_map(|one| &one.observed.volumes).map(|one| &one.name).collect();
-    let mut volumes = state.saved_volumes(service, slot, node);
-    volumes.retain(|volume| !reported.contains(&volume));
-    step.state.forget_origins(node, &volumes);
+    let reported = running.flat_map(|one| &one.observed.volumes);
+    let current: Vec<_> = reported.map(|one| (one.name.clone(), Some(one.origin.clone()))).collect();
+    step.state.change_data(
+        |owner, record| {
+            (owner, record.node) == (&replica, node)
+                && volumes.contains(&record.source)
+                && !current.iter().any(|(name, origin)| (name, origin) == (&record.source, &record.origin))
+        },
+        |record| Some(DataRecord { origin: None, ..record }),
+    );
 }
 
 /// The tasks in a restored state may have finished long ago, so they must not run again.

@@ -316,7 +316,7 @@ impl ClusterState {
         }
     }
 
-    /// These volumes have been restored or accepted, so their next origin is not a sign of a deletion.
+    /// These volumes have been restored, so their next origin is not a sign of a deletion.
     pub(crate) fn forget_origins(&mut self, node: NodeId, volumes: &[String]) {
         let is_restored =
             |_: &_, record: &DataRecord| record.node == node && volumes.contains(&record.source);
