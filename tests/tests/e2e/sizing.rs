@@ -63,15 +63,14 @@ pub async fn containers_are_resized_in_place_and_overrides_deploy() -> Result<()
 }
 
 pub async fn load_alone_grows_one_node_to_three_and_back() -> Result<()> {
-    follow_load("deploy: { replicas: 3 }", 3).await
+    follow_load("", 3).await
 }
 
 pub async fn autoscaling_without_reservations_grows_one_node_to_three_and_back() -> Result<()> {
-    follow_load("x-skein: { autoscale: { max: 3, targets: { cpu_cores: 0.1 }, down: { window: 10s } } }", 1)
-        .await
+    follow_load("autoscale: { max: 3, targets: { cpu_cores: 0.1 }, down: { window: 10s } }", 1).await
 }
 
-/// `scaling` is the key that gives the service three replicas under load, and `idle_replicas` without it.
+/// The service has `idle_replicas` without load, and three under load. `scaling` is a key of `x-skein`, or empty.
 async fn follow_load(scaling: &str, idle_replicas: usize) -> Result<()> {
     // Test machines share the host's processors, so each offers only 0.2 cores.
     let reserve = format!("reserve-cpu = '{}.8'", std::thread::available_parallelism()?.get() - 1);
@@ -95,18 +94,23 @@ async fn grow_and_shrink(
     idle_replicas: usize,
 ) -> Result<()> {
     cloud.create_pool(2).await?;
-    cluster
-        .deploy(
-            "shop",
-            &format!("services: {{ web: {{ image: 'skein-sample:v1', ports: ['8080:8080'], {scaling} }} }}"),
-        )
-        .await?;
+    // Any two replicas must exceed a node. The default algorithm would spare those with a persistent connection.
+    let stack = format!(
+        "services:
+  web:
+    image: skein-sample:v1
+    ports: ['8080:8080']
+    deploy: {{ replicas: {idle_replicas} }}
+    x-skein:
+      balance: {{ algorithm: round_robin }}
+      {scaling}"
+    );
+    cluster.deploy("shop", &stack).await?;
     let addresses = cluster.published(8080).await?;
     let traffic = Traffic::start(&addresses, TrafficShape { kept: 2, per_second: 10, fresh_per_second: 2 });
     let (node, address) = (cluster.node("n1")?, addresses.first().context("an address")?);
     wait_for_end_of_startup(cluster).await?;
     // The port is balanced by connection, so a single one would load only one replica.
-    // Any two replicas must exceed a node, even if their shares are uneven.
     let client = "curl -s --rate 9/s -H 'Connection: close'";
     node.run(&format!("systemd-run --unit load {client} 'http://{address}/burn?ms=75&n=[1-5000]'")).await?;
     let until_on = async |count: usize| {
