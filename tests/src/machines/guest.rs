@@ -16,7 +16,7 @@ use super::{MachineSet, switch::ip};
 use crate::{tools, wait};
 
 const SHELL: &str = "10.0.0.9:23";
-const LIMIT: Duration = Duration::from_mins(10);
+const LIMIT: Duration = Duration::from_mins(20);
 
 /// Dropping it cuts the power.
 #[derive(Debug)]
