@@ -16,7 +16,7 @@ use super::{MachineSet, switch::ip};
 use crate::{tools, wait};
 
 const SHELL: &str = "10.0.0.9:23";
-const LIMIT: Duration = Duration::from_mins(20);
+const LIMIT: Duration = Duration::from_mins(10);
 
 /// Dropping it cuts the power.
 #[derive(Debug)]
