@@ -23,6 +23,9 @@ pub fn check(state: &ClusterState, kind: &CommandKind) -> Result<(), Rejection> 
         }
         _ => return Ok(()),
     };
+    if specs.iter().all(|spec| node_ports(spec).next().is_none()) {
+        return Ok(());
+    }
     let replaced = specs.iter().copied().chain(pruned.iter().map(|one| &*one.spec));
     let replaced: BTreeSet<_> = replaced.map(|spec| &spec.name).collect();
     let others = state.services().filter(|one| {
