@@ -1,9 +1,11 @@
-# Builds the packages of a tag and attaches them to a draft release. See docs/design/releases.md.
+# Builds the packages of a tag and attaches them to a draft release. A manual run on a branch only builds them.
+# See docs/design/releases.md.
 name: Release
 
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -11,9 +13,12 @@ permissions:
 jobs:
   linux:
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    # arm64 is untested, so a release does not depend on it.
+    continue-on-error: ${{ matrix.runner == 'ubuntu-24.04-arm' }}
     # Binaries linked on Debian 12 require only glibc 2.34.
     container: rust:1.95-bookworm
     timeout-minutes: 120
@@ -23,6 +28,7 @@ jobs:
           persist-credentials: false
       - run: git config --global safe.directory "$PWD"
       - name: Check that the tag matches Cargo.toml
+        if: github.ref_type == 'tag'
         run: test "v$(packaging/version.sh)" = "$GITHUB_REF_NAME"
       - run: make packages
         env:
@@ -35,9 +41,11 @@ jobs:
 
   macos:
     strategy:
+      fail-fast: false
       matrix:
         runner: [macos-15, macos-15-intel]
     runs-on: ${{ matrix.runner }}
+    continue-on-error: ${{ matrix.runner == 'macos-15' }} # arm64
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v7
@@ -53,6 +61,7 @@ jobs:
 
   draft:
     needs: [linux, macos]
+    if: github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
