@@ -4,7 +4,8 @@
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
 home="$root/.demo"
-bin="$(cd "$root" && realpath -m "${CARGO_TARGET_DIR:-target}")/debug"
+# A link to the directory of the binaries.
+bin="$home/bin"
 masters=(m1 m2 m3)
 agents=(n1 n2 n3)
 stack=demo

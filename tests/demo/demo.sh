@@ -6,6 +6,7 @@
 # Every line with a check mark was verified, and the exit code is 0 only if all checks passed. The cluster keeps
 # running, and the last lines suggest commands to try.
 #
+# SKEIN_BINARIES=DIR    uses these binaries instead of compiling them: /usr/bin for an installed package
 # SKEIN_DEMO_PORT=7070  the masters' first port (see common.sh)
 
 set -euo pipefail
@@ -275,6 +276,7 @@ END
 follow_the_load() {
     step "Let instances and nodes follow the load, without any reservations"
     local clients
+    run skein cluster config --set monitoring.interval=1s
     run skein stack deploy -c "$compose" -c tests/demo/autoscale.yaml "$stack"
     begin
     send_requests n1 50 'burn?ms=8&n='

@@ -6,21 +6,27 @@ setup_log="$home/logs/setup.log"
 compiler_log="$home/logs/compiler.log"
 
 prepare() {
-    local setup compiler
+    local setup compiler program
+    # The sample service is always compiled, which takes seconds.
     command -v "${CARGO:-cargo}" >/dev/null || stop_with "Rust is missing: see https://rustup.rs"
-    step "Set up Docker and compile Skein, which takes some minutes the first time"
+    if [ -n "${SKEIN_BINARIES:-}" ]; then
+        for program in skein skein-master skein-agent; do
+            [ -x "$SKEIN_BINARIES/$program" ] \
+                || stop_with "$SKEIN_BINARIES has no $program: install the package, or omit SKEIN_BINARIES to compile Skein"
+        done
+        step "Set up Docker for $("$SKEIN_BINARIES/skein" --version) in $SKEIN_BINARIES"
+    else
+        step "Set up Docker and compile Skein, which takes some minutes the first time"
+    fi
     mkdir -p "$home/logs"
+    ln -s "$(realpath -m "${SKEIN_BINARIES:-${CARGO_TARGET_DIR:-target}/debug}")" "$bin"
     begin
     : >"$setup_log" >"$compiler_log"
     # Debian's Rust brings a C compiler, rustup does not.
     command -v cc >/dev/null || tests/setup.sh docker
     if ! { tests/setup.sh docker && tests/setup.sh images; }; then touch "$home/setup-failed"; fi >"$setup_log" 2>&1 &
     setup=$!
-    # The progress bar is read from the log. With one small test among the targets, Cargo selects the features of
-    # `make test`, which then reuses this build. Huge pages reduce the compiler's page faults.
-    MALLOC_CONF=thp:always CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
-        "${CARGO:-cargo}" build ${CI:+--locked} --workspace --bin skein --bin skein-master --bin skein-agent \
-        --test sample >"$compiler_log" 2>&1 &
+    compile >"$compiler_log" 2>&1 &
     compiler=$!
     trap 'jobs -p | xargs --no-run-if-empty kill 2>/dev/null || true' EXIT
     while runs "$setup" || runs "$compiler"; do
@@ -33,7 +39,15 @@ prepare() {
     wait "$compiler" || { show_errors >&2; stop_with "Skein does not compile, see above"; }
     trap - EXIT
     agree_with_docker
-    verify "Docker is running and the binaries are compiled after TIME" docker_answers
+    verify "Docker is running and the binaries are ready after TIME" docker_answers
+}
+
+# The progress bar is read from the log. With one small test among the targets, Cargo selects the features of
+# `make test`, which then reuses this build. Huge pages reduce the compiler's page faults.
+compile() {
+    [ -z "${SKEIN_BINARIES:-}" ] || return 0
+    MALLOC_CONF=thp:always CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
+        exec "${CARGO:-cargo}" build ${CI:+--locked} --workspace --bin skein --bin skein-master --bin skein-agent --test sample
 }
 
 docker_answers() { docker version >/dev/null 2>&1; }
