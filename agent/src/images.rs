@@ -61,7 +61,8 @@ impl PulledImageTracker {
     /// Reads the record from disk. Without a directory, nothing is persisted. Blocks.
     pub(crate) fn open(folder: Option<&Path>) -> Self {
         let bytes = folder.and_then(|folder| std::fs::read(folder.join(FILE)).ok());
-        let known = bytes.as_deref().and_then(|bytes| rmp_serde::from_slice(FORMAT.decode(bytes).ok()?).ok());
+        let known =
+            bytes.as_deref().and_then(|bytes| skein_msgpack::from_slice(FORMAT.decode(bytes).ok()?).ok());
         Self(Arc::new(Mutex::new(known.unwrap_or_default())))
     }
 
@@ -173,7 +174,7 @@ impl ImageCleaner {
         }
         let (folder, content) = (self.folder.clone(), pulled.clone());
         let written = task::spawn_blocking(move || {
-            let bytes = rmp_serde::to_vec_named(&content).map_err(io::Error::other)?;
+            let bytes = skein_msgpack::to_vec(&content).map_err(io::Error::other)?;
             durable_file::replace(&folder, FILE, &FORMAT.encode(&bytes))
         });
         match written.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked))) {

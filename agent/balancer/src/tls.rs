@@ -107,7 +107,7 @@ pub(crate) async fn handshake(stream: TcpStream, port: &SharedPort) -> Option<Tl
     match time::timeout(HANDSHAKE_WITHIN, accepting).await {
         Ok(Ok(stream)) => Some(stream),
         Ok(Err(error)) => {
-            tracing::trace!(error = &error as &dyn std::error::Error, "TLS handshake failed");
+            tracing::debug!(error = &error as &dyn std::error::Error, "TLS handshake failed");
             None
         }
         Err(_) => None,

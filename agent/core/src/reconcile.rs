@@ -49,14 +49,14 @@ impl AgentCheckpoint {
 
     /// # Errors
     /// Never for the values of this version.
-    pub fn to_bytes(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-        rmp_serde::to_vec_named(self)
+    pub fn to_bytes(&self) -> Result<Vec<u8>, skein_msgpack::EncodeError> {
+        skein_msgpack::to_vec(self)
     }
 
     /// # Errors
     /// The bytes are not a checkpoint that this version can read.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
-        rmp_serde::from_slice(bytes)
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, skein_msgpack::DecodeError> {
+        skein_msgpack::from_slice(bytes)
     }
 }
 

@@ -66,7 +66,7 @@ impl Journal {
 
     /// Consumes the journal if it fails, because later records would follow a gap.
     pub(crate) fn append(mut self, changes: &ViewChanges) -> io::Result<Self> {
-        let content = rmp_serde::to_vec_named(&(self.checkpoint, changes)).map_err(io::Error::other)?;
+        let content = skein_msgpack::to_vec(&(self.checkpoint, changes)).map_err(io::Error::other)?;
         let record = FORMAT.encode(&content);
         let length = u32::try_from(record.len()).map_err(io::Error::other)?;
         self.file.write_all(&[&length.to_le_bytes()[..], &record].concat())?;
@@ -89,7 +89,7 @@ pub(crate) fn replay(directory: &Path, checkpoint: u64, view: &mut NetworkView) 
 fn first_record(bytes: &[u8]) -> Option<((u64, ViewChanges), &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (record, rest) = rest.split_at_checked(u32::from_le_bytes(*length).try_into().ok()?)?;
-    Some((rmp_serde::from_slice(FORMAT.decode(record).ok()?).ok()?, rest))
+    Some((skein_msgpack::from_slice(FORMAT.decode(record).ok()?).ok()?, rest))
 }
 
 #[cfg(test)]

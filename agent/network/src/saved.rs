@@ -71,7 +71,7 @@ impl SavedNetwork {
             bytes => bytes?,
         };
         let saved: Option<Stored<TunnelKeys>> =
-            FORMAT.decode(&bytes).ok().and_then(|content| rmp_serde::from_slice(content).ok());
+            FORMAT.decode(&bytes).ok().and_then(|content| skein_msgpack::from_slice(content).ok());
         if saved.is_none() {
             tracing::warn!(
                 "the network checkpoint is corrupt; keeping the kernel's state until a master responds"
@@ -91,7 +91,7 @@ impl SavedNetwork {
         let view = with_state(self.view.clone(), &fallbacks, MemberState::Unready);
         let stored =
             Stored { keys: &self.keys, view, hosts: self.hosts.clone(), fallbacks, id: rand::random() };
-        let content = rmp_serde::to_vec_named(&stored).map_err(io::Error::other)?;
+        let content = skein_msgpack::to_vec(&stored).map_err(io::Error::other)?;
         durable_file::replace_private(directory, FILE, &FORMAT.encode(&content))?;
         Journal::begin(directory, stored.id)
     }

@@ -22,7 +22,7 @@ pub enum InvalidCheckpoint {
     #[error(transparent)]
     File(#[from] InvalidFile),
     #[error("the checkpoint is malformed")]
-    Content(#[from] rmp_serde::decode::Error),
+    Content(#[from] skein_msgpack::DecodeError),
 }
 
 /// The result of loading the checkpoint at startup.
@@ -39,7 +39,7 @@ pub enum LoadedCheckpoint {
 
 /// # Errors
 /// MessagePack serialization fails, which cannot happen for these types.
-pub fn encode(checkpoint: &AgentCheckpoint) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub fn encode(checkpoint: &AgentCheckpoint) -> Result<Vec<u8>, skein_msgpack::EncodeError> {
     Ok(FORMAT.encode(&checkpoint.to_bytes()?))
 }
 

@@ -99,9 +99,9 @@ const MAX_AHEAD: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub enum FromPeerError {
     #[error(transparent)]
-    Unreadable(#[from] rmp_serde::decode::Error),
+    Unreadable(#[from] skein_msgpack::DecodeError),
     #[error(transparent)]
-    Encoding(#[from] rmp_serde::encode::Error),
+    Encoding(#[from] skein_msgpack::EncodeError),
 }
 
 /// A command as stored in the log. The proposing master encodes it once; after that, only the bytes are copied.
@@ -115,7 +115,7 @@ pub struct Proposal {
 impl Proposal {
     /// Encodes a command as MessagePack with named fields, without the default values that all masters of a cluster at
     /// `level` fill in.
-    pub fn encode(command: Command, level: FeatureLevel) -> Result<Self, rmp_serde::encode::Error> {
+    pub fn encode(command: Command, level: FeatureLevel) -> Result<Self, skein_msgpack::EncodeError> {
         let reader = if level.is_first() { OldestReader::V0_1 } else { OldestReader::V0_2 };
         let bytes = without_defaults(reader, || command.to_bytes())?;
         Ok(Self { bytes: bytes.into(), command: Some(Arc::new(Mutex::new(Some(command)))) })
@@ -145,7 +145,7 @@ impl Proposal {
     }
 
     /// Returns the command, and drops the decoded copy.
-    pub fn decode(&self) -> Result<Command, rmp_serde::decode::Error> {
+    pub fn decode(&self) -> Result<Command, skein_msgpack::DecodeError> {
         let kept = self.command.as_deref().map(|kept| kept.lock());
         match kept.and_then(|mut kept| kept.take()) {
             Some(command) => Ok(command),
@@ -270,9 +270,9 @@ mod tests {
     fn spec_default_values_are_stable() {
         // Entries on disk omit default values, so changing a default would change the meaning of old entries.
         let spec = ServiceSpec::new("web", ContainerSpec::new("nginx"));
-        let entry = without_defaults(OldestReader::V0_2, || rmp_serde::to_vec_named(&spec)).unwrap();
-        let read: ServiceSpec = rmp_serde::from_slice(&entry).unwrap();
-        assert_eq!(fnv1a(&rmp_serde::to_vec_named(&read).unwrap()), 4_515_547_947_948_216_287);
+        let entry = without_defaults(OldestReader::V0_2, || skein_msgpack::to_vec(&spec)).unwrap();
+        let read: ServiceSpec = skein_msgpack::from_slice(&entry).unwrap();
+        assert_eq!(fnv1a(&skein_msgpack::to_vec(&read).unwrap()), 4_515_547_947_948_216_287);
     }
 
     #[test]

@@ -226,15 +226,15 @@ fn state() -> ClusterState {
 #[test]
 fn old_commands_load() {
     let expected = commands();
-    let bytes = golden("commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
+    let bytes = golden("commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    let loaded: Vec<Command> = skein_msgpack::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
 }
 
 /// The state must load completely. It need not equal the state that today's rules would compute from the same commands.
 #[test]
 fn an_old_state_loads() {
-    let bytes = golden("state", 1, &rmp_serde::to_vec_named(&state()).expect("encodes"));
+    let bytes = golden("state", 1, &skein_msgpack::to_vec(&state()).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(invariant::check(&loaded), []);
     assert_eq!(loaded.services().count(), 3);
@@ -268,7 +268,7 @@ fn fields_added_later_may_be_absent() {
         not_before: EPOCH,
         explanation: String::new(),
     };
-    let bytes = rmp_serde::to_vec_named(&before).expect("encodes");
-    let loaded: NewInstance = crate::encoding::from_slice(&bytes).expect("loads");
+    let bytes = skein_msgpack::to_vec(&before).expect("encodes");
+    let loaded: NewInstance = skein_msgpack::from_slice(&bytes).expect("loads");
     assert_eq!((loaded.id, loaded.failures), (before.id, 0));
 }

@@ -97,7 +97,7 @@ pub(crate) async fn serve(
         false => serve_h1(stream, &connection).await,
     };
     if let Err(error) = ended {
-        tracing::trace!(error = &error as &dyn std::error::Error, %peer, "client connection closed");
+        tracing::debug!(error = &error as &dyn std::error::Error, %peer, "client connection closed");
     }
 }
 

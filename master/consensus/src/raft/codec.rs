@@ -65,18 +65,18 @@ pub enum DecodeError {
     #[error("the checksum does not match: the data is corrupt")]
     Checksum,
     #[error("failed to decode the payload")]
-    Content(#[from] rmp_serde::decode::Error),
+    Content(#[from] skein_msgpack::DecodeError),
     #[error("{0}")]
     Invalid(&'static str),
 }
 
 /// Encodes `value`, preceded by the header.
-pub fn encode<T: Serialize>(kind: FrameKind, value: &T) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub fn encode<T: Serialize>(kind: FrameKind, value: &T) -> Result<Vec<u8>, skein_msgpack::EncodeError> {
     encode_into(Vec::new(), kind, value)
 }
 
 /// Like [`encode`], but preallocates the buffer to avoid reallocation.
-pub fn encode_append(append: &AppendMessage) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+pub fn encode_append(append: &AppendMessage) -> Result<Vec<u8>, skein_msgpack::EncodeError> {
     let commands = append.entries.iter().map(|entry| match &entry.payload {
         StoredPayload::Command(proposal) => proposal.bytes().len(),
         StoredPayload::Blank | StoredPayload::Members(_) => 0,
@@ -89,9 +89,9 @@ fn encode_into<T: Serialize>(
     mut bytes: Vec<u8>,
     kind: FrameKind,
     value: &T,
-) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+) -> Result<Vec<u8>, skein_msgpack::EncodeError> {
     bytes.extend([MAGIC[0], MAGIC[1], VERSION, kind as u8, 0, 0, 0, 0]);
-    rmp_serde::encode::write_named(&mut bytes, value)?;
+    skein_msgpack::append(&mut bytes, value)?;
     let crc = checksum(&bytes);
     bytes[4..HEADER].copy_from_slice(&crc.to_le_bytes());
     Ok(bytes)
@@ -114,7 +114,7 @@ pub fn decode<T: DeserializeOwned>(kind: FrameKind, bytes: &[u8]) -> Result<T, D
     if header[4..HEADER] != checksum(bytes).to_le_bytes() {
         return Err(DecodeError::Checksum);
     }
-    Ok(rmp_serde::from_slice(body)?)
+    Ok(skein_msgpack::from_slice(body)?)
 }
 
 fn checksum(framed: &[u8]) -> u32 {

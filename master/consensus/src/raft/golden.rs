@@ -235,9 +235,8 @@ fn unknown_formats_are_rejected() {
         index: u64,
         payload: Payload,
     }
-    let future =
-        rmp_serde::to_vec_named(&Future { term: 1, index: 1, payload: Payload::Someday(1) }).unwrap();
-    let error = rmp_serde::from_slice::<codec::StoredEntry>(&future).unwrap_err().to_string();
+    let future = skein_msgpack::to_vec(&Future { term: 1, index: 1, payload: Payload::Someday(1) }).unwrap();
+    let error = skein_msgpack::from_slice::<codec::StoredEntry>(&future).unwrap_err().to_string();
     assert!(error.contains("Someday"), "{error}");
 }
 

@@ -277,7 +277,7 @@ fn load(found: EntryLocation) -> io::Result<Entry> {
                 SegmentRecord::parse(&bytes).ok_or_else(|| damaged("the checksum does not match"))?;
             debug_assert_eq!(record.payload.len() + RECORD_HEADER, payload + RECORD_HEADER);
             let stored: StoredEntry =
-                rmp_serde::from_slice(record.payload).map_err(|error| damaged(&error.to_string()))?;
+                skein_msgpack::from_slice(record.payload).map_err(|error| damaged(&error.to_string()))?;
             if (stored.term, stored.index) != (position.term, position.index) {
                 return Err(damaged("a different entry is stored there"));
             }

@@ -322,7 +322,8 @@ mod tests {
     fn higher_level_snapshot_is_rejected_by_version_0_1() {
         let (_folder, snapshots, _older) = written();
         let write = |level: u32, index| {
-            let level: FeatureLevel = rmp_serde::from_slice(&rmp_serde::to_vec(&level).unwrap()).unwrap();
+            let level: FeatureLevel =
+                skein_msgpack::from_slice(&skein_msgpack::to_vec(&level).unwrap()).unwrap();
             let mut state = ClusterState::default();
             let actor = skein_master_state::command::Actor::User;
             let raise = skein_master_state::CommandKind::RaiseLevel { level };

@@ -59,7 +59,7 @@ pub enum ProposeError {
     #[error("the command is {bytes} bytes, which exceeds the limit of {MAX_COMMAND_BYTES}")]
     TooLarge { bytes: usize },
     #[error("failed to encode the command")]
-    Encoding(#[from] rmp_serde::encode::Error),
+    Encoding(#[from] skein_msgpack::EncodeError),
 }
 
 /// The result of one attempt.

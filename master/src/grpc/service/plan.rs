@@ -95,7 +95,7 @@ fn plan_etag(state: &ClusterState, specs: &[Arc<ServiceSpec>], remove: &[Service
         (name, service.map(|service| (service.id, service.generation, &service.spec)))
     });
     let matters: Vec<_> = matters.collect();
-    format!("{:016x}", rmp_serde::to_vec_named(&matters).map_or(0, |bytes| fnv1a(&bytes)))
+    format!("{:016x}", skein_msgpack::to_vec(&matters).map_or(0, |bytes| fnv1a(&bytes)))
 }
 
 /// Runs the prediction on a blocking thread, because it may take a while.

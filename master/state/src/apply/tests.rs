@@ -590,9 +590,9 @@ fn instance_records_its_transition_history() {
     );
     let revisions: Vec<_> = instance.history.iter().map(|step| step.revision).collect();
     assert!(revisions.is_sorted() && revisions[0] == instance.created_revision, "{revisions:?}");
-    let whole = rmp_serde::to_vec_named(&**instance).unwrap().len();
+    let whole = skein_msgpack::to_vec(&**instance).unwrap().len();
     let bare = Instance { history: Default::default(), ..Instance::clone(instance) };
-    let more = whole - rmp_serde::to_vec_named(&bare).unwrap().len();
+    let more = whole - skein_msgpack::to_vec(&bare).unwrap().len();
     println!("history of {} steps: {more} bytes stored", steps.len());
     assert!(more < 600, "{more} bytes");
 }

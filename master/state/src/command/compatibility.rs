@@ -428,8 +428,8 @@ mod tests {
         });
         let command = Command::by(Actor::User, explicit);
         assert_eq!(required_level(&command), FeatureLevel::FIFTH);
-        let stored = rmp_serde::to_vec_named(&command).unwrap();
-        assert_eq!(rmp_serde::from_slice::<Command>(&stored).unwrap(), command);
+        let stored = skein_msgpack::to_vec(&command).unwrap();
+        assert_eq!(skein_msgpack::from_slice::<Command>(&stored).unwrap(), command);
         assert_eq!(command.for_level(FeatureLevel::FOURTH).kind, creates(|_| {}));
     }
 

@@ -133,8 +133,8 @@ fn commands_load() {
     let commands = kinds().into_iter();
     let commands = commands.map(|kind| Command { request: None, at: EPOCH, actor: Actor::User, kind });
     let expected: Vec<Command> = commands.collect();
-    let bytes = golden("alert_commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
+    let bytes = golden("alert_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    let loaded: Vec<Command> = skein_msgpack::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
 }
 
@@ -146,14 +146,14 @@ fn unconfirmed_notifications_load() {
     let mut cluster = Cluster::new(0);
     cluster.accept(CommandKind::Alerts(pass.clone()));
     let expected = (pass, AlertingState::clone(cluster.state.alerts()));
-    let bytes = golden("alert_doubts", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: (AlertPass, AlertingState) = crate::encoding::from_slice(&bytes).expect("doubts load");
+    let bytes = golden("alert_doubts", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    let loaded: (AlertPass, AlertingState) = skein_msgpack::from_slice(&bytes).expect("doubts load");
     assert_eq!(loaded, expected);
 }
 
 #[test]
 fn a_state_loads() {
-    let bytes = golden("alert_state", 1, &rmp_serde::to_vec_named(&state()).expect("encodes"));
+    let bytes = golden("alert_state", 1, &skein_msgpack::to_vec(&state()).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(invariant::check(&loaded), []);
     assert_eq!(loaded.alerts(), state().alerts());

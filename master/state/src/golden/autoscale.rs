@@ -92,10 +92,10 @@ fn state() -> ClusterState {
 #[test]
 fn autoscaler_commands_and_state_load() {
     let expected = commands(ServiceId::from_random(31), Revision(7));
-    let bytes = golden("autoscale_commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
+    let bytes = golden("autoscale_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    let loaded: Vec<Command> = skein_msgpack::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
-    let bytes = golden("autoscale_state", 1, &rmp_serde::to_vec_named(&state()).expect("encodes"));
+    let bytes = golden("autoscale_state", 1, &skein_msgpack::to_vec(&state()).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(invariant::check(&loaded), []);
     let service = loaded.services().next().expect("there is one");

@@ -62,7 +62,7 @@ fn commands() -> Vec<Command> {
 
 #[test]
 fn commands_load_and_require_the_third_level() {
-    let bytes = golden("certificate_commands", 1, &rmp_serde::to_vec_named(&commands()).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
+    let bytes = golden("certificate_commands", 1, &skein_msgpack::to_vec(&commands()).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
     assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
 }

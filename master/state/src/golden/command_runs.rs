@@ -42,8 +42,8 @@ fn commands() -> Vec<Command> {
 
 #[test]
 fn commands_load() {
-    let bytes = golden("run-commands", 1, &rmp_serde::to_vec_named(&commands()).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
+    let bytes = golden("run-commands", 1, &skein_msgpack::to_vec(&commands()).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn a_pull_and_a_run_with_its_own_spec_require_the_fifth_level() {
     let pull = ImageCommand::Remember { stack: "shop".to_owned(), reference: "web:1@sha256:ab".to_owned() };
     let commands = [CommandKind::RunOneOff { id, run, one_off: one_off.into() }, CommandKind::Image(pull)]
         .map(|kind| Command::by(Actor::User, kind));
-    let bytes = golden("compose-commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("compose-commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert_eq!(
         commands.map(|command| required_level(&command.for_level(FeatureLevel::FOURTH))),
         [FeatureLevel::FIFTH; 2]

@@ -28,7 +28,7 @@ fn commands_load() {
         DataCommand::Move(VolumeMove { replicas, volumes, from, to, revision: Revision(4), time: EPOCH }),
     ]
     .map(|command| Command::by(Actor::User, CommandKind::Data(command)));
-    let bytes = golden("data_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("data_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FIFTH));
 }

@@ -51,8 +51,8 @@ fn commands_load() {
         CommandKind::ConcludeDeployment(Arc::new(verdict)),
     ];
     let commands = Vec::from(kinds.map(|kind| Command::by(Actor::User, kind)));
-    let bytes = golden("deployment_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("deployment_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FOURTH));
 }
 
@@ -67,8 +67,8 @@ fn state_loads() {
     cluster.accept(CommandKind::DeployStack(Arc::new(deploy("blue", 1))));
     cluster.settle();
     cluster.accept(CommandKind::DeployStack(Arc::new(deploy("green", 2))));
-    let bytes = golden("deployment_state", 1, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
-    let loaded: ClusterState = crate::encoding::from_slice(&bytes).expect("state loads");
+    let bytes = golden("deployment_state", 1, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));
+    let loaded: ClusterState = skein_msgpack::from_slice(&bytes).expect("state loads");
     assert_eq!((loaded.deployments("shop").len(), loaded.handovers.len()), (2, 1));
     assert_eq!(invariant::check(&loaded), []);
     assert_eq!(cluster.state.reloaded(), cluster.state);

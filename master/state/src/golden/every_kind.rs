@@ -138,8 +138,8 @@ fn commands() -> Vec<Command> {
 #[test]
 fn commands_load() {
     let expected = commands();
-    let bytes = golden("commands", 4, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
+    let bytes = golden("commands", 4, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    let loaded: Vec<Command> = skein_msgpack::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
 }
 
@@ -149,14 +149,14 @@ fn stored() -> Vec<Command> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let files = std::fs::read_dir(folder).expect("golden files").map(|entry| entry.expect("a file").path());
     let files = files.filter(|file| file.to_string_lossy().contains("commands"));
-    let load = |file| crate::encoding::from_slice::<Vec<Command>>(&std::fs::read(file).expect("readable"));
+    let load = |file| skein_msgpack::from_slice::<Vec<Command>>(&std::fs::read(file).expect("readable"));
     files.flat_map(|file| load(file).expect("commands load")).collect()
 }
 
 /// The names of all variants of an enum, which serde lists when it finds an unknown one.
 fn variants<T: DeserializeOwned + Debug>() -> BTreeSet<String> {
-    let unknown = rmp_serde::to_vec("?").expect("encodes");
-    let error = crate::encoding::from_slice::<T>(&unknown).expect_err("no variant").to_string();
+    let unknown = skein_msgpack::to_vec(&"?").expect("encodes");
+    let error = skein_msgpack::from_slice::<T>(&unknown).expect_err("no variant").to_string();
     let names: BTreeSet<_> = error.split('`').skip(1).step_by(2).map(str::to_owned).collect();
     assert!(names.contains("?") && names.len() > 2, "{error}");
     names.into_iter().filter(|name| name != "?").collect()

@@ -39,8 +39,8 @@ fn commands() -> Vec<Command> {
 
 #[test]
 fn commands_load() {
-    let bytes = golden("image_commands", 1, &rmp_serde::to_vec_named(&commands()).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
+    let bytes = golden("image_commands", 1, &skein_msgpack::to_vec(&commands()).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
     assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
 }
 
@@ -48,6 +48,6 @@ fn commands_load() {
 fn state_loads() {
     let mut state = ClusterState::default();
     state.apply(Revision(1), &commands()[0]).outcome.expect("registered");
-    let bytes = golden("image_state", 1, &rmp_serde::to_vec_named(&state).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<ClusterState>(&bytes).expect("state loads"), state);
+    let bytes = golden("image_state", 1, &skein_msgpack::to_vec(&state).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<ClusterState>(&bytes).expect("state loads"), state);
 }

@@ -46,7 +46,7 @@ fn commands_load() {
     ];
     let commands: Vec<_> =
         actions.map(control).into_iter().chain(others).map(|kind| Command::by(Actor::User, kind)).collect();
-    let bytes = golden("lifecycle_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("lifecycle_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FIFTH));
 }

@@ -34,7 +34,7 @@ fn commands_load() {
         MaintenanceCommand::Cancel { nodes: vec![node] },
     ];
     let commands = commands.map(|command| Command::by(Actor::User, CommandKind::Maintenance(command)));
-    let bytes = golden("maintenance_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("maintenance_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FOURTH));
 }

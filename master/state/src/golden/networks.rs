@@ -41,8 +41,8 @@ fn kinds() -> [CommandKind; 5] {
 #[test]
 fn commands_load_and_need_the_third_level() {
     let commands = kinds().map(|kind| Command::by(Actor::User, kind));
-    let bytes = golden("network_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("network_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::THIRD));
 }
 
@@ -51,7 +51,7 @@ fn a_state_loads_and_a_replay_chooses_the_same_address() {
     let mut cluster = Cluster::routed(1);
     kinds().into_iter().for_each(|kind| _ = cluster.apply(kind));
     cluster.settle();
-    let bytes = golden("network_state", 1, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
+    let bytes = golden("network_state", 1, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(invariant::check(&loaded), []);
     assert!(loaded.network("data").is_some_and(|network| network.created && network.internal));

@@ -52,8 +52,8 @@ fn commands() -> Vec<Command> {
 
 #[test]
 fn commands_load() {
-    let bytes = golden("owner-commands", 1, &rmp_serde::to_vec_named(&commands()).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
+    let bytes = golden("owner-commands", 1, &skein_msgpack::to_vec(&commands()).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands());
 }
 
 #[test]

@@ -57,8 +57,8 @@ fn commands() -> Vec<Command> {
 #[test]
 fn commands_load_and_require_the_fourth_level() {
     let expected = commands();
-    let bytes = golden("pool-commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
+    let bytes = golden("pool-commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
     for command in expected {
         assert_eq!(required_level(&command), FeatureLevel::FOURTH, "{command:?}");
     }
@@ -71,7 +71,7 @@ fn commands_about_vanished_machines_load_and_require_the_fifth_level() {
         let steps = vec![PoolStep { pool, node, change, reason: "why".to_owned() }];
         Command { request: None, at: EPOCH, actor: Actor::User, kind: CommandKind::PoolSteps { steps } }
     });
-    let bytes = golden("pool-commands", 2, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
+    let bytes = golden("pool-commands", 2, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
     assert!(expected.iter().all(|command| required_level(command) == FeatureLevel::FIFTH));
 }

@@ -40,8 +40,8 @@ fn commands() -> Vec<Command> {
 #[test]
 fn commands_load() {
     let expected = commands();
-    let bytes = golden("recovery_commands", 1, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
+    let bytes = golden("recovery_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    let loaded: Vec<Command> = skein_msgpack::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
 }
 
@@ -49,7 +49,7 @@ fn commands_load() {
 fn a_state_with_an_open_recovery_loads() {
     let mut cluster = Cluster::new(1);
     cluster.accept(commands().remove(0).kind);
-    let bytes = golden("recovery_state", 1, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
+    let bytes = golden("recovery_state", 1, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(loaded.recovery().map(|recovery| recovery.backup_created_at), Some(EPOCH));
 }
@@ -62,14 +62,14 @@ fn resets_load() {
         RecoveryCommand::MarkAhead { node: NodeId::from_random(11), common: Some(Revision(4)) },
     ]
     .map(|command| Command::by(Actor::User, CommandKind::Recovery(command)));
-    let bytes = golden("reset_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("reset_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
 }
 
 #[test]
 fn saved_revisions_load() {
     let mark = RecoveryCommand::MarkSaved { node: NodeId::from_random(11), revision: Revision(4) };
     let commands = [Command::by(Actor::User, CommandKind::Recovery(mark))];
-    let bytes = golden("saved_revision_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("saved_revision_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
 }

@@ -8,12 +8,12 @@ use skein_common::{
     resources::ResourceKind,
     service::{Generation, SizingPolicy},
 };
+use skein_msgpack::from_slice;
 
 use super::golden;
 use crate::{
     ClusterState, Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
-    encoding::from_slice,
     invariant,
     sizing::{NodePressure, RaisedLimit, ReplicaLoad, SizingChange, UsageHistory},
     testing::{Cluster, GIB, replicated},
@@ -50,9 +50,9 @@ fn commands_and_state_load() {
 
     let commands = vec![Command::by(Actor::User, kind)];
     assert_eq!(required_level(&commands[0]), FeatureLevel::FOURTH);
-    let bytes = golden("sizing_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
+    let bytes = golden("sizing_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
     assert_eq!(from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
-    let bytes = golden("sizing_state", 1, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
+    let bytes = golden("sizing_state", 1, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));
     let loaded = from_slice::<ClusterState>(&bytes).expect("state loads");
     assert_eq!(invariant::check(&loaded), []);
     assert_eq!(loaded, cluster.state);

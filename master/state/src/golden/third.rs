@@ -67,14 +67,14 @@ fn state() -> ClusterState {
 #[test]
 fn commands_load() {
     let expected = commands();
-    let bytes = golden("commands", 3, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
+    let bytes = golden("commands", 3, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    let loaded: Vec<Command> = skein_msgpack::from_slice(&bytes).expect("commands load");
     assert_eq!(loaded, expected);
 }
 
 #[test]
 fn a_state_loads() {
-    let bytes = golden("state", 3, &rmp_serde::to_vec_named(&state()).expect("encodes"));
+    let bytes = golden("state", 3, &skein_msgpack::to_vec(&state()).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(invariant::check(&loaded), []);
     let settings = loaded.settings();

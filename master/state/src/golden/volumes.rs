@@ -61,16 +61,16 @@ fn state() -> ClusterState {
 fn commands_load() {
     for (version, changes) in [(1, changes()), (2, more_changes())] {
         let expected = commands(ServiceId::from_random(31), changes);
-        let fresh = rmp_serde::to_vec_named(&expected).expect("encodes");
+        let fresh = skein_msgpack::to_vec(&expected).expect("encodes");
         let bytes = golden("volume_commands", version, &fresh);
-        let loaded: Vec<Command> = crate::encoding::from_slice(&bytes).expect("commands load");
+        let loaded: Vec<Command> = skein_msgpack::from_slice(&bytes).expect("commands load");
         assert_eq!(loaded, expected);
     }
 }
 
 #[test]
 fn a_state_loads() {
-    let bytes = golden("volume_state", 1, &rmp_serde::to_vec_named(&state()).expect("encodes"));
+    let bytes = golden("volume_state", 1, &skein_msgpack::to_vec(&state()).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(invariant::check(&loaded), []);
     let service = loaded.service_by_name("db").expect("it is stored").id;
@@ -145,10 +145,10 @@ fn tasks_load() {
     let mut cluster = Cluster::new(1);
     let updates = task_updates(cluster.create(replicated("db", 1)), cluster.node("n1"));
     let expected: Vec<_> = updates.into_iter().map(|kind| Command::by(Actor::User, kind)).collect();
-    let bytes = golden("volume_commands", 3, &rmp_serde::to_vec_named(&expected).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
+    let bytes = golden("volume_commands", 3, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
     expected.into_iter().for_each(|command| drop(cluster.accept(command.kind)));
-    let bytes = golden("volume_state", 2, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
+    let bytes = golden("volume_state", 2, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!((loaded.volume_tasks(), loaded.retained_volumes.len()), (cluster.state.volume_tasks(), 1));
 }

@@ -13,7 +13,7 @@ fn commands_load() {
     let id = NodeId::from_random(1);
     let commands = [Some("full".to_owned()), None]
         .map(|cause| Command::by(Actor::User, CommandKind::WithdrawNode { id, cause }));
-    let bytes = golden("withdrawal_commands", 1, &rmp_serde::to_vec_named(&commands).expect("encodes"));
-    assert_eq!(crate::encoding::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    let bytes = golden("withdrawal_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FOURTH));
 }

@@ -369,8 +369,8 @@ fn a_node_stays_ahead_until_a_recovery_opens() {
     let mut cluster = with_database().0;
     let (node, common) = (cluster.node("n1"), Revision(3));
     cluster.accept(CommandKind::Recovery(RecoveryCommand::MarkAhead { node, common: Some(common) }));
-    let stored = rmp_serde::to_vec_named(&cluster.state).unwrap();
-    let loaded: ClusterState = crate::encoding::from_slice(&stored).unwrap();
+    let stored = skein_msgpack::to_vec(&cluster.state).unwrap();
+    let loaded: ClusterState = skein_msgpack::from_slice(&stored).unwrap();
     assert_eq!(loaded.settings().nodes_ahead, [(node, common)].into());
     assert!(restore(&cluster, &cluster).state.settings().nodes_ahead.is_empty());
 }

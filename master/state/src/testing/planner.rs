@@ -45,6 +45,6 @@ impl Cluster {
 }
 
 fn stored<T: DeserializeOwned>(value: &impl Serialize) -> T {
-    let bytes = rmp_serde::to_vec_named(value).expect("encodes");
-    crate::encoding::from_slice(&bytes).expect("decodes")
+    let bytes = skein_msgpack::to_vec(value).expect("encodes");
+    skein_msgpack::from_slice(&bytes).expect("decodes")
 }

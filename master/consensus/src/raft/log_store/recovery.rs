@@ -255,7 +255,7 @@ impl LogReplay {
 
     fn record(&mut self, segment: u32, offset: u64, record: &SegmentRecord<'_>) -> Result<(), String> {
         fn read<T: serde::de::DeserializeOwned>(record: &SegmentRecord<'_>) -> Result<T, String> {
-            rmp_serde::from_slice(record.payload)
+            skein_msgpack::from_slice(record.payload)
                 .map_err(DecodeError::from)
                 .map_err(|error| format!("{error}: a newer version may have written it"))
         }

@@ -78,7 +78,7 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// The header sector.
     pub fn encode(&self) -> io::Result<Vec<u8>> {
-        let body = rmp_serde::to_vec_named(self).map_err(io::Error::other)?;
+        let body = skein_msgpack::to_vec(self).map_err(io::Error::other)?;
         let length = u32::try_from(body.len()).map_err(io::Error::other)?;
         let mut sector = Vec::with_capacity(usize::try_from(SECTOR).unwrap_or(512));
         sector.extend_from_slice(&MAGIC);
@@ -111,7 +111,8 @@ impl Checkpoint {
         if crc != read_u32(sector, 16) {
             return Err("the segment header's checksum does not match".to_owned());
         }
-        rmp_serde::from_slice(body).map_err(|error| format!("failed to decode the segment header: {error}"))
+        skein_msgpack::from_slice(body)
+            .map_err(|error| format!("failed to decode the segment header: {error}"))
     }
 }
 
@@ -162,7 +163,7 @@ impl RecordGroup {
         self.close(0);
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; RECORD_HEADER]);
-        if let Err(error) = rmp_serde::encode::write_named(&mut self.bytes, payload) {
+        if let Err(error) = skein_msgpack::append(&mut self.bytes, payload) {
             self.bytes.truncate(start);
             return Err(io::Error::other(error));
         }
@@ -343,7 +344,7 @@ mod tests {
         for number in 0..3_u64 {
             let record = SegmentRecord::parse(&bytes[at..]).unwrap();
             assert_eq!((record.group, record.last_of_group), (7, number == 2));
-            assert_eq!(rmp_serde::from_slice::<u64>(record.payload).unwrap(), number);
+            assert_eq!(skein_msgpack::from_slice::<u64>(record.payload).unwrap(), number);
             at += record.size();
         }
         assert_eq!(at, bytes.len());

@@ -108,7 +108,8 @@ async fn contents(log: &mut LogStore) -> Contents {
 
 fn entry(term: u64, index: u64) -> Entry {
     let bytes = vec![b'x'; 100 + usize::try_from(index).unwrap() % 50];
-    let proposal: Proposal = rmp_serde::from_slice(&rmp_serde::to_vec(&BytesOnly(bytes)).unwrap()).unwrap();
+    let proposal: Proposal =
+        skein_msgpack::from_slice(&skein_msgpack::to_vec(&BytesOnly(bytes)).unwrap()).unwrap();
     Entry::new_normal(log_id(term, index), proposal)
 }
 
@@ -226,8 +227,8 @@ async fn an_entry_larger_than_a_segment_gets_its_own() {
     let log = TestLog::new();
     log.with(async |log| {
         append(log, 1, 0..3).await;
-        let bytes = rmp_serde::to_vec(&BytesOnly(vec![b'y'; 20_000])).unwrap();
-        let large = Entry::new_normal(log_id(1, 3), rmp_serde::from_slice(&bytes).unwrap());
+        let bytes = skein_msgpack::to_vec(&BytesOnly(vec![b'y'; 20_000])).unwrap();
+        let large = Entry::new_normal(log_id(1, 3), skein_msgpack::from_slice(&bytes).unwrap());
         log.blocking_append([large]).await.unwrap();
         append(log, 1, 4..6).await;
     })

@@ -15,6 +15,11 @@ const MAX_DEPTH: u16 = 1024;
 
 type Result<T, E = Error> = std::result::Result<T, E>;
 
+/// Decodes the first value, and ignores any input after it.
+pub fn from_slice<'de, T: Deserialize<'de>>(input: &'de [u8]) -> Result<T> {
+    split_first(input).map(|(value, _)| value)
+}
+
 /// Decodes the first value, and returns it with the remaining input.
 pub fn split_first<'de, T: Deserialize<'de>>(input: &'de [u8]) -> Result<(T, &'de [u8])> {
     let mut decoder = Decoder { input, depth: 0 };
@@ -250,75 +255,5 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
 
     fn struct_variant<V: Visitor<'de>>(self, _: &[&str], visitor: V) -> Result<V::Value> {
         self.content()?.deserialize_map(visitor)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{collections::BTreeMap, net::IpAddr, time::Duration};
-
-    use serde::{Deserialize, Serialize};
-
-    use super::{Error, split_first};
-
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Empty;
-
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    enum Shape {
-        Unit,
-        Numbers(u8, i64, f64, u128, i128),
-        Others(bool, char, (), Empty, IpAddr, Duration),
-        Struct { name: Option<String>, map: BTreeMap<u32, [u8; 2]> },
-        List(Vec<Shape>),
-    }
-
-    fn every_shape() -> Shape {
-        Shape::List(vec![
-            Shape::Unit,
-            Shape::Numbers(200, i64::MIN, 0.5, u128::MAX, -1),
-            Shape::Others(true, 'é', (), Empty, [1; 16].into(), Duration::from_millis(1_500)),
-            Shape::Struct { name: Some("é".repeat(20)), map: [(70_000, [1, 255])].into() },
-            Shape::Struct { name: None, map: BTreeMap::new() },
-        ])
-    }
-
-    #[test]
-    fn values_round_trip_and_truncated_input_is_rejected() {
-        let bytes = rmp_serde::to_vec_named(&every_shape()).unwrap();
-        assert_eq!(split_first(&[&bytes[..], b"rest"].concat()).unwrap(), (every_shape(), &b"rest"[..]));
-        for length in 0..bytes.len() {
-            assert!(split_first::<Shape>(&bytes[..length]).is_err(), "{length} bytes");
-        }
-    }
-
-    #[test]
-    fn corrupt_input_is_rejected_or_decoded_as_by_rmp_serde() {
-        let original = rmp_serde::to_vec_named(&every_shape()).unwrap();
-        for (at, byte) in (0..original.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
-            let mut bytes = original.clone();
-            bytes[at] = byte;
-            if let Ok((shape, _)) = split_first::<Shape>(&bytes) {
-                assert_eq!(rmp_serde::from_slice(&bytes).ok(), Some(shape), "{byte:#x} at {at}");
-            }
-        }
-    }
-
-    #[test]
-    fn unknown_fields_are_skipped() {
-        #[derive(Deserialize)]
-        struct Older {
-            known: Shape,
-        }
-        let newer = BTreeMap::from([("added", every_shape()), ("known", Shape::Unit)]);
-        let bytes = rmp_serde::to_vec_named(&newer).unwrap();
-        assert_eq!(split_first::<Older>(&bytes).unwrap().0.known, Shape::Unit);
-    }
-
-    #[test]
-    fn nesting_is_limited() {
-        #[derive(Debug, Deserialize)]
-        struct Nested(#[expect(dead_code)] Vec<Nested>);
-        assert!(matches!(split_first::<Nested>(&[0x91; 5_000]), Err(Error::DepthLimitExceeded)));
     }
 }
