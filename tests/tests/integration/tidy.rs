@@ -5,6 +5,7 @@
 //! Formatting and lints are left to rustfmt and clippy, and licences to cargo-deny.
 
 mod api_reference;
+mod benchmark_figures;
 mod compose_keys;
 mod documents;
 mod lifecycle;
@@ -86,7 +87,8 @@ fn pure_cores_have_no_io_dependencies() {
         // These crates are pure: pattern matching, cron expressions, compiled-in time zones and MessagePack depend only
         // on their arguments.
         ("common/Cargo.toml", &["croner", "imbl", "ipnet", "jiff", "regex-lite", "serde", "thiserror"][..]),
-        ("master/state/Cargo.toml", &["skein-common", "serde", "imbl", "rmp", "rmp-serde", "thiserror"]),
+        ("common/msgpack/Cargo.toml", &["rmp", "rmp-serde", "serde"]),
+        ("master/state/Cargo.toml", &["skein-common", "serde", "imbl", "skein-msgpack", "thiserror"]),
         ("master/planner/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/autoscaler/Cargo.toml", &["skein-common", "skein-master-state"]),
         ("master/metrics/Cargo.toml", &["skein-common", "skein-master-state", "thiserror"]),
@@ -117,7 +119,7 @@ fn pure_cores_have_no_io_dependencies() {
         ),
         (
             "agent/core/Cargo.toml",
-            &["skein-common", "serde", "imbl", "parking_lot", "rmp-serde", "thiserror"],
+            &["skein-common", "serde", "imbl", "parking_lot", "skein-msgpack", "thiserror"],
         ),
     ] {
         let text = fs::read_to_string(workspace().join(manifest)).expect("a manifest");
