@@ -7,7 +7,7 @@
 
 mod machine;
 
-use std::{env, path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 use skein_agent::runtime::{ContainerStatus, ContainerView, fake::FakeRuntime};
@@ -22,7 +22,7 @@ use crate::{
         status::{self, show_nodes},
         watch::Watcher,
     },
-    wait,
+    data_directory, wait,
 };
 
 /// Heartbeat timeout after which a node is marked as down. Short for fast tests, but long enough for two busy cores.
@@ -57,22 +57,13 @@ pub struct InProcessCluster {
     directory: TempDir,
 }
 
-/// Prefers memory: on a busy disk, one fsync can take longer than the periods that tests observe.
-fn data_root() -> PathBuf {
-    const MEMORY: &str = "/dev/shm";
-    // A container has only 64 MB there, and masters reject writes on a nearly full disk.
-    let has_room =
-        rustix::fs::statvfs(MEMORY).is_ok_and(|memory| memory.f_bavail * memory.f_frsize >= 2 << 30);
-    if has_room { MEMORY.into() } else { env::temp_dir() }
-}
-
 impl InProcessCluster {
     /// Starts the cluster, and waits for a leader and all nodes.
     ///
     /// # Errors
     /// When it does not form.
     pub async fn start(masters: usize, agents: usize) -> Result<Self> {
-        let directory = tempfile::Builder::new().prefix("skein-it-").tempdir_in(data_root())?;
+        let directory = data_directory::create()?;
         let masters = machine::masters(masters, directory.path())?;
         let client = Arc::new(RetryingClient::new(masters.iter().map(|master| master.api.address())));
         let mut cluster = Self { client, masters, agents: Vec::new(), directory };

@@ -9,6 +9,7 @@ pub mod bench;
 pub mod chaos;
 pub mod client;
 pub mod cluster;
+mod data_directory;
 #[cfg(feature = "machines")]
 pub mod deployment;
 pub mod hosted;

@@ -115,4 +115,9 @@ impl MachineSet {
     pub fn passed(&self) {
         self.0.omit_logs();
     }
+
+    /// Gives the machines CPU time before other processes, for a test whose subject is real load.
+    pub fn prioritize(&self) -> Result<()> {
+        self.0.prioritize()
+    }
 }

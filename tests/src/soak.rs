@@ -36,7 +36,7 @@ use crate::{
         Deployment, DeploymentSetup,
         cloud::{self, TestCloud},
     },
-    traffic::{Traffic, TrafficShape},
+    traffic::{OUTAGE_TIMEOUT, Traffic, TrafficShape},
 };
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -124,7 +124,8 @@ async fn take(step: SoakStep, node: usize, user: &mut SoakUser<'_>, random: &mut
     let cluster = user.cluster;
     let (agent, mut before) = (&cluster.agents[node], cluster.containers().await?);
     let edges = cluster.published(ROUTE_PORT).await?;
-    let clients: Vec<_> = edges.chunks(1).map(|edge| Traffic::start(edge, SHAPE)).collect();
+    let clients: Vec<_> =
+        edges.chunks(1).map(|edge| Traffic::start_with_timeout(edge, SHAPE, OUTAGE_TIMEOUT)).collect();
     let impact: Impact = match step {
         SoakStep::Operation(operation) => user.perform(operation, agent.name()).await?,
         SoakStep::Fault(fault) => fault.inject(cluster, agent, random).await?,

@@ -20,8 +20,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Timeout from opening a connection to the last byte of the response. Two lost packets at the start alone cost 3 s.
-const LIMIT: Duration = Duration::from_secs(5);
+/// A request without a complete response after this long counts as hanging.
+const HANG_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of clients whose node may vanish. Two lost packets at the start of a connection alone cost 3 s.
+pub const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of failures whose reasons are kept.
 const KEPT: usize = 20;
 
@@ -61,12 +63,19 @@ impl Traffic {
     /// Starts clients that request `/`, distributed evenly over these addresses.
     #[must_use]
     pub fn start(addresses: &[String], shape: TrafficShape) -> Self {
+        Self::start_with_timeout(addresses, shape, HANG_TIMEOUT)
+    }
+
+    /// For tests that expect failures, and must know in which step each one occurred.
+    #[must_use]
+    pub fn start_with_timeout(addresses: &[String], shape: TrafficShape, timeout: Duration) -> Self {
         let (stop, counts, mut clients) =
             (CancellationToken::new(), Arc::<Mutex<TrafficCounts>>::default(), JoinSet::new());
         let began = Instant::now();
         let asker = |address: &String| TrafficClient {
             address: address.clone(),
             began,
+            timeout,
             stop: stop.clone(),
             counts: Arc::clone(&counts),
         };
@@ -117,6 +126,7 @@ impl TrafficMethod {
 struct TrafficClient {
     address: String,
     began: Instant,
+    timeout: Duration,
     stop: CancellationToken,
     counts: Arc<Mutex<TrafficCounts>>,
 }
@@ -139,7 +149,7 @@ impl TrafficClient {
     /// Waits for the response and counts it.
     async fn note<T>(&self, kind: TrafficMethod, asked: impl Future<Output = Result<T>>) -> Option<T> {
         let asked_at = Instant::now();
-        let answer = time::timeout(LIMIT, asked).await.context("no whole answer").flatten();
+        let answer = time::timeout(self.timeout, asked).await.context("no whole answer").flatten();
         let mut counts = self.counts.lock();
         counts.slowest = counts.slowest.max(asked_at.elapsed());
         match answer {

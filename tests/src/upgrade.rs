@@ -21,7 +21,7 @@ use crate::{
     deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
     http,
     machines::{BINARIES, SystemdUnit, docker::InspectedContainer},
-    traffic::{Traffic, TrafficCounts, TrafficShape},
+    traffic::{OUTAGE_TIMEOUT, Traffic, TrafficCounts, TrafficShape},
     wait,
 };
 
@@ -144,7 +144,7 @@ impl UpgradeRun {
         for address in cluster.ingresses() {
             let edge = format!("{address}:{PORT}");
             serves(&edge).await?;
-            let traffic = Traffic::start(std::slice::from_ref(&edge), SHAPE);
+            let traffic = Traffic::start_with_timeout(std::slice::from_ref(&edge), SHAPE, OUTAGE_TIMEOUT);
             edges.push((edge, traffic));
         }
         let containers = cluster.containers().await?;

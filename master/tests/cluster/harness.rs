@@ -84,7 +84,7 @@ impl MasterTestCluster {
     pub async fn start_with(count: usize, configure: impl Fn(&mut MasterConfig)) -> Self {
         let (mut bound, mut folders) = (Vec::new(), Vec::new());
         for number in 1..=count {
-            let folder = tempfile::tempdir().unwrap();
+            let folder = crate::data_directory::create().unwrap();
             let mut config = MasterConfig::new(format!("m{number}"), folder.path());
             config.timing = calm();
             configure(&mut config);

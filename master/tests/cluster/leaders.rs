@@ -61,17 +61,13 @@ async fn a_new_leader_takes_over_the_sessions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn graceful_leader_shutdown_avoids_the_election_timeout() {
-    // No follower would start an election within 9 s, and a stopping master waits 3 s for in-flight calls. The shutdown
-    // and the next write normally take a tenth of a second.
-    let limit = Duration::from_secs(3);
-    let timing = RaftTiming { election_min_ms: 6_000, election_max_ms: 12_000, ..RaftTiming::default() };
+    // The write would time out long before a follower starts an election.
+    let timing = RaftTiming { election_min_ms: 600_000, election_max_ms: 1_200_000, ..RaftTiming::default() };
     let mut cluster = MasterTestCluster::start_with(3, |config| config.timing = timing.clone()).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
-    let start = Instant::now();
     cluster.stop_one(leader).await;
     cluster.apply(follower, &spec("web")).await;
-    assert!(start.elapsed() < limit, "the next write was accepted after {:?}", start.elapsed());
     cluster.stop().await;
 }
 

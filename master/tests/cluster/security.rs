@@ -66,7 +66,7 @@ impl SecuredCluster {
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_test_writer()
             .try_init();
-        let folder = tempfile::tempdir().unwrap();
+        let folder = crate::data_directory::create().unwrap();
         let mut cluster = Self { masters: Vec::new(), folder };
         let mut config = cluster.config(1);
         config.cluster_key = KeySource { create: true, ..KeySource::default() };

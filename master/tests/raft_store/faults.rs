@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::{
     gate::{LinkState, ONE_WAY},
-    harness::{StoreTestCluster, register, register_once, retry_until_some},
+    harness::{StoreTestCluster, register, register_once, retry_until_some, without_elections},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,9 +115,13 @@ async fn lone_follower_reports_no_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_cannot_receive_does_not_depose_the_leader() {
-    let mut cluster = StoreTestCluster::start(3).await;
+    let mut cluster = StoreTestCluster::start_with(3, without_elections).await;
     let leader = cluster.leader().await;
     let (deaf, other) = cluster.two_others(leader);
+    cluster.kill(deaf).await;
+    cluster.restart_with_default_timing(deaf).await;
+    cluster.write(0..1).await;
+    cluster.until(deaf, |state| state.node_count() == 1).await;
     for door in [LinkState::Shut, LinkState::Stuck] {
         let term = cluster.store(leader).status().term;
         cluster.set_link_state(deaf, door).await;
@@ -169,14 +173,14 @@ async fn idle_leader_is_stable_with_high_latency() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_removed_while_offline_does_not_disrupt_the_cluster() {
-    let mut cluster = StoreTestCluster::start(3).await;
+    let mut cluster = StoreTestCluster::start_with(3, without_elections).await;
     let leader = cluster.leader().await;
     let (away, other) = cluster.two_others(leader);
     cluster.kill(away).await;
     let name = cluster.name(away);
     cluster.store(other).remove_master(&name).await.unwrap();
     let term = cluster.store(leader).status().term;
-    cluster.restart(away).await;
+    cluster.restart_with_default_timing(away).await;
     // Long enough for the master to request votes.
     let back = Instant::now();
     let mut number = 0;

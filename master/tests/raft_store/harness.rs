@@ -33,6 +33,11 @@ fn calm() -> RaftTiming {
     RaftTiming { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..RaftTiming::default() }
 }
 
+/// Timeouts that never expire during a test. Only the first election, which needs no timeout, takes place.
+pub fn without_elections(options: &mut StoreOptions) {
+    (options.timing.election_min_ms, options.timing.election_max_ms) = (600_000, 1_200_000);
+}
+
 pub struct StoreTestCluster {
     nodes: Vec<TestMember>,
     initial: Vec<MemberNode>,
@@ -132,7 +137,7 @@ impl StoreTestCluster {
         };
         let address = inside.local_addr().unwrap();
         let gate = FaultProxy::new(outside, address);
-        let folder = tempfile::tempdir().unwrap();
+        let folder = crate::data_directory::create().unwrap();
         self.nodes.push(TestMember {
             folder,
             member,
@@ -179,6 +184,13 @@ impl StoreTestCluster {
         self.restart_with(node, self.initial.clone()).await;
     }
 
+    /// Restarts a master with the short default timeouts, so that it requests votes soon after it loses its leader.
+    pub async fn restart_with_default_timing(&mut self, node: usize) {
+        let others = std::mem::replace(&mut self.configure, |options| options.timing = RaftTiming::default());
+        self.restart(node).await;
+        self.configure = others;
+    }
+
     /// Restarts a master with this list of initial masters.
     pub async fn restart_with(&mut self, node: usize, initial: Vec<MemberNode>) {
         let address = self.nodes[node].inside;
@@ -199,12 +211,12 @@ impl StoreTestCluster {
 
     /// Deletes the data of a stopped master.
     pub fn wipe(&mut self, node: usize) {
-        self.nodes[node].folder = tempfile::tempdir().unwrap();
+        self.nodes[node].folder = crate::data_directory::create().unwrap();
     }
 
     /// Copies the data directory of a stopped master.
     pub fn copy(&self, node: usize) -> TempDir {
-        let copy = tempfile::tempdir().unwrap();
+        let copy = crate::data_directory::create().unwrap();
         copy_folder(self.nodes[node].folder.path(), copy.path());
         copy
     }

@@ -12,7 +12,7 @@ use tokio::{task::JoinSet, time};
 use super::Deployment;
 use crate::{
     http,
-    traffic::{Traffic, TrafficCounts, TrafficShape},
+    traffic::{OUTAGE_TIMEOUT, Traffic, TrafficCounts, TrafficShape},
     wait,
 };
 
@@ -47,7 +47,7 @@ pub async fn measure(
 ) -> Result<(Vec<KillMeasurement>, TrafficCounts)> {
     deploy(cluster, kills + LEFT).await?;
     let edges = cluster.published(PORT).await?;
-    let traffic = Traffic::start(&edges, shape);
+    let traffic = Traffic::start_with_timeout(&edges, shape, OUTAGE_TIMEOUT);
     let mut deaths = Vec::new();
     let mut victims = cluster.ready(SERVICE, kills + LEFT, LIMIT).await?;
     victims.truncate(kills);

@@ -2,6 +2,7 @@
 # The privileged steps of test machines. `machines.rs` calls this script from the network namespace of the switch.
 #
 #   machine.sh supervise SET                      creates the set's cgroups; removes the set when stdin is closed
+#   machine.sh prioritize SET                     gives the set CPU time before other processes
 #   machine.sh boot SET NAME BRIDGE ADDRESS       in a new PID namespace: becomes the machine's systemd
 #   machine.sh power-off|freeze|thaw|starve|stop-starving SET NAME
 #
@@ -82,6 +83,16 @@ limit_cpu() {
     for cgroup in "${cgroups[@]}"; do
         if [ -e "$cgroup/cpu.max" ]; then echo "$1" >"$cgroup/cpu.max"; return; fi
         if [ -e "$cgroup/cpu.cfs_quota_us" ]; then echo "${1/max/-1}" >"$cgroup/cpu.cfs_quota_us"; return; fi
+    done
+    die "the kernel has no CPU controller"
+}
+
+# Ten times the default weight.
+prioritize() {
+    local cgroup
+    for cgroup in "${cgroups[@]}"; do
+        if [ -e "$cgroup/cpu.weight" ]; then echo 1000 >"$cgroup/cpu.weight"; return; fi
+        if [ -e "$cgroup/cpu.shares" ]; then echo 10240 >"$cgroup/cpu.shares"; return; fi
     done
     die "the kernel has no CPU controller"
 }
@@ -262,6 +273,7 @@ case "$command" in
     power-off) power_off ;;
     freeze) find_cgroups && retry set_frozen 1 ;;
     thaw) find_cgroups && retry set_frozen 0 ;;
+    prioritize) find_cgroups && prioritize ;;
     starve) find_cgroups && limit_cpu 1000 ;;
     stop-starving) find_cgroups && limit_cpu max ;;
     *) die "unknown command" ;;

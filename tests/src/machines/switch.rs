@@ -52,6 +52,12 @@ impl Switch {
         Ok(this)
     }
 
+    pub fn prioritize(&self) -> Result<()> {
+        let status = Command::new(SCRIPT).arg("prioritize").arg(&self.directory).status()?;
+        ensure!(status.success(), "cannot raise the CPU weight of the machines");
+        Ok(())
+    }
+
     fn prepare(&self) -> Result<()> {
         let bridge = self.bridge();
         // Without a fixed MAC address, a bridge changes it when a port is removed.

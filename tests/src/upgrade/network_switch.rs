@@ -11,7 +11,7 @@ use super::{LIMIT, PORT, SHAPE, UPGRADE_DELAY, UpgradeReport, UpgradeStep, resta
 use crate::{
     deployment::{Deployment, DeploymentSetup},
     machines::{BINARIES, SHARED},
-    traffic::Traffic,
+    traffic::{OUTAGE_TIMEOUT, Traffic},
     wait,
 };
 
@@ -136,7 +136,7 @@ impl SwitchRun<'_> {
         edges: &[String],
         action: impl Future<Output = Result<T>>,
     ) -> Result<()> {
-        let (began, traffic) = (Instant::now(), Traffic::start(edges, SHAPE));
+        let (began, traffic) = (Instant::now(), Traffic::start_with_timeout(edges, SHAPE, OUTAGE_TIMEOUT));
         action.await?;
         // Nodes apply the last change after the command has returned.
         let enough = traffic.counts().answered + 4 * super::STEADY;

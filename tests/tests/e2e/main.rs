@@ -228,8 +228,7 @@ fn slow_tests() -> Vec<MachineTest> {
         install::setup::setup_mistakes_are_rejected_or_explained,
     ];
     if cfg!(target_arch = "x86_64") {
-        tests.extend(tests![network::routed::guest::a_stack_runs_across_a_hardened_debian_13_guest]);
-        tests.extend(tests![install::release::the_tarball_runs_a_stack_on_debian_13]);
+        tests.extend(tests![network::routed::guest::the_package_and_the_tarball_run_stacks_on_debian_13]);
     }
     for file in console::SLOW {
         let run = async move || console::run(&[file], &["sample", "postgres"]).await;

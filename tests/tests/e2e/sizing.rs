@@ -80,6 +80,7 @@ async fn follow_load(scaling: &str, idle_replicas: usize) -> Result<()> {
         ..DeploymentSetup::default()
     };
     let cluster = Deployment::start(1, 1, &setup).await?;
+    cluster.machines.prioritize()?;
     let cloud = TestCloud::install(&cluster).await?.with_agent_settings(setup.agent);
     cloud.serve_during(Box::pin(grow_and_shrink(&cluster, &cloud, scaling, idle_replicas))).await?;
     cluster.skein(&["stack", "rm", "shop"]).await?;

@@ -3,12 +3,9 @@
 //!
 //! Invariant tested: a failover neither loses a run nor repeats it.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use skein_proto::v1::{
     self, Dependency, DependencyCondition, JobPhase, Schedule, ScheduleControl, Service, ServiceSpec,
 };
@@ -16,9 +13,9 @@ use skein_tests::{client::spec::service, cluster::InProcessCluster, wait};
 use tonic::Code;
 
 const LIMIT: Duration = Duration::from_secs(30);
-/// Seconds between two due times. If an election took longer, a due time would be skipped.
-const EVERY: u64 = 10;
 const KILLS: u64 = 8;
+/// Seconds between the creation of a schedule and its due time, at the first attempt.
+const FIRST_LEAD: u64 = 2;
 
 fn scheduled(name: &str, cron: &str) -> ServiceSpec {
     let schedule = Schedule {
@@ -47,40 +44,47 @@ fn is_completed(run: &Service) -> bool {
     run.job.as_ref().is_some_and(|job| job.phase() == JobPhase::Completed)
 }
 
+/// Creates an hourly schedule that is due soon, and returns its name and that time. With a shorter period, the next
+/// due time could supersede this one during a slow election.
+async fn schedule_one_run(cluster: &InProcessCluster, number: u64) -> Result<(String, u64)> {
+    for lead in (0..5).map(|attempt| FIRST_LEAD << attempt) {
+        let (name, time) = (format!("tick-{number}-{lead}"), now_ms() / 1000 + lead);
+        let cron = format!("{} {} * * * *", time % 60, time / 60 % 60);
+        let created = cluster.client.apply(scheduled(&name, &cron)).await?;
+        let next = created.schedule.and_then(|schedule| schedule.next).context("a first due time")?;
+        if u64::try_from(next.seconds)? == time {
+            return Ok((name, time));
+        }
+    }
+    bail!("every schedule was created after its due time")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_due_time_is_run_once_although_leaders_die() -> Result<()> {
     let mut cluster = InProcessCluster::start(3, 1).await?;
     cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(50), 0)));
-    let made = cluster.client.apply(scheduled("tick", &format!("*/{EVERY} * * * * *"))).await?;
-    let next = made.schedule.and_then(|schedule| schedule.next).context("a first due time")?;
-    let first = u64::try_from(next.seconds)?;
     let stride = if std::env::var_os("SKEIN_TEST_ALL").is_some() { 1 } else { 4 };
-    for kill in (0..KILLS).step_by(usize::try_from(stride)?) {
-        // The kills are spread from shortly before a due time to shortly after it.
-        let next = (now_ms() / (EVERY * 1000) + 1) * EVERY * 1000;
-        let at = next - 100 + kill * 40;
+    let mut schedules = Vec::new();
+    for kill in (0..KILLS).step_by(stride) {
+        let (name, time) = schedule_one_run(&cluster, kill).await?;
+        // The kills are spread from shortly before the due time to shortly after it.
+        let at = time * 1000 - 100 + kill * 40;
         wait::let_pass(Duration::from_millis(at.saturating_sub(now_ms()))).await;
         let leader = cluster.leader().await?;
         cluster.kill_master(leader).await?;
         cluster.leader().await?;
         cluster.start_master(leader).await?;
+        schedules.push((name, time));
     }
-    let last = now_ms() / 1000 / EVERY * EVERY;
-    let expected: Vec<u64> = (first..=last).step_by(usize::try_from(EVERY)?).collect();
-    ensure!(expected.len() as u64 >= KILLS / stride, "{} due times", expected.len());
-    let seen = wait::until("every due time was run", LIMIT, async || {
-        let runs = runs(&cluster, "tick").await?;
-        let of_interest: Vec<_> = runs.iter().filter(|run| due(run) <= last).collect();
-        let times: BTreeSet<u64> = of_interest.iter().map(|run| due(run)).collect();
-        let missing: Vec<_> = expected.iter().filter(|time| !times.contains(time)).collect();
-        let done = of_interest.iter().all(|run| is_completed(run));
-        wait::expect(missing.is_empty() && done, || format!("{} runs, missing {missing:?}", runs.len()))?;
-        Ok(of_interest.iter().map(|run| due(run)).collect::<Vec<_>>())
-    })
-    .await?;
-    // A run that started before `apply` returned is not among the expected ones.
-    let seen: Vec<_> = seen.into_iter().filter(|time| *time >= first).collect();
-    ensure!(seen == expected, "{seen:?} instead of {expected:?}");
+    for (name, time) in schedules {
+        let seen = wait::until("the run has completed", LIMIT, async || {
+            let runs = runs(&cluster, &name).await?;
+            wait::expect(!runs.is_empty() && runs.iter().all(is_completed), || format!("{name}: {runs:?}"))?;
+            Ok(runs.iter().map(due).collect::<Vec<_>>())
+        })
+        .await?;
+        ensure!(seen == [time], "{name} ran for {seen:?} instead of {time}");
+    }
     cluster.stop().await
 }
 

@@ -35,7 +35,7 @@ fn exec(script: &str) -> (tempfile::TempDir, ExecutableProvider) {
         exact_cost: None,
         package: None,
         limits: PoolLimits::default(),
-        pace: PoolPace { call_timeout: Some(Duration::from_secs(2)), ..PoolPace::default() },
+        pace: PoolPace { call_timeout: Some(Duration::from_mins(1)), ..PoolPace::default() },
     };
     let context = ProviderContext {
         folder: Some(folder.path().to_owned()),
@@ -149,8 +149,6 @@ async fn executable_failures_and_invalid_output_are_reported() {
         (r#"echo '{"nodes": [{"id": "a"}, {"id": "a"}]}'"#, "twice"),
         (r#"echo '{"nodes": [{"id": "a", "state": "happy"}]}'"#, "happy"),
         (r#"printf '\377\376{'"#, "is invalid"),
-        ("sleep 60", "did not exit within 2s"),
-        ("sleep 60 & wait", "did not exit within 2s"),
         ("yes", "more than 1048576 bytes"),
     ] {
         let (_folder, exec) = exec(script);
@@ -160,11 +158,20 @@ async fn executable_failures_and_invalid_output_are_reported() {
 }
 
 #[tokio::test]
+async fn a_hanging_executable_times_out() {
+    for script in ["sleep 600", "sleep 600 & wait"] {
+        let (_folder, mut exec) = exec(script);
+        exec.spec.pace.call_timeout = Some(Duration::from_secs(1));
+        let error = exec.list().await.unwrap_err().to_string();
+        assert!(error.contains("did not exit within 1s"), "{script}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn background_processes_do_not_block_the_call() {
-    let (_folder, exec) = exec("sleep 5 & echo '{\"nodes\": []}'");
-    let begun = std::time::Instant::now();
+    // The background process runs until the end of the test deletes the script.
+    let (_folder, exec) = exec(r#"while [ -e "$0" ]; do sleep 0.1; done & echo '{"nodes": []}'"#);
     assert_eq!(exec.list().await.unwrap().machines, []);
-    assert!(begun.elapsed() < Duration::from_secs(2));
 }
 
 #[tokio::test]

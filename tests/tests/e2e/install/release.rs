@@ -1,14 +1,12 @@
-//! Tests the files of `make packages`. `SKEIN_TEST_PACKAGES=DIR` tests a finished release instead of the debug build.
+//! Tests the files of `make packages`. `SKEIN_TEST_PACKAGES=DIR` tests a finished release instead of this build.
 //!
-//! The steps are in `release/*.sh`. See `packages.rs` and the tutorial for the Debian package.
+//! The steps are in `release/*.sh`. See `packages.rs` and the tutorial for the Debian package, and
+//! `network/routed/guest.rs` for the tarball.
 
 use std::{env, path::Path};
 
 use anyhow::{Result, ensure};
-use skein_tests::{
-    machines::{MachineSet, guest::Guest},
-    process::binary,
-};
+use skein_tests::{machines::MachineSet, process::binary};
 use tokio::process::Command;
 
 const BUILD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/build.sh");
@@ -28,31 +26,21 @@ pub async fn the_rpm_runs_a_stack_across_an_upgrade() -> Result<()> {
     Ok(())
 }
 
-pub async fn the_tarball_runs_a_stack_on_debian_13() -> Result<()> {
-    let machines = with_packages("dist").await?;
-    let client = machines.add_without_skein("client", 1).await?;
-    client
-        .run("cd /mnt; tar -cf guest.tar skein-[0-9]*-x86_64.tar.gz -C /opt scripts images/sample.tar")
-        .await?;
-    let guest = Guest::boot(&machines, &machines.shared().join("guest.tar")).await?;
-    guest.run("scripts/tarball.sh").await?;
-    client.run("curl --fail --max-time 30 http://10.0.0.9/").await?;
-    machines.passed();
-    Ok(())
-}
-
 /// Returns a set whose machines have the packages in `/mnt` and the scripts in `/opt/scripts`.
 async fn with_packages(kind: &str) -> Result<MachineSet> {
     let machines = MachineSet::new()?;
     machines.provide("scripts", Path::new(SCRIPTS))?;
-    if let Some(release) = env::var_os("SKEIN_TEST_PACKAGES") {
-        run(Command::new("cp").arg("-rT").arg(release).arg(machines.shared())).await?;
-    } else {
-        let binaries = binary("skein")?.with_file_name("");
-        run(Command::new(BUILD).arg(kind).args([binaries, machines.shared()]).env("COMPRESSION", "none"))
-            .await?;
-    }
+    share_packages(&machines, kind).await?;
     Ok(machines)
+}
+
+/// Puts the packages of this kind into the machines' `/mnt`.
+pub async fn share_packages(machines: &MachineSet, kind: &str) -> Result<()> {
+    if let Some(release) = env::var_os("SKEIN_TEST_PACKAGES") {
+        return run(Command::new("cp").arg("-rT").arg(release).arg(machines.shared())).await;
+    }
+    let binaries = binary("skein")?.with_file_name("");
+    run(Command::new(BUILD).arg(kind).args([binaries, machines.shared()]).env("COMPRESSION", "none")).await
 }
 
 async fn run(command: &mut Command) -> Result<()> {

@@ -15,7 +15,7 @@ use skein_tests::{
     http,
     machines::{Machine, MachineSet, form, join, manual::ManualPage, nodes_ready},
     tools,
-    traffic::{Traffic, TrafficShape},
+    traffic::{OUTAGE_TIMEOUT, Traffic, TrafficShape},
     wait,
 };
 
@@ -216,7 +216,7 @@ pub async fn a_rolling_reboot_behind_haproxy_loses_nothing() -> Result<()> {
     let mut page = ManualPage::open("operate/reboots.md")?;
     page.follow("Reboot after updates", outside).await?;
     let shape = TrafficShape { kept: 3, per_second: 15, fresh_per_second: 10 };
-    let traffic = Traffic::start(std::slice::from_ref(&address), shape);
+    let traffic = Traffic::start_with_timeout(std::slice::from_ref(&address), shape, OUTAGE_TIMEOUT);
 
     let command = async {
         let output = outside.output_within(ROLLING_LIMIT, &page.next("Rolling reboots")?.text).await?;

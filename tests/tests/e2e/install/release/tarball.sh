@@ -17,7 +17,6 @@ truncate --size 64 /var/tmp/skein-*/bin/skein-agent
 [[ "$(/var/tmp/skein-*/install.sh 2>&1)" = *"skein-agent does not run on this machine"* ]]
 rm -r /var/tmp/skein-*
 
-docker load --input images/sample.tar
 skein init --timeout 5m
 "${0%/*}/stack.sh"
 

@@ -1,4 +1,6 @@
-//! The package on Debian 13 with hardened sysctls, kernel WireGuard, cgroup v2, AppArmor and networkd.
+//! The package and the tarball on Debian 13 with hardened sysctls, kernel WireGuard, cgroup v2, AppArmor and networkd.
+//!
+//! They share one test, because the emulated guest boots slowly.
 
 use std::process::Command;
 
@@ -7,25 +9,27 @@ use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
     http,
     machines::guest::Guest,
-    process::binary,
 };
 
 use super::{LIMIT, eventually, host::HARDENED, succeeds};
+use crate::install::release::{SCRIPTS, share_packages};
 
-const BUILD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/build.sh");
 const STACK: &str = "services:
   near: { image: 'skein-sample:v1', ports: ['81:8080'], deploy: { placement: { constraints: [node.hostname == n1] } } }
   far: { image: 'skein-sample:v1', ports: ['82:8080'], deploy: { placement: { constraints: [node.hostname == guest] } } }";
 
 async fn join_guest(cluster: &Deployment) -> Result<Guest> {
-    let mut build = Command::new(BUILD);
-    build.arg("deb").arg(binary("skein")?.with_file_name("")).arg(cluster.directory());
-    ensure!(build.env("COMPRESSION", "none").status()?.success(), "{BUILD} failed");
+    share_packages(&cluster.machines, "deb").await?;
+    share_packages(&cluster.machines, "dist").await?;
+    let copied =
+        Command::new("cp").args(["-r", SCRIPTS]).arg(cluster.directory().join("scripts")).status()?;
+    ensure!(copied.success(), "cannot copy {SCRIPTS}");
     let node = cluster.node("n1")?;
     // Docker enables forwarding when it starts.
     let more = "net.ipv4.ip_forward = 0\nuser.max_user_namespaces = 0\nkernel.yama.ptrace_scope = 3\n";
     node.write("/mnt/hardened.conf", [HARDENED, more].concat())?;
-    node.run("cd /mnt; tar -cf guest.tar skein_*.deb hardened.conf -C /opt/images sample.tar").await?;
+    let files = "skein_*_amd64.deb skein-[0-9]*-x86_64.tar.gz scripts hardened.conf";
+    node.run(&format!("cd /mnt; tar -cf guest.tar {files} -C /opt/images sample.tar")).await?;
     let guest = Guest::boot(&cluster.machines, &cluster.directory().join("guest.tar")).await?;
     guest
         .run("cp hardened.conf /etc/sysctl.d/; systemctl restart systemd-sysctl; systemctl restart docker")
@@ -36,7 +40,7 @@ async fn join_guest(cluster: &Deployment) -> Result<Guest> {
     Ok(guest)
 }
 
-pub async fn a_stack_runs_across_a_hardened_debian_13_guest() -> Result<()> {
+pub async fn the_package_and_the_tarball_run_stacks_on_debian_13() -> Result<()> {
     let setup = DeploymentSetup { master: "node-down-after = '2m'", ..DeploymentSetup::default() };
     let cluster = Deployment::start(1, 1, &setup).await?;
     let (node, guest) = (cluster.node("n1")?, join_guest(&cluster).await?);
@@ -67,6 +71,10 @@ pub async fn a_stack_runs_across_a_hardened_debian_13_guest() -> Result<()> {
     guest.run("apt-get purge --yes skein; docker rm $(docker ps --all --quiet)").await?;
     let left = guest.run("docker network ls; ip address; ip rule; nft list tables").await?;
     ensure!(!left.contains("skein") && !left.contains("10.248."), "{left}");
+
+    // The tarball must create the user itself.
+    guest.run("if id skein; then userdel skein; fi; scripts/tarball.sh").await?;
+    node.run("curl --fail --max-time 30 http://10.0.0.9/").await?;
     cluster.machines.passed();
     Ok(())
 }
