@@ -12,13 +12,14 @@ CARGO ?= cargo
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 # In CI a stale lock file is an error; elsewhere cargo updates it.
 LOCKED := $(if $(CI),--locked)
-# Incremental compilation slows a first build down; CARGO_INCREMENTAL=1 speeds up the builds after an edit.
-export CARGO_INCREMENTAL ?= 0
 # Huge pages reduce the compiler's page faults.
-BUILD := MALLOC_CONF=thp:always $(CARGO) build --workspace $(LOCKED) --bins --tests
+COMPILE := MALLOC_CONF=thp:always $(CARGO) build $(LOCKED)
+# Incremental compilation slows a first build down, so it starts with the first edit of a Rust file, and then stays on.
+EDITS := $(wildcard $(TARGET)/debug/incremental/*)$(shell git diff --name-only HEAD -- '*.rs' 2>/dev/null)
+export CARGO_PROFILE_DEV_INCREMENTAL ?= $(if $(EDITS),true,false)
 MACHINES := --features skein-tests/machines
 PROGRAMS := -p skein-master -p skein-agent -p skein-volumes -p skein-cli
-# Extra arguments: make test ARGS='-p skein-master-planner', make bench ARGS='writes'.
+# Extra arguments: make check ARGS=rollout, make bench ARGS='writes'.
 ARGS ?=
 
 .PHONY: help
@@ -32,11 +33,17 @@ setup: ## Install Docker if it is missing, start its daemon, build the sample im
 
 .PHONY: build
 build: ## Build the binaries and the tests (debug)
-	$(BUILD) $(MACHINES)
+	$(COMPILE) --workspace --bins --tests $(MACHINES)
 
 .PHONY: release
 release: ## Build optimised and stripped binaries (target/release)
-	$(CARGO) build $(LOCKED) --release $(PROGRAMS)
+	$(COMPILE) --release $(PROGRAMS)
+
+# Test machines also run two of the tests' own programs, which need no optimization.
+.PHONY: build-checked
+build-checked: build ## Build optimized binaries with assertions, for the slow tests (target/checked)
+	$(COMPILE) --profile checked $(PROGRAMS) -p skein-sim
+	@ln -f $(TARGET)/debug/{harness,hollow} $(TARGET)/checked/
 
 .PHONY: deb
 deb: release ## Build a Debian package (target/packages)
@@ -48,12 +55,12 @@ rpm: release ## Build an RPM package (target/packages)
 
 .PHONY: dist
 dist: ## Build a tarball of fully optimized binaries with an install script (target/packages)
-	$(CARGO) build $(LOCKED) --profile dist $(PROGRAMS)
+	$(COMPILE) --profile dist $(PROGRAMS)
 	@packaging/build.sh dist $(TARGET)/dist $(TARGET)/packages
 
 .PHONY: dist-cli
 dist-cli: ## Build a tarball of only the CLI, on Linux or macOS (target/packages)
-	$(CARGO) build $(LOCKED) --profile dist -p skein-cli
+	$(COMPILE) --profile dist -p skein-cli
 	@packaging/build-cli.sh $(TARGET)/dist $(TARGET)/packages
 
 .PHONY: packages
@@ -64,9 +71,12 @@ packages: ## Build a release: Debian package, RPM, tarball, dependency list and 
 	@packaging/build.sh all $(TARGET)/dist $(TARGET)/packages
 
 .PHONY: test
-test: ## Run the tests that need only Rust: unit, simulator, CLI, tidy and in-process clusters
-	$(BUILD) $(if $(SKEIN_TEST_ALL),$(MACHINES))
-	@tests/run.sh $(ARGS)
+test: ## Run the integration tests that need only Rust: in-process clusters, CLI, simulator and tidy
+	@tests/run.sh $(if $(SKEIN_TEST_ALL),--unit) $(ARGS)
+
+.PHONY: check
+check: ## Run `make test` and the unit tests of every crate
+	@tests/run.sh --unit $(ARGS)
 
 .PHONY: test-system
 test-system: setup build ## Install Docker and other tools, and run the tests that use them; needs root
@@ -74,9 +84,15 @@ test-system: setup build ## Install Docker and other tools, and run the tests th
 
 # The stages measure time and share the machine, so they must not overlap.
 .NOTPARALLEL:
-STAGES := $(addprefix test-all-,workflows macos schema unit simulator system docker upgrade packages source demo)
-.PHONY: test-all $(STAGES)
-test-all: $(STAGES) ## Run all of the following stages; `make -k test-all` continues after a failure
+RELEASE_STAGES := $(addprefix test-all-,workflows schema simulator slow packages demo)
+OTHER_STAGES := $(addprefix test-all-,macos unit system docker upgrade source)
+SLOW_TESTS := SKEIN_TEST_ALL=1 SKEIN_BINARIES=$(TARGET)/checked tests/run.sh --system
+PACKAGE_TESTS := test(/^install::release::|debian_13/)
+SOURCE_TESTS := test(/^install::source::/)
+.PHONY: release-check test-all $(RELEASE_STAGES) $(OTHER_STAGES)
+release-check: $(RELEASE_STAGES) upgrade-test ## Run what a release needs in addition to CI; needs root
+
+test-all: $(RELEASE_STAGES) $(OTHER_STAGES) ## Run all of the following stages; `make -k test-all` continues after a failure
 
 test-all-workflows: ## Check the GitHub workflows with actionlint
 	@tests/setup.sh actionlint
@@ -90,40 +106,43 @@ test-all-schema: build ## Compare the JSON Schema with the Compose parser
 	@tests/setup.sh schema
 	tests/check-schema.py $(TARGET)/debug/skein
 
-test-all-unit: build ## Run `make test` with its slow repetitions
-	SKEIN_TEST_ALL=1 tests/run.sh $(ARGS)
+test-all-unit: ## Run `make check` with its slow repetitions
+	SKEIN_TEST_ALL=1 tests/run.sh --unit $(ARGS)
 
-test-all-simulator: ## Run 2,000 seeds of the simulator
-	$(CARGO) run $(LOCKED) --profile simulator -p skein-sim -- 0 --count 2000
-	$(CARGO) run $(LOCKED) --profile simulator -p skein-sim -- 0 --count 100 --workload unattended
+test-all-simulator: build-checked ## Run 2,000 seeds of the simulator
+	$(TARGET)/checked/simulator 0 --count 2000
+	$(TARGET)/checked/simulator 0 --count 100 --workload unattended
 
-test-all-system: setup build ## Run `make test-system` with the slow tests (ARGS='--partition hash:1/4' for a part)
-	@for step in current-docker servers wordpress django failover firewalls guest compose clients clouds; do tests/setup.sh $$step; done
-	SKEIN_TEST_ALL=1 tests/run.sh --system -E 'not test(/^install::(release|source)::/)' $(ARGS)
+test-all-system: setup build-checked ## Run `make test-system` with its slow repetitions, on optimized binaries
+	$(SLOW_TESTS) -E 'not test(::slow)' $(ARGS)
+
+test-all-slow: setup build-checked ## Run the slow system tests (ARGS='--partition hash:1/4' for a part)
+	@for step in current-docker servers wordpress django failover firewalls compose clients clouds; do tests/setup.sh $$step; done
+	$(SLOW_TESTS) -E 'test(::slow) - $(PACKAGE_TESTS) - $(SOURCE_TESTS)' $(ARGS)
 
 test-all-docker: setup build ## Run the end-to-end tests on the current Docker
 	@tests/setup.sh current-docker
 	SKEIN_TEST_DOCKER=current tests/run.sh --e2e $(ARGS)
 
 test-all-upgrade: setup build ## Upgrade a cluster from every release
-	tests/upgrade.sh 0.4 0.3 0.2 0.1
+	tests/upgrade.sh 0.5 0.4 0.3 0.2 0.1
 
-test-all-packages: setup build ## Check the files of a release, and run stacks from the RPM and the tarball
+test-all-packages: setup build-checked ## Check the files of a release, and run stacks from each package
 	@for step in packaging guest; do tests/setup.sh $$step; done
-	SKEIN_TEST_ALL=1 tests/run.sh --system -E 'test(/^install::release::/)' $(ARGS)
+	$(SLOW_TESTS) -E '$(PACKAGE_TESTS)' $(ARGS)
 
 # Cargo assumes that a Git checkout never changes, so it would reuse the crates of an earlier commit.
 test-all-source: setup build ## Install the last commit with `cargo install --git`, and run a stack with it
 	$(CARGO) clean --workspace -p h2 -p rustic_core --target-dir $(TARGET)/cargo-install
 	cd / && $(CARGO) install --locked --debug --force --git 'file://$(CURDIR)' --rev $(shell git rev-parse HEAD) \
 	    --root $(TARGET)/cargo-install --target-dir $(TARGET)/cargo-install $(filter-out -p,$(PROGRAMS))
-	SKEIN_TEST_ALL=1 tests/run.sh --system -E 'test(/^install::source::/)' $(ARGS)
+	SKEIN_TEST_ALL=1 tests/run.sh --system -E '$(SOURCE_TESTS)' $(ARGS)
 
 test-all-demo: demo ## Run the demo, and remove it if it passes
 	@tests/demo/down.sh
 
 .PHONY: demo
-demo: ## Start a cluster with a sample service, break parts of it, check the result; leaves it running
+demo: ## Start a cluster with a sample service, break parts of it, and check the result (SKEIN_BINARIES=/usr/bin for a package)
 	@tests/demo/demo.sh
 
 .PHONY: demo-down
@@ -152,7 +171,7 @@ fuzz: ## Fuzz the parsers of network input, for 10 minutes each (ARGS='dns 60')
 
 .PHONY: upgrade-test
 upgrade-test: setup build ## Upgrade a cluster from the last release to this build and back, under load; needs root
-	@tests/upgrade.sh $(or $(ARGS),0.4)
+	@tests/upgrade.sh $(or $(ARGS),0.5)
 
 .PHONY: lint
 lint: ## Check the formatting and run clippy (and cargo-deny where installed)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a cluster from each of these releases to this build and back, under load: make upgrade-test
 #
-#   tests/upgrade.sh RELEASE...     0.4, 0.3, 0.2 or 0.1; or a later commit, or a directory with its binaries
+#   tests/upgrade.sh RELEASE...     0.5, 0.4, 0.3, 0.2 or 0.1; or a later commit, or a directory with its binaries
 #
 # Each commit is built once. SKEIN_EARLIER in the environment replaces the arguments.
 
@@ -30,6 +30,7 @@ for release in ${SKEIN_EARLIER:-"$@"}; do
         0.2) commit=29bc962a flags=(--host-ports --plaintext) ;;
         0.3) commit=7f2ac53c flags=() ;;
         0.4) commit=fe8d114e flags=() ;;
+        0.5) commit=07932084 flags=() ;;
         *) commit="$release" flags=() ;;
     esac
     binaries="$release"
@@ -41,6 +42,6 @@ for release in ${SKEIN_EARLIER:-"$@"}; do
     "$target/debug/harness" upgrade "${flags[@]}" "$binaries"
     # The last release whose clusters all have host ports.
     [ "$release" != 0.2 ] || "$target/debug/harness" upgrade --switch-network "$binaries"
-    # The first release with `skein compose`.
-    [ "$release" != 0.4 ] || "$target/debug/harness" upgrade --project "$binaries"
+    # Earlier releases have no `skein compose`.
+    [[ "$release" = 0.[123] ]] || "$target/debug/harness" upgrade --project "$binaries"
 done
