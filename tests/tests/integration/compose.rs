@@ -1,6 +1,7 @@
 //! Tests that the flags of `skein compose` have their effect, with the real CLI and in-memory engines.
 
 mod deployments;
+mod preparation;
 mod readiness;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Output, time::Duration};
