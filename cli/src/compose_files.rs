@@ -6,14 +6,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_common::{placement::constraint::ROLE_LABEL, service::ServiceSpec};
+use skein_common::service::ServiceSpec;
+use skein_compose as compose;
 use skein_compose::{
-    self as compose, ComposeInput, ComposeSource, RoleCounts, STACK_LABEL, Stack,
+    ComposeInput, ComposeSource, STACK_LABEL, Stack,
     input::encoding,
     project::{self, ProjectOptions},
 };
 use skein_output::service::is_run;
-use skein_proto::v1::Node;
 
 use crate::{app::App, failure::Failure, files, images::spec_of};
 
@@ -158,24 +158,4 @@ pub fn source(app: &App, file: &Path) -> Result<ComposeSource, Failure> {
     let text = text.and_then(|bytes| encoding::decode(bytes).map_err(|error| error.to_string()));
     text.map(|text| ComposeSource { name: name.clone(), text })
         .map_err(|error| Failure::Usage(format!("{name}: {error}")))
-}
-
-/// Compares the roles that services require with the roles that nodes have, and warns about those that no node has.
-///
-/// # Errors
-/// When the nodes cannot be listed.
-pub async fn settle_roles(app: &App, stack: &mut Stack) -> Result<(), Failure> {
-    if !stack.has_role_constraints() {
-        return Ok(());
-    }
-    let nodes = app.api.nodes().await?;
-    let label = |node: &Node| {
-        let of_agent = node.description.as_ref().and_then(|description| description.labels.get(ROLE_LABEL));
-        node.labels.get(ROLE_LABEL).or(of_agent).cloned()
-    };
-    let labels: Vec<Option<String>> = nodes.iter().map(label).collect();
-    for warning in stack.drop_unmatched_roles(RoleCounts::count(labels.iter().map(Option::as_deref))) {
-        app.terminal.print_stderr(&warning.to_string());
-    }
-    Ok(())
 }

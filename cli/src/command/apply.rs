@@ -8,6 +8,7 @@ mod https;
 mod options;
 mod order;
 pub mod per_service;
+mod preparation;
 mod reverted;
 pub mod transaction;
 
@@ -15,20 +16,16 @@ use std::{collections::HashMap, path::PathBuf};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::service::ServiceSpec;
-use skein_compose::{STACK_LABEL, Stack, StackService};
+use skein_compose::{Stack, StackService};
 use skein_output::service::name;
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, Deployment, Service},
 };
-use tonic::Code;
 
-pub use self::options::DeploymentOptions;
+pub use self::{options::DeploymentOptions, preparation::adapt};
 use self::{reverted::report_reverted_changes, transaction::Submission};
 use crate::{app::App, completion, compose_files, deployment, failure::Failure, images, transfer};
-
-/// The feature level from which the masters keep a project's data on one node.
-const DATA_GROUPS_LEVEL: u32 = 5;
 
 /// Deploy a stack as stack deploy does, with an optional name
 ///
@@ -89,58 +86,6 @@ pub async fn deploy(
     Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
     let Some(started) = Box::pin(start(app, &stack, &known, options)).await? else { return Ok(()) };
     wait(app, &stack, &started, options).await
-}
-
-/// Adapts a stack that was read from files to the cluster, and returns the services that it has there.
-pub(super) async fn adapt(app: &App, stack: &mut Stack) -> Result<Vec<Service>, Failure> {
-    compose_files::settle_roles(app, stack).await?;
-    https::check_files(stack)?;
-    if stack.mounts_docker_socket() {
-        for warning in stack.check_docker_socket(app.api.nodes().await?.len()).map_err(Failure::File)? {
-            app.terminal.print_stderr(&warning.to_string());
-        }
-    }
-    let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
-    let deployed = images::deployed_specs(&known);
-    stack.check_volumes_from(&deployed).map_err(Failure::File)?;
-    let stored_file = if known.is_empty() || !stack.has_private_ports() {
-        String::new()
-    } else {
-        match app.api.deployed_definition(&stack.name, 0).await {
-            Err(Failure::Refused(why)) if matches!(why.code, Code::NotFound | Code::Unimplemented) => {
-                String::new()
-            }
-            latest => latest?.0.compose_file,
-        }
-    };
-    for warning in stack
-        .limit_private_ports(&deployed, &stored_file)
-        .into_iter()
-        .chain(stack.reinterpreted_values(&deployed))
-    {
-        app.terminal.print_stderr(&warning.to_string());
-    }
-    stack.keep_restarts(&deployed);
-    stack.reserve_names(&deployed);
-    let running = known.iter().filter(|one| one.status.as_ref().is_some_and(|status| status.running > 0));
-    let running = running.filter_map(images::spec_of).map(|spec| (spec.name.clone(), spec)).collect();
-    stack.keep_volume_affinities(&running);
-    if stack.services.iter().any(|one| !one.volumes_from.is_empty())
-        && app.api.status().await?.level < DATA_GROUPS_LEVEL
-    {
-        stack.add_volume_affinities();
-    }
-    stack.keep_script_modes(&running);
-    if !known.is_empty() && stack.services.iter().any(|one| !one.spec.balance.loopback_ports.is_empty()) {
-        let has_history = match app.api.deployments(&stack.name).await {
-            Err(Failure::Refused(why)) if matches!(why.code, Code::NotFound | Code::Unimplemented) => false,
-            history => !history?.deployments.is_empty(),
-        };
-        for warning in stack.keep_open_ports(&deployed, has_history) {
-            app.terminal.print_stderr(&warning.to_string());
-        }
-    }
-    Ok(known)
 }
 
 /// Returns the deployment, unless there is nothing left to wait for.

@@ -32,7 +32,6 @@ pub use service::stack_service::{StackDependency, StackService, StartCondition};
 pub use stack::deployed::{MissingFiles, PULLED_LABEL, RESTARTED, without_missing_files};
 pub use stack::print::put_unless_empty;
 pub use stack::project_paths::ProjectPath;
-pub use stack::roles::RoleCounts;
 pub use stack::{Stack, read};
 
 /// The service label that holds the name of the service's stack.

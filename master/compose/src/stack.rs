@@ -6,6 +6,7 @@ mod docker_socket;
 mod export;
 pub mod foreign_labels;
 pub mod image_pins;
+pub mod preparation;
 pub(crate) mod print;
 pub(crate) mod project_paths;
 mod reinterpreted;

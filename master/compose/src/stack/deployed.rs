@@ -1,4 +1,4 @@
-//! Adapts a stack to the objects that the cluster already has. The CLI and the console both deploy through this.
+//! Adapts a stack to the objects that the cluster already has. See `preparation` for the order of the steps.
 
 use std::{
     collections::BTreeSet,
@@ -90,7 +90,7 @@ impl Stack {
 
     /// Copies each service's last restart, last pull, anonymous volumes and default restart policy, so that applying
     /// the files renews none.
-    pub fn keep_restarts(&mut self, deployed: &DeployedSpecs) {
+    pub(crate) fn keep_restarts(&mut self, deployed: &DeployedSpecs) {
         self.keep_restart_limits(deployed);
         for service in &mut self.services {
             let Some(before) = deployed.get(&service.spec.name).map(|spec| &spec.container) else { continue };
@@ -111,14 +111,18 @@ impl Stack {
 
     /// Whether [`Self::limit_private_ports`] needs the stored file.
     #[must_use]
-    pub fn has_private_ports(&self) -> bool {
+    pub(crate) fn has_private_ports(&self) -> bool {
         self.services.iter().any(|service| !service.private_ports.is_empty())
     }
 
     /// Limits a project's ports that Docker Compose would keep private: to their private address, or to loopback
     /// if the service is only in internal networks. A port that 0.4 has opened despite such a limit stays open,
     /// because clients may rely on it. `stored_file` is that of the latest deployment, or empty. Returns warnings.
-    pub fn limit_private_ports(&mut self, deployed: &DeployedSpecs, stored_file: &str) -> Vec<Diagnostic> {
+    pub(crate) fn limit_private_ports(
+        &mut self,
+        deployed: &DeployedSpecs,
+        stored_file: &str,
+    ) -> Vec<Diagnostic> {
         let stored: Json = serde_json::from_str(stored_file).unwrap_or_default();
         let open: BTreeSet<_> = deployed
             .values()
@@ -176,7 +180,7 @@ impl Stack {
 
     /// Leaves open the loopback ports that a release before 0.4 has opened to other machines, because clients may rely on
     /// them, and returns a warning for each service. Such a release recorded no deployments.
-    pub fn keep_open_ports(&mut self, deployed: &DeployedSpecs, has_history: bool) -> Vec<Diagnostic> {
+    pub(crate) fn keep_open_ports(&mut self, deployed: &DeployedSpecs, has_history: bool) -> Vec<Diagnostic> {
         let mut kept = Vec::new();
         for (position, service) in self.services.iter_mut().enumerate() {
             let (Some(before), spec) = (deployed.get(&service.spec.name), &mut service.spec) else {

@@ -19,7 +19,7 @@ const SEES_ONE_NODE: &str = "the Docker socket shows only the containers of the 
 
 impl Stack {
     /// Whether [`Stack::check_docker_socket`] has anything to check.
-    pub fn mounts_docker_socket(&self) -> bool {
+    pub(crate) fn mounts_docker_socket(&self) -> bool {
         self.services.iter().any(|service| socket_mount(service).is_some())
     }
 
@@ -27,7 +27,7 @@ impl Stack {
     ///
     /// # Errors
     /// When a proxy would silently miss containers.
-    pub fn check_docker_socket(&self, nodes: usize) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
+    pub(crate) fn check_docker_socket(&self, nodes: usize) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
         let (mut warnings, mut errors) = (Vec::new(), Vec::new());
         for service in &self.services {
             let Some(position) = socket_mount(service) else { continue };

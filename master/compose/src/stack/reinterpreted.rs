@@ -15,7 +15,7 @@ use crate::{
 
 impl Stack {
     /// Keeps the affinity that `volumes_from` used to add, because its removal would replace the running containers.
-    pub fn keep_volume_affinities(&mut self, running: &DeployedSpecs) {
+    pub(crate) fn keep_volume_affinities(&mut self, running: &DeployedSpecs) {
         for StackService { spec, volumes_from, .. } in &mut self.services {
             let Some(before) = running.get(&spec.name).map(|old| &old.placement.affinities) else { continue };
             let own = &mut spec.placement.affinities;
@@ -27,7 +27,7 @@ impl Stack {
     }
 
     /// Keeps an unchanged script without execute permission, because a new mode would replace the running containers.
-    pub fn keep_script_modes(&mut self, running: &DeployedSpecs) {
+    pub(crate) fn keep_script_modes(&mut self, running: &DeployedSpecs) {
         for StackService { key, spec, .. } in &mut self.services {
             let Some(before) = running.get(&spec.name).map(|old| &old.container.configs) else { continue };
             let own = self.scripts.iter().filter(|(service, _)| service == key);
@@ -48,7 +48,7 @@ impl Stack {
     }
 
     /// Warns about each variable or command that may change although its file has not.
-    pub fn reinterpreted_values(&self, deployed: &DeployedSpecs) -> Vec<Diagnostic> {
+    pub(crate) fn reinterpreted_values(&self, deployed: &DeployedSpecs) -> Vec<Diagnostic> {
         let mut warnings = Vec::new();
         for service in self.services.iter().filter(|one| one.spec.is_in_project()) {
             let Some(ServiceSpec { container, .. }) = deployed.get(&service.spec.name) else { continue };

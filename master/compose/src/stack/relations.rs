@@ -278,7 +278,7 @@ pub fn shared_volumes(services: &[StackService]) -> impl Iterator<Item = String>
 
 impl Stack {
     /// For masters before version 0.5, which do not keep the users of a project's data on one node.
-    pub fn add_volume_affinities(&mut self) {
+    pub(crate) fn add_volume_affinities(&mut self) {
         for StackService { spec, volumes_from, .. } in &mut self.services {
             let mut rules: Vec<_> = volumes_from.iter().cloned().map(on_node_of).collect();
             rules.dedup();

@@ -11,7 +11,7 @@ impl Stack {
     /// Reserves the names of the file's services, which may not be deployed. In a project with search domains, `db-1`
     /// may also be an outside host, and Docker Compose would find that one. There, a new service with one replica
     /// gives up this name. A deployed one keeps it, because clients may rely on it.
-    pub fn reserve_names(&mut self, deployed: &DeployedSpecs) {
+    pub(crate) fn reserve_names(&mut self, deployed: &DeployedSpecs) {
         let document = self.document.field("");
         let section = document.map().and_then(|top| top.get("services")?.map());
         let declared: Vec<_> = section.iter().flat_map(Section::all).collect();

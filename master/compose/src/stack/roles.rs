@@ -33,13 +33,13 @@ impl RoleCounts {
 
 impl Stack {
     /// Returns whether any service requires a role.
-    pub fn has_role_constraints(&self) -> bool {
+    pub(crate) fn has_role_constraints(&self) -> bool {
         self.services.iter().any(|service| !service.roles.is_empty())
     }
 
     /// Removes constraints on roles that no node has, unless the service would start without its data. Returns a
     /// warning for each of them.
-    pub fn drop_unmatched_roles(&mut self, roles: RoleCounts) -> Vec<Diagnostic> {
+    pub(crate) fn drop_unmatched_roles(&mut self, roles: RoleCounts) -> Vec<Diagnostic> {
         let mut found = Vec::new();
         // Without nodes there is nothing to compare with, because future nodes may have any role.
         if roles == RoleCounts::default() {

@@ -1,7 +1,13 @@
 //! Tests what `skein compose` reads differently from `skein stack deploy`.
 
 use super::*;
-use crate::{project::ProjectOptions, stack::image_pins::DeployedSpecs};
+use crate::{
+    project::ProjectOptions,
+    stack::{
+        image_pins::DeployedSpecs,
+        preparation::{DeploymentFacts, RequiredFacts},
+    },
+};
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     match path.to_str() {
@@ -514,5 +520,27 @@ fn a_project_is_rejected_if_it_needs_an_unreadable_variable() {
             (project::name(&input, &options).is_ok(), project::read(&input, &options).is_ok())
         });
         assert_eq!(found, expected, "{:?}", content.map(String::from_utf8_lossy));
+    }
+}
+
+#[test]
+fn preparation_adds_volume_affinities_only_for_masters_without_data_groups() {
+    for (level, affinities) in [(4, 1), (5, 0)] {
+        let mut stack =
+            project("services: { data: { <<: *a, volumes: [/v] }, app: { <<: *a, volumes_from: [data] } }");
+        let facts = DeploymentFacts {
+            deployed: DeployedSpecs::new(),
+            running: DeployedSpecs::new(),
+            node_roles: Vec::new(),
+            stored_file: String::new(),
+            has_history: false,
+            level,
+        };
+        assert_eq!(
+            stack.required_facts(&facts.deployed),
+            RequiredFacts { level: true, ..RequiredFacts::default() }
+        );
+        stack.prepare(&facts, &mut Vec::new()).unwrap();
+        assert_eq!(spec(&stack, "app").placement.affinities.len(), affinities, "level {level}");
     }
 }

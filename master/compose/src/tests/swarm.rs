@@ -1,6 +1,7 @@
 //! Tests of Docker Swarm features that Skein does not support: each is rejected or causes a warning.
 
 use super::*;
+use crate::stack::roles::RoleCounts;
 
 /// Returns the diagnostics for a service followed by additional top-level sections.
 fn found(body: &str, sections: &str) -> String {

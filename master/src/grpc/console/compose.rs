@@ -7,13 +7,17 @@ use std::{io, path::Path};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::{placement::constraint::ROLE_LABEL, service::MountKind};
 use skein_compose::{
-    ComposeInput, ComposeSource, Diagnostic, MissingFiles, RoleCounts, Severity, Stack, StackService,
+    ComposeInput, ComposeSource, Diagnostic, MissingFiles, Severity, Stack, StackService,
     input::encoding,
     project::{self, ProjectOptions},
-    stack::image_pins::{CONCURRENT_QUERIES, DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage},
+    stack::{
+        image_pins::{CONCURRENT_QUERIES, DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage},
+        preparation::DeploymentFacts,
+        stored_file,
+    },
     without_missing_files,
 };
-use skein_master_state::ClusterState;
+use skein_master_state::{ClusterState, status::ServiceStatus};
 use skein_proto::v1::{
     self, ComposeDialect, ReadComposeRequest, ReadComposeResponse, image_service_server::ImageService as _,
 };
@@ -35,12 +39,12 @@ pub(in crate::grpc) async fn read(
 ) -> Result<Result<Stack, Vec<Diagnostic>>, Status> {
     let permit = COMPOSE_READERS.acquire().await;
     let state = api.linearizable_state().await?;
-    let known = state.clone();
-    let (mut stack, _permit) = match blocking::run(move || (parse(&request, &known), permit)).await {
-        (Ok(stack), permit) => (stack, permit),
-        (Err(findings), _) => return Ok(Err(findings)),
+    let (prepared, _permit) = blocking::run(move || (parse_and_prepare(&request, &state), permit)).await;
+    let (mut stack, deployed) = match prepared {
+        Ok(prepared) => prepared,
+        Err(findings) => return Ok(Err(findings)),
     };
-    let mut errors = adapt(api, &mut stack, &state).await?;
+    let mut errors = pin_images(api, &mut stack, &deployed).await?;
     errors.extend(stack.services.iter().flat_map(|service| needs_client(&stack, service)));
     errors.extend(stack.unbuilt_services());
     Ok(if errors.is_empty() { Ok(stack) } else { Err(errors) })
@@ -48,6 +52,42 @@ pub(in crate::grpc) async fn read(
 
 pub(super) fn rejected(findings: &[Diagnostic]) -> ReadComposeResponse {
     ReadComposeResponse { findings: findings.iter().map(finding).collect(), ..Default::default() }
+}
+
+/// Also returns the specs that the stack has in the cluster.
+fn parse_and_prepare(
+    request: &ReadComposeRequest,
+    state: &ClusterState,
+) -> Result<(Stack, DeployedSpecs), Vec<Diagnostic>> {
+    let mut stack = parse(request, state)?;
+    let facts = deployment_facts(state, &stack.name);
+    let mut warnings = Vec::new();
+    stack.prepare(&facts, &mut warnings)?;
+    stack.warnings.extend(warnings);
+    Ok((stack, facts.deployed))
+}
+
+fn deployment_facts(state: &ClusterState, stack: &str) -> DeploymentFacts {
+    let (mut deployed, mut running) = (DeployedSpecs::new(), DeployedSpecs::new());
+    for service in state.services().filter(|one| one.spec.stack() == stack) {
+        let spec = service.spec.as_ref();
+        deployed.insert(spec.name.clone(), spec.clone());
+        if ServiceStatus::of(state, service).running > 0 {
+            running.insert(spec.name.clone(), spec.clone());
+        }
+    }
+    let roles = state
+        .nodes()
+        .map(|node| node.labels.get(ROLE_LABEL).or(node.description.labels.get(ROLE_LABEL)).cloned());
+    let latest = state.deployments(stack).last();
+    DeploymentFacts {
+        deployed,
+        running,
+        node_roles: roles.collect(),
+        stored_file: latest.map(|latest| stored_file::of_deployment(state, latest)).unwrap_or_default(),
+        has_history: latest.is_some(),
+        level: state.level().number(),
+    }
 }
 
 fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Vec<Diagnostic>> {
@@ -79,7 +119,7 @@ fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Ve
     let Ok(dialect) = ComposeDialect::try_from(request.dialect) else {
         return Err(file_error("", format!("dialect {} is not known to this master", request.dialect)));
     };
-    let mut stack = match (dialect, project::target_stack(&input).filter(|name| state.is_project(name))) {
+    let stack = match (dialect, project::target_stack(&input).filter(|name| state.is_project(name))) {
         (ComposeDialect::Swarm, Some(name)) => return Err(file_error(first, wrong_dialect(&name))),
         (ComposeDialect::Project, _) => project::read(&input, &ProjectOptions::default())?,
         (_, Some(name)) => {
@@ -87,15 +127,6 @@ fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Ve
         }
         (_, None) => skein_compose::read(&input)?,
     };
-    stack.warnings.extend(stack.check_docker_socket(state.nodes().count())?);
-    let deployed =
-        state.services_of_stack(&stack.name).map(|one| (one.spec.name.clone(), (*one.spec).clone()));
-    let stored_file = state
-        .deployments(&stack.name)
-        .last()
-        .map(|latest| skein_compose::stack::stored_file::of_deployment(state, latest));
-    let warnings = stack.limit_private_ports(&deployed.collect(), &stored_file.unwrap_or_default());
-    stack.warnings.extend(warnings);
     if request.stack.is_empty() && root.ends_with(&stack.name) {
         return Err(file_error(first, "the stack has no name: enter one, or add name: to the file"));
     }
@@ -110,28 +141,18 @@ pub(in crate::grpc) fn wrong_dialect(stack: &str) -> String {
     )
 }
 
-/// Adapts the stack to what the cluster already has. Returns the errors.
-async fn adapt(api: &Api, stack: &mut Stack, state: &ClusterState) -> Result<Vec<Diagnostic>, Status> {
-    let roles =
-        state.nodes().map(|node| node.labels.get(ROLE_LABEL).or(node.description.labels.get(ROLE_LABEL)));
-    let warnings = stack.drop_unmatched_roles(RoleCounts::count(roles.map(|role| role.map(String::as_str))));
-    stack.warnings.extend(warnings);
-    let deployed: DeployedSpecs = stack
-        .services
-        .iter()
-        .filter_map(|one| state.service_by_name(&one.spec.name))
-        .map(|one| (one.spec.name.clone(), one.spec.as_ref().clone()))
-        .collect();
-    stack.keep_restarts(&deployed);
-    stack.reserve_names(&deployed);
-    let warnings = stack.keep_open_ports(&deployed, !state.deployments(&stack.name).is_empty());
-    stack.warnings.extend(warnings);
+/// Returns the errors.
+async fn pin_images(
+    api: &Api,
+    stack: &mut Stack,
+    deployed: &DeployedSpecs,
+) -> Result<Vec<Diagnostic>, Status> {
     let when = if stack.is_project { ResolveWhen::Changed } else { ResolveWhen::Always };
-    let queries = stream::iter(stack.image_queries(&deployed, when));
+    let queries = stream::iter(stack.image_queries(deployed, when));
     let results =
         queries.map(|query| resolve(api, query)).buffer_unordered(CONCURRENT_QUERIES).try_collect().await?;
     let mut errors = Vec::new();
-    for notice in stack.pin_images(&deployed, when, &results) {
+    for notice in stack.pin_images(deployed, when, &results) {
         let Some(service) = stack.services.iter().find(|one| one.spec.name == notice.service) else {
             continue;
         };

@@ -1,0 +1,82 @@
+//! Adapts a stack that was read from files to the cluster that it is deployed to.
+//!
+//! Invariant: the CLI and the masters only collect [`DeploymentFacts`]. [`Stack::prepare`] is the only list of steps, so
+//! the same files give the same specs on both paths.
+//!
+//! See `image_pins` for the images, which are resolved afterward.
+
+use skein_master_state::FeatureLevel;
+
+use super::{Stack, image_pins::DeployedSpecs, roles::RoleCounts};
+use crate::{StackService, diagnostic::Diagnostic};
+
+/// What a deployment depends on besides its files.
+#[derive(Debug, Clone)]
+pub struct DeploymentFacts {
+    /// All services with the stack's label, including runs and services that are being deleted.
+    pub deployed: DeployedSpecs,
+    /// The deployed services that have a running instance.
+    pub running: DeployedSpecs,
+    /// The role label of each node.
+    pub node_roles: Vec<Option<String>>,
+    /// The Compose file of the stack's latest deployment, or empty.
+    pub stored_file: String,
+    /// Whether the cluster has recorded a deployment of the stack.
+    pub has_history: bool,
+    /// The number of the cluster's feature level.
+    pub level: u32,
+}
+
+/// The [`DeploymentFacts`] that can affect a stack. The others may have any value, which saves a client one call each.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RequiredFacts {
+    pub node_roles: bool,
+    pub stored_file: bool,
+    pub has_history: bool,
+    pub level: bool,
+}
+
+impl Stack {
+    pub fn required_facts(&self, deployed: &DeployedSpecs) -> RequiredFacts {
+        RequiredFacts {
+            node_roles: self.has_role_constraints() || self.mounts_docker_socket(),
+            stored_file: !deployed.is_empty() && self.has_private_ports(),
+            has_history: !deployed.is_empty() && self.services.iter().any(may_limit_ports),
+            level: self.services.iter().any(|one| !one.volumes_from.is_empty()),
+        }
+    }
+
+    /// Adapts the specs to the cluster. Appends to `warnings` even if a later step fails.
+    ///
+    /// # Errors
+    /// When a proxy would miss its backends, or `volumes_from` would mount an empty volume.
+    pub fn prepare(
+        &mut self,
+        facts: &DeploymentFacts,
+        warnings: &mut Vec<Diagnostic>,
+    ) -> Result<(), Vec<Diagnostic>> {
+        let DeploymentFacts { deployed, running, node_roles, stored_file, has_history, level } = facts;
+        warnings
+            .extend(self.drop_unmatched_roles(RoleCounts::count(node_roles.iter().map(Option::as_deref))));
+        warnings.extend(self.check_docker_socket(node_roles.len())?);
+        self.check_volumes_from(deployed)?;
+        warnings.extend(self.limit_private_ports(deployed, stored_file));
+        warnings.extend(self.reinterpreted_values(deployed));
+        self.keep_restarts(deployed);
+        self.reserve_names(deployed);
+        self.keep_volume_affinities(running);
+        if *level < FeatureLevel::FIFTH.number() {
+            self.add_volume_affinities();
+        }
+        self.keep_script_modes(running);
+        warnings.extend(self.keep_open_ports(deployed, *has_history));
+        Ok(())
+    }
+}
+
+/// Whether a port is limited to one address, or [`Stack::limit_private_ports`] may limit one.
+fn may_limit_ports(StackService { spec, private_ports, .. }: &StackService) -> bool {
+    !spec.balance.loopback_ports.is_empty()
+        || !private_ports.is_empty()
+        || (spec.networking.is_internal() && !spec.ports.is_empty())
+}
