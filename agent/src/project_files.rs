@@ -5,7 +5,7 @@
 //!
 //! Invariant: once a version is unpacked, containers start with it even if no master is reachable.
 //!
-//! See `unpacked_files` in `skein-images` for what an update changes.
+//! See `unpacked_files` in `skein-project-files` for what an update changes.
 
 mod shared_version;
 
@@ -23,11 +23,11 @@ use skein_common::{
     instance::{DesiredState, assignment::Assignment},
     service::{Mount, MountKind, MountOptions},
 };
-use skein_images::{
+use skein_os::clock::now;
+use skein_project_files::{
     ProjectCopy, SINGLE_FILE, UnpackedVersion, VOLUME_RECORD, expire_removed_files, has_written_files,
     last_modified,
 };
-use skein_os::clock::now;
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
     task,

@@ -21,8 +21,8 @@ use skein_compose::{
     ProjectPath, STACK_LABEL, Stack, StackService,
     stack::image_pins::{DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage, pinned_name},
 };
-use skein_images::{PackCache, PackedFiles, WritableMount, lacks_ignored_content, pack_files};
 use skein_output::text::{bytes, printable};
+use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_content, pack_files};
 use skein_proto::v1::Service;
 use tokio::task;
 

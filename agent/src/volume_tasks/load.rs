@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use skein_images::SINGLE_FILE;
+use skein_project_files::SINGLE_FILE;
 use skein_proto::v1;
 use skein_volumes_protocol::{
     Backup, RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress,

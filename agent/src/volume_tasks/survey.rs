@@ -9,7 +9,7 @@ use std::{
 };
 
 use skein_agent_core::foreign_writers::ForeignContainer;
-use skein_images::has_written_files;
+use skein_project_files::has_written_files;
 use skein_proto::v1;
 use tokio::task;
 

@@ -23,7 +23,7 @@ use rustix::{
     fs::{Mode, OFlags},
     io::Errno,
 };
-use skein_images::VOLUME_RECORD;
+use skein_project_files::VOLUME_RECORD;
 use skein_volumes_protocol::VolumeDirectory;
 
 use crate::{file_metadata, problems::BackupErrors, progress::ProgressReporter, snapshots};

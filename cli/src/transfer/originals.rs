@@ -6,7 +6,7 @@ use std::path::Path;
 
 use skein_common::service::{Mount, MountKind, ServiceSpec};
 use skein_compose::{ProjectPath, Stack};
-use skein_images::{PathRole, role_of_path};
+use skein_project_files::{PathRole, role_of_path};
 use skein_proto::v1::{Liveness, Node, NodeStorage, StorageQuery};
 
 use super::{

@@ -7,8 +7,8 @@ use skein_common::{
     service::{FOREIGN_WRITERS_LABEL, Mount, ServiceSpec},
 };
 use skein_compose::{ProjectPath, Stack, StackService};
-use skein_images::{PathRole, is_database, role_of_path};
 use skein_output::{service::is_run, text::printable};
+use skein_project_files::{PathRole, is_database, role_of_path};
 use skein_proto::v1::{FoundStorage, Service};
 
 use super::{local_node, originals, renamed_directory, stale_copies, writer};

@@ -8,7 +8,7 @@ use std::{
 
 use skein_common::service::{Mount, MountKind, is_system_path};
 use skein_compose::{ProjectPath, Stack};
-use skein_images::{PathRole, is_database, role_of_path};
+use skein_project_files::{PathRole, is_database, role_of_path};
 use skein_proto::v1::{Liveness, StorageQuery, Volume};
 use tonic::Code;
 

@@ -5,11 +5,11 @@
 use std::path::{Path, PathBuf};
 
 use skein_compose::{ProjectPath, Stack};
-use skein_images::{PathRole, is_database, role_of_path};
 use skein_output::{
     instance::{has_terminated, is_wanted},
     text::printable,
 };
+use skein_project_files::{PathRole, is_database, role_of_path};
 
 use crate::{app::App, failure::Failure};
 

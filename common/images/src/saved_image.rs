@@ -38,7 +38,8 @@ struct ManifestEntry {
 }
 
 impl SavedImage {
-    pub(crate) fn new(manifest: ImageManifest, file: File, starts: BTreeMap<ImageBlob, u64>) -> Self {
+    /// `starts` has the offset of each blob in `file`.
+    pub fn new(manifest: ImageManifest, file: File, starts: BTreeMap<ImageBlob, u64>) -> Self {
         Self { manifest, file, starts: Mutex::new(starts), in_engine: BTreeMap::new() }
     }
 

@@ -133,18 +133,18 @@ impl BlobStore {
         Ok(end)
     }
 
-    pub(crate) fn open(&self, blob: &ImageBlob) -> io::Result<File> {
+    pub fn open(&self, blob: &ImageBlob) -> io::Result<File> {
         if_exists(File::open(self.path(blob, "")))?
             .ok_or_else(|| io::Error::other(format!("blob {} is missing", blob.digest)))
     }
 
     /// An index is not synced, so its reader must detect corruption.
-    pub(crate) fn read_index(&self, blob: &ImageBlob) -> Option<Vec<u8>> {
+    pub fn read_index(&self, blob: &ImageBlob) -> Option<Vec<u8>> {
         fs::read(self.path(blob, INDEX)).ok()
     }
 
     /// A failure is ignored, because the index can be derived again.
-    pub(crate) fn write_index(&self, blob: &ImageBlob, index: &[u8]) {
+    pub fn write_index(&self, blob: &ImageBlob, index: &[u8]) {
         let _lock = self.lock(blob);
         if self.path(blob, "").exists() {
             let _ = fs::write(self.path(blob, INDEX), index);
@@ -185,7 +185,7 @@ impl BlobStore {
     }
 }
 
-pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),

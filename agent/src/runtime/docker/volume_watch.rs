@@ -13,7 +13,7 @@ use bollard::models::ContainerInspectResponse;
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use skein_common::{InstanceId, instance::ObservedVolume};
-use skein_images::has_written_files;
+use skein_project_files::has_written_files;
 use tokio::{
     task,
     time::{self, Instant},

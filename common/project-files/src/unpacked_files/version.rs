@@ -12,13 +12,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use skein_common::image::{BlobDigest, ImageBlob, ImageManifest};
+use skein_images::{BlobStore, digest::digest_of};
 use skein_os::durable_file::FileFormat;
 
-use crate::{
-    digest::digest_of,
-    packed_files::{CheckoutDetails, MAX_PROJECT_FILES, ROOT},
-    store::BlobStore,
-};
+use crate::packed_files::{CheckoutDetails, MAX_PROJECT_FILES, ROOT};
 
 const INDEX_FORMAT: FileFormat = FileFormat { mark: *b"SKEINIDX", version: 1 };
 

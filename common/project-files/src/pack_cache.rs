@@ -18,9 +18,8 @@ use std::{
 
 use rustix::process::geteuid;
 use skein_common::image::{BlobDigest, ImageBlob};
+use skein_images::digest::digest_of_bytes;
 use skein_os::durable_file::{self, FileFormat};
-
-use crate::digest::digest_of_bytes;
 
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINPAK", version: 1 };
 /// A second edit can get the time of the first, so a more recent change time proves nothing. Git calls this racy.

@@ -14,14 +14,13 @@ use std::{
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use skein_common::image::{FILES_PLATFORM, ImageBlob, ImageManifest};
+use skein_images::{
+    SavedImage,
+    digest::{digest_of, read_chunk},
+};
 use tar::{EntryType, Header};
 
-use crate::{
-    digest::{digest_of, read_chunk},
-    ignore_rules::IgnoreRules,
-    pack_cache::PackCache,
-    saved_image::SavedImage,
-};
+use crate::{ignore_rules::IgnoreRules, pack_cache::PackCache};
 
 pub const MAX_PROJECT_BYTES: u64 = 1 << 30;
 pub const MAX_PROJECT_FILES: usize = 200_000;

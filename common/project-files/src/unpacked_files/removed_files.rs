@@ -8,8 +8,7 @@ use std::{
 };
 
 use skein_common::Timestamp;
-
-use crate::store::if_exists;
+use skein_images::if_exists;
 
 const DIRECTORY: &str = "removed-files";
 pub(super) const KEPT_FOR: Duration = Duration::from_hours(7 * 24);

@@ -9,12 +9,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use skein_images::if_exists;
+
 use super::{
     place::{MARK_NANOS, PARTIAL, Place, mark},
     record::PathState,
     version::{Entries, Entry, Version, parents},
 };
-use crate::{packed_files::ROOT, store::if_exists};
+use crate::packed_files::ROOT;
 
 /// In each directory. More of a container's own files are no further evidence, and there can be millions.
 const MAX_OTHER_FILES: usize = 10_000;

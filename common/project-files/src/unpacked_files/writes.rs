@@ -9,11 +9,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use skein_images::if_exists;
+
 use super::{HOLDS_DATA, SINGLE_FILE, is_file, place::MARK_NANOS, record::Record, survey::has_entry};
-use crate::{
-    packed_files::{ROOT, VOLUME_RECORD},
-    store::if_exists,
-};
+use crate::packed_files::{ROOT, VOLUME_RECORD};
 
 /// Next to the content: relative paths, each followed by a NUL. Version 0.4 did not write it.
 const MOUNT_POINTS: &str = "mount-points";

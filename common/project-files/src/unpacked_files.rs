@@ -23,6 +23,7 @@ use std::{
 };
 
 use skein_common::image::ImageManifest;
+use skein_images::{BlobStore, if_exists};
 use skein_os::clock::now;
 
 use self::{place::PARTIAL, record::Record, update::Update, version::Version};
@@ -30,7 +31,6 @@ pub use self::{removed_files::expire_removed_files, version::last_modified, writ
 use crate::{
     ignore_rules::IgnoredGroup,
     packed_files::{ROOT, VOLUME_RECORD},
-    store::{BlobStore, if_exists},
 };
 
 /// The only content of the volume of a single file.

@@ -24,9 +24,9 @@ use rustix::{
     io::Errno,
 };
 use skein_common::image::BlobDigest;
+use skein_images::digest::{digest_of, read_chunk};
 
 use super::version::{Content, Entry, EntryKind, is_inside};
-use crate::digest::{digest_of, read_chunk};
 
 pub(super) const MARK_NANOS: Range<i64> = 736_530_000..736_540_000;
 /// The name of a file while it is being written.

@@ -12,6 +12,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use skein_images::BlobStore;
+
 use super::{
     place::{MARK_NANOS, Place, changed_concurrently, mark},
     plan::{Plan, plan},
@@ -20,7 +22,7 @@ use super::{
     survey::survey,
     version::{Entry, EntryKind, Version, parents},
 };
-use crate::{packed_files::ROOT, store::BlobStore};
+use crate::packed_files::ROOT;
 
 /// More files are synced together with their file system, which is faster unless other programs write much.
 const MAX_SYNCED_FILES: usize = 128;
