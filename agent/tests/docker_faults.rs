@@ -35,7 +35,7 @@ use tokio::{
 
 const ID: &str = "6770164fe1d849719d72ce742727a8eba672f75ab49336f907e764233707bdb8";
 /// A test that takes longer than this has hung.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeouts for a responsive daemon, long enough for a busy machine.
 const CALM: EngineTimeouts = limits(Duration::from_secs(10));
 /// Timeouts for a daemon that responds at first and hangs later.
@@ -261,7 +261,7 @@ async fn every_error(runtime: &DockerRuntime) -> Vec<(&'static str, RuntimeError
 }
 
 async fn all_are_unavailable(daemon: &MockDockerDaemon, why: &str) {
-    let errors = timeout(PATIENCE, every_error(&daemon.runtime())).await.expect("every call ends");
+    let errors = timeout(TEST_TIMEOUT, every_error(&daemon.runtime())).await.expect("every call ends");
     for (call, error) in errors {
         assert!(matches!(error, RuntimeError::Unavailable(_)), "{why}: {call}: {error:?}");
     }
@@ -301,9 +301,9 @@ async fn calls_to_a_hung_daemon_time_out() {
     })
     .limited(SHORT);
     let runtime = half.runtime();
-    let error = timeout(PATIENCE, runtime.inspect(owner(), ID)).await.expect("it ends");
+    let error = timeout(TEST_TIMEOUT, runtime.inspect(owner(), ID)).await.expect("it ends");
     assert!(matches!(error, Err(RuntimeError::Unavailable(_))), "half an answer: {error:?}");
-    assert!(begun.elapsed() < PATIENCE);
+    assert!(begun.elapsed() < TEST_TIMEOUT);
 }
 
 /// While the engine starts a container, calls about that container block. This does not mean that the engine is
@@ -391,7 +391,7 @@ async fn pull_times_out_only_without_progress() {
     );
 
     let stuck = healthy_but(move |_| ScriptedResponse::Stall(step().1)).limited(TIGHT);
-    let error = timeout(PATIENCE, stuck.runtime().pull("web:1")).await.expect("it ends");
+    let error = timeout(TEST_TIMEOUT, stuck.runtime().pull("web:1")).await.expect("it ends");
     assert!(
         matches!(&error, Err(RuntimeError::Image { reason, .. }) if reason.contains("no progress")),
         "{error:?}"
@@ -516,12 +516,12 @@ async fn remove_waits_for_a_removal_in_progress() {
         _ => json("{}"),
     })
     .limited(TIGHT);
-    let error = timeout(PATIENCE, endless.runtime().remove(ID)).await.expect("it ends");
+    let error = timeout(TEST_TIMEOUT, endless.runtime().remove(ID)).await.expect("it ends");
     assert!(matches!(error, Err(RuntimeError::Failed(_))), "{error:?}");
 }
 
 async fn next(events: &mut BoxStream<'static, RuntimeEvent>) -> RuntimeEvent {
-    timeout(PATIENCE, events.next()).await.expect("an event in time").expect("no end")
+    timeout(TEST_TIMEOUT, events.next()).await.expect("an event in time").expect("no end")
 }
 
 /// A daemon with one event, which keeps the stream open.
@@ -586,7 +586,7 @@ async fn log_stream_tolerates_a_truncated_frame() {
     let whole = frame("2026-11-23T15:01:01.007Z one\n");
     let daemon = healthy_but(move |_| ScriptedResponse::Stall(whole.clone()));
     let mut lines = daemon.runtime().logs(ID, LogQuery { follow: true, ..LogQuery::default() });
-    let first = timeout(PATIENCE, lines.next()).await.expect("in time").expect("no end").expect("a line");
+    let first = timeout(TEST_TIMEOUT, lines.next()).await.expect("in time").expect("no end").expect("a line");
     assert_eq!(first.line, "one");
     drop(daemon);
 

@@ -53,7 +53,7 @@ use tonic::{
 use super::keys::MockKeyRegistry;
 
 /// Far longer than any message takes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The heartbeat interval for tests that are not about heartbeats.
 pub const CALM: Duration = Duration::from_secs(20);
 
@@ -61,7 +61,7 @@ pub const CALM: Duration = Duration::from_secs(20);
 pub const CONTENT: &[u8] = b"fourteen bytes";
 
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match time::timeout(PATIENCE, future).await {
+    match time::timeout(TEST_TIMEOUT, future).await {
         Ok(value) => value,
         Err(_) => panic!("waited in vain for {what}"),
     }

@@ -21,7 +21,7 @@ use crate::{
 /// The variable that the completion scripts set.
 const VARIABLE: &str = "SKEIN_COMPLETE";
 /// Time limit for fetching names. It is short, because the user has pressed Tab and is waiting.
-const PATIENCE: Duration = Duration::from_millis(1_500);
+const FETCH_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Prints the candidates and exits the process if a shell requested completion. Otherwise returns.
 pub fn complete_if_requested(skein: fn() -> clap::Command) {
@@ -95,7 +95,7 @@ fn of_cluster(kinds: &[NameKind]) -> Vec<String> {
     let given = given.split(',').filter(|master| !master.is_empty()).map(str::to_owned).collect();
     let (given, context) = target::named(given, value_of(&words, &["--context"]), &environment);
     let Ok(target) = target::choose(&given, context.as_deref(), &environment) else { return Vec::new() };
-    let masters = FailoverClient::new(target.addresses, target.access, PATIENCE, Box::new(|_| {}));
+    let masters = FailoverClient::new(target.addresses, target.access, FETCH_TIMEOUT, Box::new(|_| {}));
     let api = ApiClient::new(masters, true);
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
         return Vec::new();
@@ -107,7 +107,7 @@ fn of_cluster(kinds: &[NameKind]) -> Vec<String> {
         }
         found
     };
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, asked).await }).unwrap_or_default()
+    runtime.block_on(async { tokio::time::timeout(FETCH_TIMEOUT, asked).await }).unwrap_or_default()
 }
 
 /// Returns the value of an option as the user typed it: `--master a`, `--master=a` or `-m a`.

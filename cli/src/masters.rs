@@ -60,7 +60,7 @@ pub struct FailoverClient {
     plain: RefCell<BTreeMap<String, bool>>,
     /// Whether any master has responded since the command started.
     reached: Cell<bool>,
-    patience: Duration,
+    retry_timeout: Duration,
     notice: NoticeCallback,
 }
 
@@ -135,7 +135,7 @@ impl FailoverClient {
     pub fn new(
         addresses: Vec<String>,
         access: ClientCredentials,
-        patience: Duration,
+        retry_timeout: Duration,
         notice: NoticeCallback,
     ) -> Self {
         Self {
@@ -145,7 +145,7 @@ impl FailoverClient {
             channels: RefCell::default(),
             plain: RefCell::default(),
             reached: Cell::new(false),
-            patience,
+            retry_timeout,
             notice,
         }
     }
@@ -163,8 +163,8 @@ impl FailoverClient {
         self.reached.get()
     }
 
-    pub fn patience(&self) -> Duration {
-        self.patience
+    pub fn retry_timeout(&self) -> Duration {
+        self.retry_timeout
     }
 
     /// Returns a connection to the master that last responded, or else to the next one that is reachable.
@@ -261,7 +261,7 @@ impl FailoverClient {
                         // A write that started near the end of the timeout still gets this time, so that its outcome is
                         // known.
                         RetrySafety::Write => ATTEMPT_TIMEOUT.min(search.left().max(LAST_WRITE)),
-                        RetrySafety::WhenNotDone => search.left().max(LAST_WRITE.min(self.patience)),
+                        RetrySafety::WhenNotDone => search.left().max(LAST_WRITE.min(self.retry_timeout)),
                         RetrySafety::Resumable => search.left(),
                     };
                     let status = match timeout(limit, ask(channel)).await {
@@ -329,7 +329,7 @@ impl<'a> RequestRetry<'a> {
     }
 
     fn left(&self) -> Duration {
-        self.masters.patience.saturating_sub(self.began.elapsed())
+        self.masters.retry_timeout.saturating_sub(self.began.elapsed())
     }
 
     /// Records a failed attempt. Waits if all masters have been tried.

@@ -221,10 +221,10 @@ impl HttpExchange {
 
     /// The size and rate limits of the upload. gRPC streams may pause.
     fn upload_limits(&self, policy: &BalancePolicy) -> UploadLimits {
-        let patience = self.limit.unwrap_or(policy.timeouts.request);
+        let client_timeout = self.limit.unwrap_or(policy.timeouts.request);
         UploadLimits {
             bytes: policy.limits.body_bytes.unwrap_or(u64::MAX),
-            patience: (!policy.upstream.is_http2()).then_some(patience),
+            client_timeout: (!policy.upstream.is_http2()).then_some(client_timeout),
         }
     }
 

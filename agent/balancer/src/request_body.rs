@@ -73,7 +73,7 @@ impl ClientBody {
             }
             Ok(whole)
         };
-        let received = timeout(limits.patience.unwrap_or(MAY_REST), receiving).await;
+        let received = timeout(limits.client_timeout.unwrap_or(MAY_REST), receiving).await;
         *self = Self::Complete(received.map_err(|_| UploadError::TooSlow)??.into());
         Ok(())
     }
@@ -125,7 +125,7 @@ pub(crate) struct UploadReader {
 pub(crate) struct UploadLimits {
     pub(crate) bytes: u64,
     /// The client's timeout, extended while it sends [`SLOWEST_BYTES`] per second. `None` = a stream, which may pause.
-    pub(crate) patience: Option<Duration>,
+    pub(crate) client_timeout: Option<Duration>,
 }
 
 /// The state of one request body upload.
@@ -210,10 +210,9 @@ impl RequestUpload {
     /// the request fails with [`UploadError::TooSlow`].
     pub(crate) fn remaining_stall_time(&self) -> Option<Duration> {
         let waited = self.waited.get() + self.asked.get()?.elapsed();
-        let left = self
-            .limits
-            .patience
-            .map_or(MAY_REST, |patience| patience.saturating_add(self.earned()).saturating_sub(waited));
+        let left = self.limits.client_timeout.map_or(MAY_REST, |client_timeout| {
+            client_timeout.saturating_add(self.earned()).saturating_sub(waited)
+        });
         if left.is_zero() {
             self.fail(UploadError::TooSlow);
         }
@@ -283,14 +282,14 @@ impl RequestUpload {
     }
 
     fn exceeded(&self) -> Option<UploadError> {
-        let UploadLimits { bytes, patience } = self.limits;
+        let UploadLimits { bytes, client_timeout } = self.limits;
         if self.bytes.get() > bytes {
             return Some(UploadError::TooLarge(bytes));
         }
         if let Some(asked) = self.asked.take() {
             self.waited.set(self.waited.get() + asked.elapsed());
         }
-        (self.waited.get() > patience?.saturating_add(self.earned())).then_some(UploadError::TooSlow)
+        (self.waited.get() > client_timeout?.saturating_add(self.earned())).then_some(UploadError::TooSlow)
     }
 
     fn keep(&self, frame: &Frame<Bytes>) {
@@ -389,7 +388,7 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: UploadLimits = UploadLimits { bytes: 100, patience: None };
+    const LIMITS: UploadLimits = UploadLimits { bytes: 100, client_timeout: None };
     const POST: &[u8] =
         b"POST / HTTP/1.1\r\nhost: web\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n\
         2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n";

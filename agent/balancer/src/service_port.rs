@@ -363,7 +363,7 @@ impl ServicePort {
         tried: &[InstanceId],
         why: NoEndpoint,
     ) -> Result<LeasedEndpoint, NoEndpoint> {
-        let (pending, patience) = (self.state.load().policy.limits.pending, self.wait_timeout(why));
+        let (pending, max_wait) = (self.state.load().policy.limits.pending, self.wait_timeout(why));
         let Some(slot) = WaitingSlot::take(&self.waiting, pending) else {
             self.refused.fetch_add(1, Relaxed);
             return Err(why);
@@ -380,7 +380,7 @@ impl ServicePort {
                 freed.await;
             }
         };
-        time::timeout(patience, coming).await.map_err(|_| {
+        time::timeout(max_wait, coming).await.map_err(|_| {
             self.refused.fetch_add(1, Relaxed);
             why
         })

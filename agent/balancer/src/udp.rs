@@ -152,9 +152,9 @@ impl UdpSessionState {
 
     /// Whether the session can end. `left`: when its endpoint was removed.
     fn is_over(&self, idle: Duration, left: Option<Instant>, now: Instant) -> bool {
-        let patience = if self.is_answered.get() { idle } else { idle.min(UNANSWERED_MAX) };
+        let idle_timeout = if self.is_answered.get() { idle } else { idle.min(UNANSWERED_MAX) };
         let lingered = left.is_some_and(|left| !self.is_waiting.get() || now.duration_since(left) >= LINGER);
-        lingered || self.is_refused.get() || now.duration_since(self.moved.get()) >= patience
+        lingered || self.is_refused.get() || now.duration_since(self.moved.get()) >= idle_timeout
     }
 }
 

@@ -16,7 +16,7 @@ use skein_common::{Timestamp, cause::EngineCause};
 use crate::backoff::{self, BackoffState};
 
 /// If the image is already on the node, an unresponsive registry delays an instance for at most this long.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MAX_PULL_WAIT: Duration = Duration::from_secs(10);
 /// After this many failures, which take about a minute, the instance should be tried on another node.
 const GIVE_UP_AFTER: u32 = 7;
 /// The same if the registry has responded that it has no such image.
@@ -65,9 +65,9 @@ impl ImagePulls {
             return match self.0.get(image).and_then(|known| known.pull) {
                 None => ImageRequirement::Pull { reason },
                 Some(PullInFlight { is_anew: false, .. }) => ImageRequirement::Wait { until: None, reason },
-                Some(PullInFlight { since, .. }) if since + PATIENCE <= now => ImageRequirement::Try,
+                Some(PullInFlight { since, .. }) if since + MAX_PULL_WAIT <= now => ImageRequirement::Try,
                 Some(PullInFlight { since, .. }) => {
-                    ImageRequirement::Wait { until: Some(since + PATIENCE), reason }
+                    ImageRequirement::Wait { until: Some(since + MAX_PULL_WAIT), reason }
                 }
             };
         }

@@ -312,8 +312,8 @@ impl SessionLoop<'_> {
         let first_beat = Instant::now() + interval.mul_f64(dice);
         let mut beats = time::interval_at(first_beat, interval);
         beats.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
-        let patience = interval * MISSED;
-        let silence = time::sleep(patience);
+        let heartbeat_timeout = interval * MISSED;
+        let silence = time::sleep(heartbeat_timeout);
         tokio::pin!(silence);
         let meter = self.parts.balancer.as_ref().map(|balancer| Arc::clone(balancer.meter()));
         let machines = Arc::clone(&self.parts.checks.machines);
@@ -330,7 +330,7 @@ impl SessionLoop<'_> {
             tokio::select! {
                 biased;
                 message = self.inbound.message() => {
-                    silence.as_mut().reset(Instant::now() + patience);
+                    silence.as_mut().reset(Instant::now() + heartbeat_timeout);
                     heard.notify_one();
                     let taken = match message {
                         Ok(Some(message)) => self.receive(message).await,
@@ -341,7 +341,7 @@ impl SessionLoop<'_> {
                         return end;
                     }
                 }
-                () = &mut silence => return DisconnectReason::Silent(patience),
+                () = &mut silence => return DisconnectReason::Silent(heartbeat_timeout),
                 () = &mut leader_died => return DisconnectReason::MachineDead,
                 () = &mut orphans_stopped, if self.has_orphans => {
                     self.has_orphans = false;

@@ -52,7 +52,7 @@ const LOOK_LIMIT: Duration = Duration::from_secs(60);
 /// A stop proceeds without the list of ports after this time.
 const PORTS_LIMIT: Duration = Duration::from_secs(1);
 /// How long the next attempt of an instance waits for the log of an earlier attempt to be archived.
-const ARCHIVE_PATIENCE: Duration = Duration::from_millis(100);
+const MAX_ARCHIVE_WAIT: Duration = Duration::from_millis(100);
 /// A pull may take a long time, as long as it makes progress.
 const PULL_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
@@ -335,7 +335,7 @@ impl Executor {
             .any(|one| one.instance == instance && one.desired == DesiredState::Run);
         tokio::select! {
             removed = removal => removed.map_err(|error| RuntimeError::Failed(error.to_string()))?,
-            () = time::sleep(ARCHIVE_PATIENCE), if should_run => Ok(()),
+            () = time::sleep(MAX_ARCHIVE_WAIT), if should_run => Ok(()),
         }
     }
 

@@ -12,10 +12,10 @@ use super::{
     sandbox::{Sandbox, daemon, sample},
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn next(events: &mut BoxStream<'static, RuntimeEvent>) -> RuntimeEvent {
-    timeout(PATIENCE, events.next()).await.expect("an event in time").expect("no end")
+    timeout(TEST_TIMEOUT, events.next()).await.expect("an event in time").expect("no end")
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 
 use super::sandbox::{Sandbox, sample, wait_for};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn command(words: &[&str]) -> ExecCommand {
     let words = ["/skein-sample"].iter().chain(words).map(ToString::to_string);
@@ -21,7 +21,7 @@ fn command(words: &[&str]) -> ExecCommand {
 async fn end(sandbox: &Sandbox, exec: RunningExec) -> (Vec<u8>, Vec<u8>, i32) {
     let RunningExec { id, mut output, input } = exec;
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    while let Some(piece) = timeout(PATIENCE, output.next()).await.expect("in time") {
+    while let Some(piece) = timeout(TEST_TIMEOUT, output.next()).await.expect("in time") {
         let ExecOutput { stderr, bytes } = piece.expect("output");
         if stderr { err.extend_from_slice(&bytes) } else { out.extend_from_slice(&bytes) }
     }
@@ -94,7 +94,7 @@ async fn exec_terminal_can_be_resized() {
         let wanted = format!("{columns}x{rows}");
         let mut seen = String::new();
         while !seen.contains(&wanted) {
-            let piece = timeout(PATIENCE, output.next()).await.expect("in time").expect("no end");
+            let piece = timeout(TEST_TIMEOUT, output.next()).await.expect("in time").expect("no end");
             seen.push_str(&String::from_utf8_lossy(&piece.expect("output").bytes));
         }
     }
@@ -116,7 +116,7 @@ async fn exec_terminates_on_request_and_with_its_container() {
 
     let mut killed = sandbox.runtime.exec(&id, &command(&["cat"])).await.expect("it runs");
     killed.input.write_all(b"x").await.expect("it reads");
-    timeout(PATIENCE, killed.output.next()).await.expect("in time").expect("output").expect("a byte");
+    timeout(TEST_TIMEOUT, killed.output.next()).await.expect("in time").expect("output").expect("a byte");
     sandbox.runtime.stop(&id, Duration::ZERO).await.expect("stopped");
     assert_eq!(end(&sandbox, killed).await.2, 137);
     wait_for("the container's end", || async { sandbox.view(&id).await.map(|_| ()) }).await;

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::sandbox::{Sandbox, published, sample, wait_for_http_ok};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn is(line: &LogLine, stderr: bool, text: &str) -> bool {
     line.stderr == stderr && line.line == text
@@ -35,12 +35,12 @@ async fn logs_support_follow_tail_and_since() {
                 }
             }
         };
-        let line = timeout(PATIENCE, line).await.expect("in time");
+        let line = timeout(TEST_TIMEOUT, line).await.expect("in time");
         assert!(line.at.unix_ms() > 1_700_000_000_000, "{line:?}");
     }
 
     sandbox.runtime.stop(&id, Duration::from_secs(10)).await.expect("stopped");
-    let rest: Vec<_> = timeout(PATIENCE, lines.try_collect()).await.expect("it ends").expect("lines");
+    let rest: Vec<_> = timeout(TEST_TIMEOUT, lines.try_collect()).await.expect("it ends").expect("lines");
     assert!(rest.len() < 10, "{rest:?}");
 
     let all = read(&sandbox, &id, LogQuery::default()).await;

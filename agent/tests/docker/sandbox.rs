@@ -28,7 +28,7 @@ use crate::ports::ReservedPort;
 pub const IMAGE: &str = "skein-sample:latest";
 /// The port that the sample listens on.
 pub const PORT: u16 = 8080;
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(10);
 /// The label of containers that a test creates directly, without the runtime.
 pub const FOREIGN_LABEL: &str = "io.skein.test";
@@ -179,7 +179,7 @@ pub fn free_port() -> u16 {
 /// Sends a GET request to the sample's published port. Returns `None` unless it responds with status 200.
 pub fn try_http_get(port: u16, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
@@ -192,12 +192,12 @@ pub async fn wait_for_http_ok(port: u16, path: &str) -> String {
 }
 
 pub async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited {PATIENCE:?} in vain for {what}");
+        assert!(Instant::now() < deadline, "waited {TEST_TIMEOUT:?} in vain for {what}");
         sleep(POLL).await; // polls: `look`
     }
 }

@@ -4,7 +4,7 @@ use futures_util::StreamExt;
 use skein_agent::runtime::{ContainerPath, ContainerRuntime, ContainerStream, RuntimeError, StreamTarget};
 use tokio::{io::AsyncWriteExt, time::timeout};
 
-use super::sandbox::{PATIENCE, PORT, Sandbox, sample, wait_for};
+use super::sandbox::{PORT, Sandbox, TEST_TIMEOUT, sample, wait_for};
 
 /// Sends `bytes` followed by EOF, and returns the output.
 async fn talk(stream: ContainerStream, bytes: &[u8]) -> Result<Vec<u8>, RuntimeError> {
@@ -20,7 +20,7 @@ async fn talk(stream: ContainerStream, bytes: &[u8]) -> Result<Vec<u8>, RuntimeE
         }
         Ok(all)
     };
-    timeout(PATIENCE, async { tokio::join!(sending, reading).1 }).await.expect("in time")
+    timeout(TEST_TIMEOUT, async { tokio::join!(sending, reading).1 }).await.expect("in time")
 }
 
 #[tokio::test]

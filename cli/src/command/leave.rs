@@ -59,7 +59,7 @@ pub async fn run(mut app: App, args: &LeaveArgs) -> Result<(), Failure> {
     let was_member = host.has_master() || host.has_node();
     let mut standing = MasterStanding::NotMember;
     if host.has_master() {
-        app.api = host.master_api(app.api.masters.patience());
+        app.api = host.master_api(app.api.masters.retry_timeout());
         standing = master_standing(&app).await;
     }
     if standing == MasterStanding::Member {

@@ -171,7 +171,7 @@ async fn all_masters(app: &App, token: &TokenText, login: &ClusterContext) -> Ve
         return Vec::new();
     };
     let masters =
-        FailoverClient::new(login.masters.clone(), access, app.api.masters.patience(), Box::new(|_| {}));
+        FailoverClient::new(login.masters.clone(), access, app.api.masters.retry_timeout(), Box::new(|_| {}));
     let status = ApiClient::new(masters, true).status().await.unwrap_or_default();
     let addresses = status.members.into_iter().map(|member| member.api_address);
     addresses.filter(|address| !address.is_empty()).collect()

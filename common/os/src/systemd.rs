@@ -26,7 +26,7 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 
 /// Linux passes at most 253 sockets per message.
 const SOCKETS_MAX: usize = 250;
-const PATIENCE: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Does nothing when systemd did not start the process or expects no notification.
 pub fn ready() {
@@ -105,7 +105,7 @@ impl ServiceManager {
         };
         let connection = UnixDatagram::unbound()?;
         // systemd reads immediately, unless the machine is overloaded or failing.
-        connection.set_write_timeout(Some(PATIENCE))?;
+        connection.set_write_timeout(Some(WRITE_TIMEOUT))?;
         connection.connect_addr(&address)?;
         let rights = SendAncillaryMessage::ScmRights(sockets);
         let mut space = vec![MaybeUninit::uninit(); rights.size()];

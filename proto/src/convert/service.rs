@@ -45,7 +45,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     fn try_from(wire: v1::ServiceSpec) -> Result<Self, Violations> {
         let mut found = Violations::default();
         let has_container = wire.container.is_some();
-        let mut door = FieldReader { found: &mut found };
+        let mut reader = FieldReader { found: &mut found };
         let mode = mode(wire.mode);
         let mut restart_policy = wire.restart.unwrap_or_default();
         if mode.is_job() && restart_policy.condition == i32::from(v1::RestartCondition::Unspecified) {
@@ -55,40 +55,40 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             name: wire.name,
             labels: wire.labels.into_iter().collect(),
             mode,
-            container: container(&mut door, wire.container.unwrap_or_default()),
+            container: container(&mut reader, wire.container.unwrap_or_default()),
             resources: wire.resources.map(ResourceRequirements::from).unwrap_or_default(),
-            restart: restart(&mut door, *restart_policy),
-            placement: placement::policy(door.found, wire.placement.unwrap_or_default()),
+            restart: restart(&mut reader, *restart_policy),
+            placement: placement::policy(reader.found, wire.placement.unwrap_or_default()),
             ports: wire
                 .ports
                 .into_iter()
                 .enumerate()
-                .map(|(position, port)| port_spec(&mut door, position, port))
+                .map(|(position, port)| port_spec(&mut reader, position, port))
                 .collect(),
-            update: wire.update.map(|wire| update_policy(&mut door, "update", wire)).unwrap_or_default(),
-            rollback: wire.rollback.map(|wire| update_policy(&mut door, "rollback", *wire)),
+            update: wire.update.map(|wire| update_policy(&mut reader, "update", wire)).unwrap_or_default(),
+            rollback: wire.rollback.map(|wire| update_policy(&mut reader, "rollback", *wire)),
             disruption: wire.disruption.map(DisruptionBudget::from),
-            job: wire.job_policy.map(|wire| job_policy(&mut door, wire)).unwrap_or_default(),
-            schedule: wire.schedule.map(|wire| schedule::schedule(&mut door, wire)),
-            depends_on: schedule::dependencies(&mut door, wire.depends_on),
+            job: wire.job_policy.map(|wire| job_policy(&mut reader, wire)).unwrap_or_default(),
+            schedule: wire.schedule.map(|wire| schedule::schedule(&mut reader, wire)),
+            depends_on: schedule::dependencies(&mut reader, wire.depends_on),
             pre_start: wire.pre_start.into_iter().map(Into::into).collect(),
-            balance: wire.balance.map(|wire| balance_policy(&mut door, *wire)).unwrap_or_default(),
-            routes: routes(&mut door, "spec.routes", wire.routes),
+            balance: wire.balance.map(|wire| balance_policy(&mut reader, *wire)).unwrap_or_default(),
+            routes: routes(&mut reader, "spec.routes", wire.routes),
             autoscale: wire
                 .autoscale
-                .map(|wire| Box::new(autoscale_policy(&mut door, "spec.autoscale", *wire))),
+                .map(|wire| Box::new(autoscale_policy(&mut reader, "spec.autoscale", *wire))),
             aliases: wire.aliases,
-            networking: super::networking::of_service(&mut door, wire.networking.unwrap_or_default()),
-            monitoring_interval: door.duration("spec.monitoring_interval", wire.monitoring_interval),
+            networking: super::networking::of_service(&mut reader, wire.networking.unwrap_or_default()),
+            monitoring_interval: reader.duration("spec.monitoring_interval", wire.monitoring_interval),
             sizing: wire.sizing.map(|wire| Box::new(SizingPolicy::from(*wire))),
             data: wire.data.map(|data| {
                 Box::new(DataPolicy {
                     shared: data.shared.into_iter().collect(),
                     disposable: data.disposable.into_iter().collect(),
-                    failover_after: door.duration("spec.data.failover_after", data.failover_after),
+                    failover_after: reader.duration("spec.data.failover_after", data.failover_after),
                 })
             }),
-            backup: wire.backup.map(|wire| Box::new(backup_policy(&mut door, *wire))),
+            backup: wire.backup.map(|wire| Box::new(backup_policy(&mut reader, *wire))),
         };
         if let Some(autoscale) = &spec.autoscale {
             autoscale.check_times("spec.autoscale", &mut found);
@@ -124,9 +124,9 @@ fn mode(wire: Option<v1::service_spec::Mode>) -> ServiceMode {
     }
 }
 
-fn container(door: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSpec {
+fn container(reader: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSpec {
     ContainerSpec {
-        pull: door.variant("spec.container.pull_policy", wire.pull_policy).unwrap_or(PullPolicy::ByTag),
+        pull: reader.variant("spec.container.pull_policy", wire.pull_policy).unwrap_or(PullPolicy::ByTag),
         image: wire.image,
         entrypoint: wire.entrypoint,
         command: wire.command,
@@ -139,13 +139,15 @@ fn container(door: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSp
             .mounts
             .into_iter()
             .enumerate()
-            .map(|(position, wire)| mount(door, position, wire))
+            .map(|(position, wire)| mount(reader, position, wire))
             .collect(),
-        healthcheck: healthcheck(door, wire.healthcheck.map(|wire| *wire), wire.image_healthcheck)
+        healthcheck: healthcheck(reader, wire.healthcheck.map(|wire| *wire), wire.image_healthcheck)
             .map(Box::new),
-        probes: wire.probes.map(|wire| probes(door, *wire)).unwrap_or_default(),
+        probes: wire.probes.map(|wire| probes(reader, *wire)).unwrap_or_default(),
         stop_signal: wire.stop_signal,
-        stop_grace: door.duration("spec.container.stop_grace", wire.stop_grace).unwrap_or(DEFAULT_STOP_GRACE),
+        stop_grace: reader
+            .duration("spec.container.stop_grace", wire.stop_grace)
+            .unwrap_or(DEFAULT_STOP_GRACE),
         hostname: wire.hostname,
         init: wire.init,
         read_only: wire.read_only,
@@ -171,13 +173,13 @@ fn container(door: &mut FieldReader<'_>, wire: v1::ContainerSpec) -> ContainerSp
     }
 }
 
-fn mount(door: &mut FieldReader<'_>, position: usize, wire: v1::Mount) -> Mount {
+fn mount(reader: &mut FieldReader<'_>, position: usize, wire: v1::Mount) -> Mount {
     let field = format!("spec.container.mounts[{position}].kind");
     let kind = if wire.kind == i32::from(v1::MountKind::Unspecified) {
-        door.found.add(field, "is required: bind, volume or tmpfs");
+        reader.found.add(field, "is required: bind, volume or tmpfs");
         MountKind::Volume
     } else {
-        door.variant(&field, wire.kind).unwrap_or(MountKind::Bind)
+        reader.variant(&field, wire.kind).unwrap_or(MountKind::Bind)
     };
     Mount {
         kind,
@@ -189,7 +191,7 @@ fn mount(door: &mut FieldReader<'_>, position: usize, wire: v1::Mount) -> Mount 
 }
 
 fn healthcheck(
-    door: &mut FieldReader<'_>,
+    reader: &mut FieldReader<'_>,
     own: Option<v1::Healthcheck>,
     of_image: Option<v1::Healthcheck>,
 ) -> Option<Healthcheck> {
@@ -201,12 +203,12 @@ fn healthcheck(
         Some(v1::healthcheck::Test::Shell(line)) => HealthTest::Shell(line),
         Some(v1::healthcheck::Test::Disabled(true)) => HealthTest::Disabled,
         Some(v1::healthcheck::Test::Disabled(false)) | None => {
-            door.found.add("spec.container.healthcheck.test", "is required: exec, shell or disabled");
+            reader.found.add("spec.container.healthcheck.test", "is required: exec, shell or disabled");
             return None;
         }
     };
     let mut duration = |name: &str, wire| {
-        door.duration(&format!("spec.container.healthcheck.{name}"), wire).unwrap_or_default()
+        reader.duration(&format!("spec.container.healthcheck.{name}"), wire).unwrap_or_default()
     };
     Some(Healthcheck {
         test,
@@ -218,24 +220,24 @@ fn healthcheck(
     })
 }
 
-fn restart(door: &mut FieldReader<'_>, wire: v1::RestartPolicy) -> RestartPolicy {
+fn restart(reader: &mut FieldReader<'_>, wire: v1::RestartPolicy) -> RestartPolicy {
     RestartPolicy {
-        condition: door.variant("spec.restart.condition", wire.condition).unwrap_or(RestartCondition::Any),
-        delay: door.duration("spec.restart.delay", wire.delay),
+        condition: reader.variant("spec.restart.condition", wire.condition).unwrap_or(RestartCondition::Any),
+        delay: reader.duration("spec.restart.delay", wire.delay),
         max_attempts: wire.max_attempts,
-        window: door.duration("spec.restart.window", wire.window).unwrap_or_default(),
-        max_delay: door.duration("spec.restart.max_delay", wire.max_delay),
-        reset_after: door.duration("spec.restart.reset_after", wire.reset_after),
+        window: reader.duration("spec.restart.window", wire.window).unwrap_or_default(),
+        max_delay: reader.duration("spec.restart.max_delay", wire.max_delay),
+        reset_after: reader.duration("spec.restart.reset_after", wire.reset_after),
     }
 }
 
-fn port_spec(door: &mut FieldReader<'_>, position: usize, wire: v1::PortSpec) -> PortSpec {
+fn port_spec(reader: &mut FieldReader<'_>, position: usize, wire: v1::PortSpec) -> PortSpec {
     let field = |name: &str| format!("spec.ports[{position}].{name}");
-    let published = door.port(&field("published_port"), wire.published_port);
-    let mode = door.known(&field("mode"), wire.mode, v1::PublishMode::try_from(wire.mode));
-    let protocol = door.known(&field("protocol"), wire.protocol, v1::Protocol::try_from(wire.protocol));
+    let published = reader.port(&field("published_port"), wire.published_port);
+    let mode = reader.known(&field("mode"), wire.mode, v1::PublishMode::try_from(wire.mode));
+    let protocol = reader.known(&field("protocol"), wire.protocol, v1::Protocol::try_from(wire.protocol));
     PortSpec {
-        container_port: door.port(&field("container_port"), wire.container_port),
+        container_port: reader.port(&field("container_port"), wire.container_port),
         protocol: protocol.map_or(Protocol::Tcp, Protocol::from),
         publish: match mode {
             Some(v1::PublishMode::Host) => PortPublishing::Host { port: published },

@@ -6,7 +6,7 @@ use tokio::time;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn client() -> std::net::SocketAddr {
     (Ipv4Addr::LOCALHOST, 9).into()
@@ -23,7 +23,9 @@ async fn wait_for(path: &Path, text: &str) -> String {
             tokio::task::yield_now().await;
         }
     };
-    time::timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("{text:?} is not in {}", path.display()))
+    time::timeout(TEST_TIMEOUT, found)
+        .await
+        .unwrap_or_else(|_| panic!("{text:?} is not in {}", path.display()))
 }
 
 #[test]
@@ -52,7 +54,7 @@ async fn rotated_file_is_recreated_and_reports_dropped_lines() {
             tokio::task::yield_now().await;
         }
     };
-    time::timeout(PATIENCE, anew).await.unwrap();
+    time::timeout(TEST_TIMEOUT, anew).await.unwrap();
     log.write(b"second".to_vec());
     log.write(b"last".to_vec());
     log.close();

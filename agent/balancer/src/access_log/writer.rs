@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::AccessLogTarget;
 
 /// How soon the thread notices that the log is closed.
-const PATIENCE: Duration = Duration::from_millis(200);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the thread checks that the file still exists, and reports dropped lines.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const BUFFER_BYTES: usize = 64 << 10;
@@ -54,7 +54,7 @@ impl AccessLogWriter {
     /// Runs until `stop` is cancelled; then writes what is left in the queue.
     pub(super) fn run(mut self, stop: &CancellationToken) {
         loop {
-            match self.lines.recv_timeout(PATIENCE) {
+            match self.lines.recv_timeout(CLOSE_POLL_INTERVAL) {
                 Ok(line) => self.write(&line),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,

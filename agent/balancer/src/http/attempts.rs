@@ -181,7 +181,7 @@ async fn with_upload_timeout<T>(
         let (now, before) = (Instant::now(), std::mem::replace(&mut taken, upload.bytes()));
         until = match (upload.passed(), upload.remaining_stall_time()) {
             (Some(passed), _) => passed + limit,
-            (None, Some(patience)) => now + patience,
+            (None, Some(remaining)) => now + remaining,
             (None, None) if taken > before => now + limit,
             // The instance does not accept the rest of the body.
             (None, None) => now,

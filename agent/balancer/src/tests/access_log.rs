@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 use super::{TestBalancer, TestEndpoint, http, udp};
 use crate::{AccessLog, AccessLogTarget};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the next line. It is written when the response has been sent completely.
 async fn line(lines: &Receiver<Vec<u8>>) -> Value {
@@ -26,7 +26,7 @@ async fn line(lines: &Receiver<Vec<u8>>) -> Value {
             tokio::task::yield_now().await;
         }
     };
-    time::timeout(PATIENCE, next).await.unwrap()
+    time::timeout(TEST_TIMEOUT, next).await.unwrap()
 }
 
 fn logged(policy: BalancePolicy) -> BalancePolicy {

@@ -12,7 +12,7 @@ use tokio::{net::UdpSocket, task::JoinHandle, time};
 use super::{TestBalancer, TestEndpoint};
 
 /// Timeout for a reply on the same machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// A reply that has not arrived by then counts as lost. A late reply would be mistaken for the next one.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 
@@ -70,7 +70,7 @@ async fn ask_every(pause: Duration, client: &UdpSocket, text: &str) -> String {
             }
         }
     };
-    time::timeout(PATIENCE, asking).await.unwrap()
+    time::timeout(TEST_TIMEOUT, asking).await.unwrap()
 }
 
 #[tokio::test]
@@ -99,7 +99,7 @@ async fn the_first_datagram_of_a_source_is_not_lost() {
     let client = client(&rig).await;
     client.send(b"once").await.unwrap();
     let mut answer = [0; 16];
-    let length = time::timeout(PATIENCE, client.recv(&mut answer)).await.unwrap().unwrap();
+    let length = time::timeout(TEST_TIMEOUT, client.recv(&mut answer)).await.unwrap().unwrap();
     assert_eq!(&answer[..length], b"1:once");
 }
 
@@ -116,7 +116,7 @@ async fn removed_endpoint_gets_no_datagrams_and_its_lease_is_released() {
     assert_eq!(ask(&client, "b").await, "2:b");
     let mut applied = rig.handle.begin_session().await;
     let free = applied.wait_for(|applied| applied.busy.is_empty());
-    time::timeout(PATIENCE, free).await.unwrap().unwrap();
+    time::timeout(TEST_TIMEOUT, free).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ async fn port_is_closed_when_its_service_is_removed() {
             tokio::task::yield_now().await;
         }
     };
-    time::timeout(PATIENCE, freed).await.unwrap();
+    time::timeout(TEST_TIMEOUT, freed).await.unwrap();
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use tokio::{io::Interest, net::TcpStream};
 /// Below this size, a copy is cheaper.
 const LEAST_BYTES: u64 = 16 << 10;
 /// A slow receiver holds at most this much memory.
-const MOST_BYTES: i32 = 256 << 10;
+const PIPE_CAPACITY_BYTES: i32 = 256 << 10;
 
 thread_local! {
     static PIPE: Cell<Option<(PipeReader, PipeWriter)>> = Cell::default();
@@ -46,7 +46,7 @@ pub(crate) fn splice(
     let Some((mut reader, writer)) = is_due.then(|| PIPE.take().or_else(open_pipe)).flatten() else {
         return Ok(Spliced::default());
     };
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(MOST_BYTES as usize);
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(PIPE_CAPACITY_BYTES as usize);
     let read = from.try_io(Interest::READABLE, || transfer(from, &writer, limit)).unwrap_or(0);
     let written = match read {
         0 => 0,
@@ -65,6 +65,6 @@ fn transfer(from: impl AsFd, to: impl AsFd, limit: usize) -> io::Result<usize> {
 fn open_pipe() -> Option<(PipeReader, PipeWriter)> {
     let pipe = io::pipe().ok()?;
     // A smaller pipe only needs more calls.
-    let _ = fcntl::fcntl(&pipe.0, FcntlArg::F_SETPIPE_SZ(MOST_BYTES));
+    let _ = fcntl::fcntl(&pipe.0, FcntlArg::F_SETPIPE_SZ(PIPE_CAPACITY_BYTES));
     Some(pipe)
 }

@@ -25,7 +25,7 @@ use crate::host::resolver_settings::ResolverSettings;
 const RESOLVERS_MAX: usize = 3;
 const PORT: u16 = 53;
 /// The timeout per resolver. Clients usually wait five seconds.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const RESOLVER_TIMEOUT: Duration = Duration::from_millis(1500);
 const LONGEST: usize = 65_535;
 
 /// Returns the resolvers that Docker would give a container. The files are read for each query, because they are small
@@ -68,7 +68,7 @@ pub(super) async fn forward_to_resolvers(
 /// The last resolver also gets the time of those that are not configured.
 fn timeout_of(position: usize, count: usize) -> Duration {
     let shares = if position + 1 == count { RESOLVERS_MAX.saturating_sub(position).max(1) } else { 1 };
-    PATIENCE * u32::try_from(shares).unwrap_or(1)
+    RESOLVER_TIMEOUT * u32::try_from(shares).unwrap_or(1)
 }
 
 /// Returns the machine's resolvers. If none is configured, the default is localhost, as resolv.conf(5) specifies.
@@ -164,7 +164,7 @@ mod tests {
         for count in 1..=RESOLVERS_MAX {
             assert_eq!(
                 (0..count).map(|position| timeout_of(position, count)).sum::<Duration>(),
-                PATIENCE * 3
+                RESOLVER_TIMEOUT * 3
             );
         }
     }

@@ -42,13 +42,14 @@ impl BindAddresses {
     /// addresses.
     pub(super) async fn of(node: &str, has_services: bool) -> Self {
         let balancers = address_of(node).await;
-        let mut doors = Self { balancers: balancers.unwrap_or(Ipv4Addr::UNSPECIFIED), ..Self::default() };
+        let mut bind_addresses =
+            Self { balancers: balancers.unwrap_or(Ipv4Addr::UNSPECIFIED), ..Self::default() };
         let own = if has_services { machine_addresses().unwrap_or_default() } else { Vec::new() };
         if !own.is_empty() {
             let other = balancers.filter(|address| !own.contains(address));
-            doors.all = own.into_iter().chain(other).collect();
+            bind_addresses.all = own.into_iter().chain(other).collect();
         }
-        doors
+        bind_addresses
     }
 
     /// Leaves port 53 of this address to the agent's name server.
@@ -115,9 +116,9 @@ mod tests {
         PortBinding { container_port, host_port, protocol, public }
     }
 
-    fn opened(doors: &BindAddresses, ports: &[PortBinding], key: &str) -> Vec<String> {
+    fn opened(bind_addresses: &BindAddresses, ports: &[PortBinding], key: &str) -> Vec<String> {
         let mut body = ContainerCreateBody::default();
-        doors.open(ports.iter(), &mut body);
+        bind_addresses.open(ports.iter(), &mut body);
         assert!(body.exposed_ports.unwrap().iter().any(|exposed| exposed == key));
         let map = body.host_config.unwrap().port_bindings.unwrap();
         let bound = map[key].iter().flatten();
@@ -141,12 +142,13 @@ mod tests {
     #[test]
     fn public_ports_bind_all_addresses_and_balancer_ports_one() {
         let (node, other) = (Ipv4Addr::new(10, 0, 0, 7), Ipv4Addr::LOCALHOST);
-        let doors = BindAddresses { balancers: node, all: vec![node, other], name_server: Some(other) };
-        assert_eq!(opened(&doors, &[port(53, 53, Udp, true)], "53/udp"), ["10.0.0.7:53"]);
+        let bind_addresses =
+            BindAddresses { balancers: node, all: vec![node, other], name_server: Some(other) };
+        assert_eq!(opened(&bind_addresses, &[port(53, 53, Udp, true)], "53/udp"), ["10.0.0.7:53"]);
         let ports = [port(80, 80, Tcp, true), port(81, 20_000, Tcp, false), port(82, ANY, Tcp, false)];
-        assert_eq!(opened(&doors, &ports, "80/tcp"), ["10.0.0.7:80", "127.0.0.1:80"]);
-        assert_eq!(opened(&doors, &ports, "81/tcp"), ["10.0.0.7:20000"]);
-        assert_eq!(opened(&doors, &ports, "82/tcp"), ["10.0.0.7:"]);
+        assert_eq!(opened(&bind_addresses, &ports, "80/tcp"), ["10.0.0.7:80", "127.0.0.1:80"]);
+        assert_eq!(opened(&bind_addresses, &ports, "81/tcp"), ["10.0.0.7:20000"]);
+        assert_eq!(opened(&bind_addresses, &ports, "82/tcp"), ["10.0.0.7:"]);
     }
 
     #[tokio::test]
@@ -158,8 +160,11 @@ mod tests {
         for elsewhere in ["192.0.2.7", "::1", "localhost", "no.such.host.invalid"] {
             assert_eq!(at(elsewhere).await, Ipv4Addr::UNSPECIFIED, "{elsewhere}");
         }
-        let doors = BindAddresses::of("127.0.0.7", true).await;
-        assert!(doors.all.contains(&Ipv4Addr::new(127, 0, 0, 7)), "{doors:?}");
-        assert!(doors.all.contains(&Ipv4Addr::LOCALHOST) && !doors.all.contains(&Ipv4Addr::UNSPECIFIED));
+        let bind_addresses = BindAddresses::of("127.0.0.7", true).await;
+        assert!(bind_addresses.all.contains(&Ipv4Addr::new(127, 0, 0, 7)), "{bind_addresses:?}");
+        assert!(
+            bind_addresses.all.contains(&Ipv4Addr::LOCALHOST)
+                && !bind_addresses.all.contains(&Ipv4Addr::UNSPECIFIED)
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! An HTTP probe: a GET request for which only the status code matters.
 //!
-//! Invariant: reads at most [`MOST_BYTES`], regardless of what the server sends.
+//! Invariant: reads at most [`MAX_RESPONSE_BYTES`], regardless of what the server sends.
 
 use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio::{
 };
 
 /// The maximum number of response bytes to read, including the headers.
-const MOST_BYTES: usize = 16 * 1024;
+const MAX_RESPONSE_BYTES: usize = 16 * 1024;
 /// How long to keep reading after the status line, so that the server can finish and a failure can include its reason.
 const BODY_LIMIT: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,7 @@ pub(super) async fn get(
     let broken = |error: std::io::Error| format!("{target}: {error}");
     stream.write_all(request(target, path, headers).as_bytes()).await.map_err(broken)?;
     let mut answer = Vec::new();
-    while !answer.contains(&b'\n') && answer.len() < MOST_BYTES {
+    while !answer.contains(&b'\n') && answer.len() < MAX_RESPONSE_BYTES {
         if stream.read_buf(&mut answer).await.map_err(broken)? == 0 {
             break;
         }
@@ -53,7 +53,7 @@ fn request(target: SocketAddr, path: &str, headers: &BTreeMap<String, String>) -
 }
 
 async fn rest(stream: &mut TcpStream, answer: &mut Vec<u8>) {
-    while answer.len() < MOST_BYTES && stream.read_buf(answer).await.is_ok_and(|read| read > 0) {}
+    while answer.len() < MAX_RESPONSE_BYTES && stream.read_buf(answer).await.is_ok_and(|read| read > 0) {}
 }
 
 /// `HTTP/1.1 503 Service Unavailable` → 503.

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Every response arrives within this time, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
     let probe = Probe { timeout, ..Probe::new(test) };
@@ -66,13 +66,13 @@ fn run_of(test: ProbeTest, target: Option<SocketAddr>, container: &str) -> Probe
         instance: InstanceId::from_random(1),
         container: container.to_owned(),
         kind: ProbeKind::Liveness,
-        assignment: assignment(test, PATIENCE),
+        assignment: assignment(test, TEST_TIMEOUT),
         target,
     }
 }
 
 async fn ask_at(test: ProbeTest, target: Option<SocketAddr>) -> ProbeOutcome {
-    ask_within(PATIENCE, test, target).await
+    ask_within(TEST_TIMEOUT, test, target).await
 }
 
 async fn ask_within(timeout: Duration, test: ProbeTest, target: Option<SocketAddr>) -> ProbeOutcome {
@@ -191,7 +191,7 @@ async fn exec_probes_report_failures_time_out_and_never_overlap() {
     let executor = Executor::new(Arc::new(engine.clone()), owner, files, puller, archive);
     let test = || ProbeTest::Exec(vec!["check".to_owned()]);
     let create = EngineAction::Create {
-        assignment: assignment(test(), PATIENCE),
+        assignment: assignment(test(), TEST_TIMEOUT),
         attempt: 1,
         image: String::new(),
         exposed: Vec::new(),

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Maximum number of attempts when other clients change the same spec concurrently.
-const MOST_TRIES: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// Update individual settings of a service
 ///
@@ -202,7 +202,7 @@ async fn change(
             Box::pin(images::pin_update(app, &mut spec, &known, change.image.is_some(), resolve)).await?;
         }
         match Box::pin(app.api.update(&known.id, spec, &known.etag)).await {
-            Err(failure) if failure.is_conflict() && tries < MOST_TRIES => {}
+            Err(failure) if failure.is_conflict() && tries < MAX_ATTEMPTS => {}
             answer => return answer,
         }
     }

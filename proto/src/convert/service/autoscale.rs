@@ -24,40 +24,40 @@ mirror_enum!(RateSelect <=> v1::RateSelect { Max, Min, Disabled });
 
 /// Reads the policy in the field `at`, such as `spec.autoscale`.
 pub(super) fn autoscale_policy(
-    door: &mut FieldReader<'_>,
+    reader: &mut FieldReader<'_>,
     at: &str,
     wire: v1::AutoscalePolicy,
 ) -> AutoscalePolicy {
     let defaults = AutoscalePolicy::new(wire.max);
-    let tolerance = door.tolerance(&format!("{at}.tolerance"), wire.tolerance);
-    let up = door.tolerance(&format!("{at}.tolerance_up"), wire.tolerance_up).or(tolerance);
-    let down = door.tolerance(&format!("{at}.tolerance_down"), wire.tolerance_down).or(tolerance);
-    let duration = |door: &mut FieldReader<'_>, leaf: &str, wire, default| {
-        door.duration(&format!("{at}.{leaf}"), wire).unwrap_or(default)
+    let tolerance = reader.tolerance(&format!("{at}.tolerance"), wire.tolerance);
+    let up = reader.tolerance(&format!("{at}.tolerance_up"), wire.tolerance_up).or(tolerance);
+    let down = reader.tolerance(&format!("{at}.tolerance_down"), wire.tolerance_down).or(tolerance);
+    let duration = |reader: &mut FieldReader<'_>, leaf: &str, wire, default| {
+        reader.duration(&format!("{at}.{leaf}"), wire).unwrap_or(default)
     };
     AutoscalePolicy {
         min: wire.min.unwrap_or(defaults.min),
         max: wire.max,
-        mode: door.variant(&format!("{at}.mode"), wire.mode).unwrap_or(AutoscaleMode::Hybrid),
+        mode: reader.variant(&format!("{at}.mode"), wire.mode).unwrap_or(AutoscaleMode::Hybrid),
         sources: wire.targets.as_ref().map(sources).unwrap_or_default(),
-        targets: wire.targets.map(|wire| targets(door, &format!("{at}.targets"), wire)).unwrap_or_default(),
-        capacity_milli: door.milli(&format!("{at}.capacity"), wire.capacity),
-        combination: combination(door, at, wire.combination, wire.alpha, wire.beta),
+        targets: wire.targets.map(|wire| targets(reader, &format!("{at}.targets"), wire)).unwrap_or_default(),
+        capacity_milli: reader.milli(&format!("{at}.capacity"), wire.capacity),
+        combination: combination(reader, at, wire.combination, wire.alpha, wire.beta),
         tolerance_up_permille: up.unwrap_or(defaults.tolerance_up_permille),
         tolerance_down_permille: down.unwrap_or(defaults.tolerance_down_permille),
-        up: wire.up.map_or(defaults.up, |wire| rules(door, &format!("{at}.up"), wire, ScaleRules::up())),
+        up: wire.up.map_or(defaults.up, |wire| rules(reader, &format!("{at}.up"), wire, ScaleRules::up())),
         down: wire
             .down
-            .map_or(defaults.down, |wire| rules(door, &format!("{at}.down"), wire, ScaleRules::down())),
-        cooldown: duration(door, "cooldown", wire.cooldown, defaults.cooldown),
+            .map_or(defaults.down, |wire| rules(reader, &format!("{at}.down"), wire, ScaleRules::down())),
+        cooldown: duration(reader, "cooldown", wire.cooldown, defaults.cooldown),
         burst: BurstPolicy {
             threshold_percent: wire.burst_threshold_percent.unwrap_or(defaults.burst.threshold_percent),
-            window: duration(door, "burst_window", wire.burst_window, defaults.burst.window),
+            window: duration(reader, "burst_window", wire.burst_window, defaults.burst.window),
         },
         activation: wire.activation.unwrap_or(defaults.activation),
-        warm_up: duration(door, "warm_up", wire.warm_up, defaults.warm_up),
-        floors: (0..).zip(wire.floors).map(|(position, wire)| floor(door, at, position, wire)).collect(),
-        forecast: wire.forecast.map(|wire| forecast(door, at, wire)).unwrap_or_default(),
+        warm_up: duration(reader, "warm_up", wire.warm_up, defaults.warm_up),
+        floors: (0..).zip(wire.floors).map(|(position, wire)| floor(reader, at, position, wire)).collect(),
+        forecast: wire.forecast.map(|wire| forecast(reader, at, wire)).unwrap_or_default(),
     }
 }
 
@@ -99,8 +99,8 @@ impl FieldReader<'_> {
     }
 }
 
-fn targets(door: &mut FieldReader<'_>, at: &str, wire: v1::AutoscaleTargets) -> Vec<MetricTarget> {
-    let latency = door.duration(&format!("{at}.latency_p95"), wire.latency_p95);
+fn targets(reader: &mut FieldReader<'_>, at: &str, wire: v1::AutoscaleTargets) -> Vec<MetricTarget> {
+    let latency = reader.duration(&format!("{at}.latency_p95"), wire.latency_p95);
     let latency_ms = latency.map(|latency| latency.as_secs_f64() * 1000.0);
     let mut found: Vec<MetricTarget> = [
         (AutoscaleMetric::Cpu, wire.cpu_percent),
@@ -113,7 +113,7 @@ fn targets(door: &mut FieldReader<'_>, at: &str, wire: v1::AutoscaleTargets) -> 
     ]
     .into_iter()
     .filter_map(|(metric, value)| {
-        let value_milli = door.milli(&format!("{at}.{metric}"), value)?;
+        let value_milli = reader.milli(&format!("{at}.{metric}"), value)?;
         Some(MetricTarget { metric, value_milli })
     })
     .collect();
@@ -123,12 +123,14 @@ fn targets(door: &mut FieldReader<'_>, at: &str, wire: v1::AutoscaleTargets) -> 
             Some(v1::external_target::Target::Value(value)) => (ExternalTargetType::Whole, value),
             Some(v1::external_target::Target::AverageValue(value)) => (ExternalTargetType::Each, value),
             None => {
-                door.found.add(field, "value or average_value is required");
+                reader.found.add(field, "value or average_value is required");
                 continue;
             }
         };
         let metric = AutoscaleMetric::External { name: external.name, spread };
-        found.extend(door.milli(&field, Some(value)).map(|value_milli| MetricTarget { metric, value_milli }));
+        found.extend(
+            reader.milli(&field, Some(value)).map(|value_milli| MetricTarget { metric, value_milli }),
+        );
     }
     found
 }
@@ -155,16 +157,16 @@ fn source(source: &MetricSource) -> v1::external_target::Source {
 }
 
 fn combination(
-    door: &mut FieldReader<'_>,
+    reader: &mut FieldReader<'_>,
     at: &str,
     number: i32,
     alpha: Option<f64>,
     beta: Option<f64>,
 ) -> MetricCombination {
     use v1::AutoscaleCombination as Wire;
-    let known = door.known(&format!("{at}.combination"), number, Wire::try_from(number));
-    let alpha = door.permille(&format!("{at}.alpha"), alpha);
-    let beta = door.permille(&format!("{at}.beta"), beta);
+    let known = reader.known(&format!("{at}.combination"), number, Wire::try_from(number));
+    let alpha = reader.permille(&format!("{at}.alpha"), alpha);
+    let beta = reader.permille(&format!("{at}.beta"), beta);
     let weighted = |alpha, beta| MetricCombination::Weighted { alpha_permille: alpha, beta_permille: beta };
     let rest = |one: u32| 1000u32.saturating_sub(one);
     match (known, alpha, beta) {
@@ -176,18 +178,18 @@ fn combination(
     }
 }
 
-fn rules(door: &mut FieldReader<'_>, at: &str, wire: v1::ScaleRules, defaults: ScaleRules) -> ScaleRules {
-    let select = door.variant(&format!("{at}.select"), wire.select).unwrap_or(RateSelect::Max);
+fn rules(reader: &mut FieldReader<'_>, at: &str, wire: v1::ScaleRules, defaults: ScaleRules) -> ScaleRules {
+    let select = reader.variant(&format!("{at}.select"), wire.select).unwrap_or(RateSelect::Max);
     let policies: Vec<RatePolicy> = (0..)
         .zip(wire.policies)
         .filter_map(|(position, wire): (usize, v1::RatePolicy)| {
             let field = format!("{at}.policies[{position}]");
-            let period = door.duration(&format!("{field}.period"), wire.period);
+            let period = reader.duration(&format!("{field}.period"), wire.period);
             let amount = match wire.amount {
                 Some(v1::rate_policy::Amount::Instances(number)) => RateAmount::Instances(number),
                 Some(v1::rate_policy::Amount::Percent(number)) => RateAmount::Percent(number),
                 None => {
-                    door.found.add(field, "instances or percent is required");
+                    reader.found.add(field, "instances or percent is required");
                     return None;
                 }
             };
@@ -195,28 +197,33 @@ fn rules(door: &mut FieldReader<'_>, at: &str, wire: v1::ScaleRules, defaults: S
         })
         .collect();
     ScaleRules {
-        window: door.duration(&format!("{at}.window"), wire.window).unwrap_or(defaults.window),
+        window: reader.duration(&format!("{at}.window"), wire.window).unwrap_or(defaults.window),
         select,
         policies: if policies.is_empty() { defaults.policies } else { policies },
     }
 }
 
-fn floor(door: &mut FieldReader<'_>, at: &str, position: usize, wire: v1::ScheduledFloor) -> ScheduledFloor {
+fn floor(
+    reader: &mut FieldReader<'_>,
+    at: &str,
+    position: usize,
+    wire: v1::ScheduledFloor,
+) -> ScheduledFloor {
     let field = format!("{at}.floors[{position}].lasts");
     ScheduledFloor {
         cron: wire.cron,
         time_zone: wire.time_zone,
-        lasts: door.duration(&field, wire.lasts).unwrap_or(Duration::ZERO),
+        lasts: reader.duration(&field, wire.lasts).unwrap_or(Duration::ZERO),
         min: wire.min,
     }
 }
 
-fn forecast(door: &mut FieldReader<'_>, at: &str, wire: v1::ForecastPolicy) -> ForecastPolicy {
+fn forecast(reader: &mut FieldReader<'_>, at: &str, wire: v1::ForecastPolicy) -> ForecastPolicy {
     let defaults = ForecastPolicy::default();
-    let quantile = door.tolerance(&format!("{at}.forecast.quantile"), wire.quantile);
+    let quantile = reader.tolerance(&format!("{at}.forecast.quantile"), wire.quantile);
     ForecastPolicy {
         quantile_permille: quantile.unwrap_or(defaults.quantile_permille),
-        horizon: door.duration(&format!("{at}.forecast.horizon"), wire.horizon),
+        horizon: reader.duration(&format!("{at}.forecast.horizon"), wire.horizon),
         only: wire.only,
     }
 }

@@ -8,13 +8,13 @@ use crate::{
     v1::{self, backup_policy::Method},
 };
 
-pub(super) fn backup_policy(door: &mut FieldReader<'_>, wire: v1::BackupPolicy) -> BackupPolicy {
+pub(super) fn backup_policy(reader: &mut FieldReader<'_>, wire: v1::BackupPolicy) -> BackupPolicy {
     BackupPolicy {
         cron: wire.cron,
         time_zone: wire.time_zone,
         volumes: wire.volumes,
         exclude: wire.exclude,
-        timeout: door.duration("spec.backup.timeout", wire.timeout),
+        timeout: reader.duration("spec.backup.timeout", wire.timeout),
         keep: wire.keep.map(BackupKeep::from).unwrap_or_default(),
         method: match wire.method {
             None => BackupMethod::Copy,
@@ -23,16 +23,16 @@ pub(super) fn backup_policy(door: &mut FieldReader<'_>, wire: v1::BackupPolicy) 
             Some(Method::Pause(_)) => BackupMethod::Pause,
             Some(Method::Stop(_)) => BackupMethod::Stop,
         },
-        on_node_loss: wire.on_node_loss.map(|wire| node_loss_restore(door, wire)),
+        on_node_loss: wire.on_node_loss.map(|wire| node_loss_restore(reader, wire)),
         unfenced: wire.unfenced,
     }
 }
 
-fn node_loss_restore(door: &mut FieldReader<'_>, wire: v1::NodeLossRestore) -> NodeLossRestore {
-    let after = door.duration("spec.backup.on_node_loss.restore_after", wire.restore_after);
+fn node_loss_restore(reader: &mut FieldReader<'_>, wire: v1::NodeLossRestore) -> NodeLossRestore {
+    let after = reader.duration("spec.backup.on_node_loss.restore_after", wire.restore_after);
     NodeLossRestore {
         after: after.unwrap_or(NodeLossRestore::default().after),
-        max_age: door.duration("spec.backup.on_node_loss.max_age", wire.max_age),
+        max_age: reader.duration("spec.backup.on_node_loss.max_age", wire.max_age),
     }
 }
 

@@ -18,11 +18,11 @@ mirror_enum!(BalanceMode <=> v1::BalanceMode { Tcp, Http });
 mirror_enum!(UpstreamProtocol <=> v1::Upstream { Http1, H2c, Https, H2 });
 mirror!(NodeWeight <=> v1::NodeWeight { label, value, weight });
 
-pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy) -> BalancePolicy {
+pub(crate) fn balance_policy(reader: &mut FieldReader<'_>, wire: v1::BalancePolicy) -> BalancePolicy {
     let field = |leaf: &str| format!("spec.balance.{leaf}");
     let defaults = BalancePolicy::default();
-    let mode = door.variant(&field("mode"), wire.mode);
-    let mut duration = |leaf: &str, wire, default| door.duration(&field(leaf), wire).unwrap_or(default);
+    let mode = reader.variant(&field("mode"), wire.mode);
+    let mut duration = |leaf: &str, wire, default| reader.duration(&field(leaf), wire).unwrap_or(default);
     let ejection = EjectionPolicy {
         failures: wire.ejection_failures.unwrap_or(defaults.ejection.failures),
         time: duration("ejection_time", wire.ejection_time, defaults.ejection.time),
@@ -49,7 +49,7 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
     BalancePolicy {
         mode: mode.unwrap_or(defaults.mode),
         slow_start: duration("slow_start", wire.slow_start, defaults.slow_start),
-        algorithm: algorithm(door, wire.algorithm, wire.hash_by),
+        algorithm: algorithm(reader, wire.algorithm, wire.hash_by),
         ejection,
         limits: BalanceLimits {
             in_flight: wire.max_in_flight.unwrap_or(defaults.limits.in_flight),
@@ -59,34 +59,34 @@ pub(crate) fn balance_policy(door: &mut FieldReader<'_>, wire: v1::BalancePolicy
         },
         retries: wire.retries.unwrap_or(defaults.retries),
         timeouts,
-        upstream: door.variant(&field("upstream"), wire.upstream).unwrap_or_default(),
-        ports: wire.ports.into_iter().map(|wire| port_protocol(door, wire)).collect(),
+        upstream: reader.variant(&field("upstream"), wire.upstream).unwrap_or_default(),
+        ports: wire.ports.into_iter().map(|wire| port_protocol(reader, wire)).collect(),
         send_proxy: wire.send_proxy,
-        proxy_from: trusted(door, "proxy_from", &wire.proxy_from),
-        forwarded_from: trusted(door, "forwarded_from", &wire.forwarded_from),
+        proxy_from: trusted(reader, "proxy_from", &wire.proxy_from),
+        forwarded_from: trusted(reader, "forwarded_from", &wire.forwarded_from),
         loopback_ports: wire
             .loopback_ports
             .iter()
-            .map(|port| door.port("spec.balance.loopback_ports", *port))
+            .map(|port| reader.port("spec.balance.loopback_ports", *port))
             .collect(),
-        port_addresses: wire.port_addresses.iter().map(|wire| port_address(door, wire)).collect(),
+        port_addresses: wire.port_addresses.iter().map(|wire| port_address(reader, wire)).collect(),
         weights: wire.weights.into_iter().map(Into::into).collect(),
         // A value that is too large is rejected when the spec is validated.
         canary_permille: wire.canary_permille.map(|permille| u16::try_from(permille).unwrap_or(u16::MAX)),
         check,
         affinity,
-        prefer: prefer(door, wire.prefer, wire.zone_label),
+        prefer: prefer(reader, wire.prefer, wire.zone_label),
         access_log: wire.access_log,
     }
 }
 
-fn port_address(door: &mut FieldReader<'_>, wire: &v1::PortAddress) -> PortAddress {
+fn port_address(reader: &mut FieldReader<'_>, wire: &v1::PortAddress) -> PortAddress {
     let (field, address) = ("spec.balance.port_addresses", wire.address.parse().ok());
     if address.is_none() && !wire.address.is_empty() {
-        door.found.add(field, format!("{:?} is not an IP address", wire.address));
+        reader.found.add(field, format!("{:?} is not an IP address", wire.address));
     }
     let protocol = if wire.udp { Protocol::Udp } else { Protocol::Tcp };
-    PortAddress { protocol, port: door.port(field, wire.port), address }
+    PortAddress { protocol, port: reader.port(field, wire.port), address }
 }
 
 impl From<PortAddress> for v1::PortAddress {
@@ -99,12 +99,12 @@ impl From<PortAddress> for v1::PortAddress {
     }
 }
 
-fn port_protocol(door: &mut FieldReader<'_>, wire: v1::PortProtocol) -> PortProtocol {
+fn port_protocol(reader: &mut FieldReader<'_>, wire: v1::PortProtocol) -> PortProtocol {
     let field = "spec.balance.ports";
     PortProtocol {
-        port: door.port(field, wire.port),
-        mode: door.variant(field, wire.mode),
-        upstream: door.variant(field, wire.upstream),
+        port: reader.port(field, wire.port),
+        mode: reader.variant(field, wire.mode),
+        upstream: reader.variant(field, wire.upstream),
     }
 }
 
@@ -118,8 +118,8 @@ impl From<PortProtocol> for v1::PortProtocol {
     }
 }
 
-fn prefer(door: &mut FieldReader<'_>, number: i32, label: String) -> Option<LocalityPreference> {
-    match door.known("spec.balance.prefer", number, v1::Prefer::try_from(number))? {
+fn prefer(reader: &mut FieldReader<'_>, number: i32, label: String) -> Option<LocalityPreference> {
+    match reader.known("spec.balance.prefer", number, v1::Prefer::try_from(number))? {
         v1::Prefer::Unspecified => None,
         v1::Prefer::LocalNode => Some(LocalityPreference::LocalNode),
         v1::Prefer::SameZone if label.is_empty() => {
@@ -155,22 +155,22 @@ impl From<&ActiveCheck> for v1::ActiveCheck {
     }
 }
 
-fn trusted(door: &mut FieldReader<'_>, leaf: &str, wire: &[String]) -> Vec<Cidr> {
+fn trusted(reader: &mut FieldReader<'_>, leaf: &str, wire: &[String]) -> Vec<Cidr> {
     let mut found = Vec::with_capacity(wire.len());
     for (position, text) in wire.iter().enumerate() {
         match text.parse() {
             Ok(range) => found.push(range),
             Err(error) => {
-                door.found.add(format!("spec.balance.{leaf}[{position}]"), format!("{text:?}: {error}"));
+                reader.found.add(format!("spec.balance.{leaf}[{position}]"), format!("{text:?}: {error}"));
             }
         }
     }
     found
 }
 
-fn algorithm(door: &mut FieldReader<'_>, number: i32, hash_by: Option<v1::HashBy>) -> BalancingAlgorithm {
+fn algorithm(reader: &mut FieldReader<'_>, number: i32, hash_by: Option<v1::HashBy>) -> BalancingAlgorithm {
     use v1::BalanceAlgorithm as Wire;
-    match door.known("spec.balance.algorithm", number, Wire::try_from(number)) {
+    match reader.known("spec.balance.algorithm", number, Wire::try_from(number)) {
         Some(Wire::RoundRobin) => BalancingAlgorithm::RoundRobin,
         Some(Wire::Random) => BalancingAlgorithm::Random,
         Some(Wire::Adaptive) => BalancingAlgorithm::Adaptive,

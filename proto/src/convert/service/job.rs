@@ -10,11 +10,11 @@ use crate::{
 
 mirror_enum!(JobPhase <=> v1::JobPhase { Running, Completed, Failed });
 
-pub(super) fn job_policy(door: &mut FieldReader<'_>, wire: v1::JobPolicy) -> JobPolicy {
+pub(super) fn job_policy(reader: &mut FieldReader<'_>, wire: v1::JobPolicy) -> JobPolicy {
     JobPolicy {
         backoff_limit: wire.backoff_limit.unwrap_or(DEFAULT_BACKOFF_LIMIT),
-        active_deadline: door.duration("spec.job_policy.active_deadline", wire.active_deadline),
-        ttl_after_finished: door.duration("spec.job_policy.ttl_after_finished", wire.ttl_after_finished),
+        active_deadline: reader.duration("spec.job_policy.active_deadline", wire.active_deadline),
+        ttl_after_finished: reader.duration("spec.job_policy.ttl_after_finished", wire.ttl_after_finished),
         gang: wire.gang,
     }
 }

@@ -10,8 +10,8 @@ use skein_common::service::{
 use super::FieldReader;
 use crate::{convert::duration_to_wire, v1};
 
-pub(super) fn probes(door: &mut FieldReader<'_>, wire: v1::Probes) -> Probes {
-    let mut read = |kind, wire: Option<v1::Probe>| wire.and_then(|wire| probe(door, kind, wire));
+pub(super) fn probes(reader: &mut FieldReader<'_>, wire: v1::Probes) -> Probes {
+    let mut read = |kind, wire: Option<v1::Probe>| wire.and_then(|wire| probe(reader, kind, wire));
     Probes {
         startup: read(ProbeKind::Startup, wire.startup).map(Box::new),
         readiness: read(ProbeKind::Readiness, wire.readiness).map(Box::new),
@@ -19,14 +19,14 @@ pub(super) fn probes(door: &mut FieldReader<'_>, wire: v1::Probes) -> Probes {
     }
 }
 
-fn probe(door: &mut FieldReader<'_>, kind: ProbeKind, wire: v1::Probe) -> Option<Probe> {
+fn probe(reader: &mut FieldReader<'_>, kind: ProbeKind, wire: v1::Probe) -> Option<Probe> {
     let field = |name: &str| format!("spec.container.probes.{}.{name}", kind.name());
     let Some(test) = wire.test else {
-        door.found.add(field("test"), "is required: http, tcp, grpc or exec");
+        reader.found.add(field("test"), "is required: http, tcp, grpc or exec");
         return None;
     };
-    let test = test_from_wire(door, &field, test);
-    let mut duration = |name: &str, wire| door.duration(&field(name), wire);
+    let test = test_from_wire(reader, &field, test);
+    let mut duration = |name: &str, wire| reader.duration(&field(name), wire);
     let interval = duration("interval", wire.interval).unwrap_or(DEFAULT_PROBE_INTERVAL);
     let usual = DEFAULT_PROBE_START_INTERVAL.min(interval);
     Some(Probe {
@@ -45,19 +45,19 @@ fn or_default_count(count: u32, usual: u32) -> u32 {
 }
 
 fn test_from_wire(
-    door: &mut FieldReader<'_>,
+    reader: &mut FieldReader<'_>,
     field: &impl Fn(&str) -> String,
     wire: v1::probe::Test,
 ) -> ProbeTest {
     match wire {
         v1::probe::Test::Http(http) => ProbeTest::Http {
-            port: door.port(&field("http.port"), http.port),
+            port: reader.port(&field("http.port"), http.port),
             path: if http.path.is_empty() { "/".to_owned() } else { http.path },
             headers: http.headers.into_iter().collect(),
         },
-        v1::probe::Test::Tcp(tcp) => ProbeTest::Tcp { port: door.port(&field("tcp.port"), tcp.port) },
+        v1::probe::Test::Tcp(tcp) => ProbeTest::Tcp { port: reader.port(&field("tcp.port"), tcp.port) },
         v1::probe::Test::Grpc(grpc) => {
-            ProbeTest::Grpc { port: door.port(&field("grpc.port"), grpc.port), service: grpc.service }
+            ProbeTest::Grpc { port: reader.port(&field("grpc.port"), grpc.port), service: grpc.service }
         }
         v1::probe::Test::Exec(line) => ProbeTest::Exec(line.words),
     }

@@ -8,34 +8,34 @@ use skein_common::{
 use super::{FieldReader, route_rules::rules};
 use crate::{convert::duration_to_wire, v1};
 
-pub(crate) fn routes(door: &mut FieldReader<'_>, field: &str, wire: Vec<v1::Route>) -> Vec<Route> {
+pub(crate) fn routes(reader: &mut FieldReader<'_>, field: &str, wire: Vec<v1::Route>) -> Vec<Route> {
     wire.into_iter()
         .enumerate()
-        .map(|(position, wire)| route(door, &format!("{field}[{position}]"), wire))
+        .map(|(position, wire)| route(reader, &format!("{field}[{position}]"), wire))
         .collect()
 }
 
-fn route(door: &mut FieldReader<'_>, field: &str, wire: v1::Route) -> Route {
+fn route(reader: &mut FieldReader<'_>, field: &str, wire: v1::Route) -> Route {
     let tls = wire.tls.map(|wire| RouteTls {
         certificate: wire.certificate.map(ConfigRef::from).unwrap_or_else(|| ConfigRef::named("")),
         acme: wire.acme.map(|acme| RouteAcme { thumbprint: acme.thumbprint }),
         key: wire.key.map(ConfigRef::from),
-        redirect_from: Some(door.port(&format!("{field}.tls.redirect_from"), wire.redirect_from))
+        redirect_from: Some(reader.port(&format!("{field}.tls.redirect_from"), wire.redirect_from))
             .filter(|port| *port > 0),
     });
-    let rules = wire.rules.map(|wire| rules(door, &format!("{field}.rules"), wire)).unwrap_or_default();
+    let rules = wire.rules.map(|wire| rules(reader, &format!("{field}.rules"), wire)).unwrap_or_default();
     let listen = match wire.listen {
         0 if tls.is_some() || rules.tls_passthrough => HTTPS_PORT,
         0 => HTTP_PORT,
-        number => door.port(&format!("{field}.listen"), number),
+        number => reader.port(&format!("{field}.listen"), number),
     };
     Route {
         host: wire.host,
         path: if wire.path.is_empty() { "/".to_owned() } else { wire.path },
-        port: door.port(&format!("{field}.port"), wire.port),
+        port: reader.port(&format!("{field}.port"), wire.port),
         listen,
         tls,
-        request_timeout: door.duration(&format!("{field}.request_timeout"), wire.request_timeout),
+        request_timeout: reader.duration(&format!("{field}.request_timeout"), wire.request_timeout),
         rules,
     }
 }

@@ -13,16 +13,16 @@ use crate::{
     v1::{self, route_rules::Auth},
 };
 
-pub(super) fn rules(door: &mut FieldReader<'_>, field: &str, wire: v1::RouteRules) -> RouteRules {
+pub(super) fn rules(reader: &mut FieldReader<'_>, field: &str, wire: v1::RouteRules) -> RouteRules {
     let ranges = wire.allow_from.iter().enumerate().filter_map(|(position, text)| {
         let field = format!("{field}.allow_from[{position}]");
-        text.parse::<Cidr>().map_err(|error| door.found.add(field, format!("{text:?}: {error}"))).ok()
+        text.parse::<Cidr>().map_err(|error| reader.found.add(field, format!("{text:?}: {error}"))).ok()
     });
     RouteRules {
         allow_from: ranges.collect(),
         rate_limit: wire.rate_limit.map(|wire| RouteRateLimit {
             requests: wire.requests,
-            per: door
+            per: reader
                 .duration(&format!("{field}.rate_limit.per"), wire.per)
                 .unwrap_or(Duration::from_secs(1)),
             burst: if wire.burst == 0 { wire.requests } else { wire.burst },
@@ -33,7 +33,7 @@ pub(super) fn rules(door: &mut FieldReader<'_>, field: &str, wire: v1::RouteRule
             Auth::BasicAuth(users) => RouteAuth::Basic(users.into()),
             Auth::ForwardAuth(wire) => RouteAuth::Forward(ForwardAuth {
                 service: wire.service,
-                port: door.port(&format!("{field}.forward_auth.port"), wire.port),
+                port: reader.port(&format!("{field}.forward_auth.port"), wire.port),
                 path: if wire.path.is_empty() { "/".to_owned() } else { wire.path },
                 copy: wire.copy_headers,
             }),

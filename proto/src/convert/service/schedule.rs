@@ -12,15 +12,15 @@ mirror_enum!(ConcurrencyPolicy <=> v1::Concurrency { Allow, Forbid, Replace });
 mirror_enum!(MissedRuns <=> v1::MissedRuns { RunOnce, Skip });
 mirror_enum!(DependencyCondition <=> v1::DependencyCondition { Started, Healthy, CompletedSuccessfully });
 
-pub(super) fn schedule(door: &mut FieldReader<'_>, wire: v1::Schedule) -> Schedule {
+pub(super) fn schedule(reader: &mut FieldReader<'_>, wire: v1::Schedule) -> Schedule {
     Schedule {
         cron: wire.cron,
         time_zone: wire.time_zone,
-        concurrency: door
+        concurrency: reader
             .variant("spec.schedule.concurrency", wire.concurrency)
             .unwrap_or(ConcurrencyPolicy::Allow),
-        missed: door.variant("spec.schedule.missed", wire.missed).unwrap_or(MissedRuns::RunOnce),
-        starting_deadline: door.duration("spec.schedule.starting_deadline", wire.starting_deadline),
+        missed: reader.variant("spec.schedule.missed", wire.missed).unwrap_or(MissedRuns::RunOnce),
+        starting_deadline: reader.duration("spec.schedule.starting_deadline", wire.starting_deadline),
         suspend: wire.suspend,
         keep_completed: wire.keep_completed.unwrap_or(DEFAULT_KEEP_COMPLETED),
         keep_failed: wire.keep_failed.unwrap_or(DEFAULT_KEEP_FAILED),
@@ -42,10 +42,10 @@ impl From<&Schedule> for v1::Schedule {
     }
 }
 
-pub(super) fn dependencies(door: &mut FieldReader<'_>, wire: Vec<v1::Dependency>) -> Vec<Dependency> {
+pub(super) fn dependencies(reader: &mut FieldReader<'_>, wire: Vec<v1::Dependency>) -> Vec<Dependency> {
     let dependency = |(position, wire): (usize, v1::Dependency)| {
         let field = format!("spec.depends_on[{position}].condition");
-        let condition = door.variant(&field, wire.condition).unwrap_or(DependencyCondition::Started);
+        let condition = reader.variant(&field, wire.condition).unwrap_or(DependencyCondition::Started);
         Dependency { service: wire.service, condition }
     };
     wire.into_iter().enumerate().map(dependency).collect()

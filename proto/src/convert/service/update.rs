@@ -11,23 +11,27 @@ mirror_enum!(UpdateOrder <=> v1::UpdateOrder { StopFirst, StartFirst });
 mirror_enum!(FailureAction <=> v1::FailureAction { Pause, Continue, Rollback });
 
 /// `name` is the field of the spec: `update` or `rollback`.
-pub(super) fn update_policy(door: &mut FieldReader<'_>, name: &str, wire: v1::UpdatePolicy) -> UpdatePolicy {
+pub(super) fn update_policy(
+    reader: &mut FieldReader<'_>,
+    name: &str,
+    wire: v1::UpdatePolicy,
+) -> UpdatePolicy {
     let field = |leaf: &str| format!("spec.{name}.{leaf}");
-    let order = door.variant(&field("order"), wire.order).unwrap_or(UpdateOrder::StopFirst);
+    let order = reader.variant(&field("order"), wire.order).unwrap_or(UpdateOrder::StopFirst);
     let failure_action =
-        door.variant(&field("failure_action"), wire.failure_action).unwrap_or(FailureAction::Pause);
+        reader.variant(&field("failure_action"), wire.failure_action).unwrap_or(FailureAction::Pause);
     let defaults = UpdatePolicy::default();
     // Responses and CLIs before version 0.5 fill in every default.
     let is_filled_in = wire.delay.is_some() && wire.progress_deadline.is_some();
     let is_explicit = wire.monitor.is_some() && (wire.explicit_monitor || !is_filled_in);
-    let monitor = door.duration(&field("monitor"), wire.monitor).unwrap_or(DEFAULT_MONITOR);
+    let monitor = reader.duration(&field("monitor"), wire.monitor).unwrap_or(DEFAULT_MONITOR);
     UpdatePolicy {
         parallelism: wire.parallelism.unwrap_or(defaults.parallelism),
         order,
-        delay: door.duration(&field("delay"), wire.delay).unwrap_or_default(),
+        delay: reader.duration(&field("delay"), wire.delay).unwrap_or_default(),
         max_failure_permille: u16::try_from(wire.max_failure_permille).unwrap_or(u16::MAX),
         failure_action,
-        progress_deadline: door
+        progress_deadline: reader
             .duration(&field("progress_deadline"), wire.progress_deadline)
             .unwrap_or(DEFAULT_PROGRESS_DEADLINE),
         canary: wire.canary,
