@@ -8,20 +8,22 @@
 pub(crate) mod certificates;
 mod down_nodes;
 mod endpoint_feed;
+mod handle;
 mod health_checks;
 mod host_names;
 pub(crate) mod load_meter;
 mod port_warnings;
 pub(crate) mod saved_endpoints;
+mod served_port;
 mod service_firewall;
 pub(crate) mod service_names;
 mod shared_port_table;
+mod tcp_ports;
 mod udp_ports;
 mod virtual_addresses;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    error::Error,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -29,12 +31,12 @@ use std::{
 };
 
 use skein_agent_core::{
-    EndedInstances, HeldInstances, UpdateOutcome,
+    EndedInstances, HeldInstances,
     balance::{self, EndpointLoad},
 };
 use skein_common::{
     InstanceId, NodeId,
-    endpoint::{BalancedPort, Endpoint, EndpointsUpdate, ServiceEndpoints},
+    endpoint::{Endpoint, EndpointsUpdate, ServiceEndpoints},
     routed::NetworkView,
     service::{LocalityPreference, Protocol},
 };
@@ -43,23 +45,26 @@ use tokio::{
     sync::watch,
     time::{self, Instant},
 };
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use self::{
     certificates::{CertificateCache, FetchCertificate},
     endpoint_feed::{EndpointFeed, EndpointSnapshot},
     load_meter::{LoadMeter, PortKey},
     saved_endpoints::{EndpointsToSave, SavedEndpoints},
+    served_port::ServedPort,
     service_names::ServiceNames,
     shared_port_table::SharedPortTable,
     virtual_addresses::VirtualAddresses,
 };
-pub use self::{host_names::HostNames, port_warnings::PortWarnings};
+pub use self::{
+    endpoint_feed::AppliedEndpoints, handle::BalancerHandle, host_names::HostNames,
+    port_warnings::PortWarnings,
+};
 use super::{
     access_log::AccessLog,
     port_listeners::{Admission, ListenerThreads, OpenPort},
     service_port::{PortSignals, ServicePort},
-    shared_port::PortOwner,
 };
 use crate::{
     host::{
@@ -67,7 +72,6 @@ use crate::{
         port_holders::{PortConflicts, PortHolders},
         socket_store::{ListeningPart, SocketStore},
     },
-    service_port::client_filter::ClientFilter,
     transport::lost_nodes::LostAddresses,
 };
 
@@ -85,82 +89,6 @@ pub struct ProxyConfig {
     /// The address that published ports listen on; `::` includes all IPv4 addresses.
     pub ingress: IpAddr,
     pub threads: usize,
-}
-
-/// The handle through which the leader session controls the balancer. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct BalancerHandle {
-    feed: Arc<EndpointFeed>,
-    applied: watch::Receiver<AppliedEndpoints>,
-    admission: watch::Sender<Admission>,
-    certificates: watch::Receiver<ServedCertificates>,
-    meter: Arc<LoadMeter>,
-    conflicts: Arc<PortConflicts>,
-    /// Cancelled when the agent stops.
-    stop: CancellationToken,
-}
-
-/// Which endpoints new requests use, and which removed endpoints still have requests in flight.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct AppliedEndpoints {
-    pub generation: u64,
-    /// Sorted, without duplicates.
-    pub busy: Vec<InstanceId>,
-}
-
-impl BalancerHandle {
-    /// Starts a session with a leader, which sends all endpoints first. Returns a watch of the applied endpoints.
-    pub async fn begin_session(&self) -> watch::Receiver<AppliedEndpoints> {
-        // This must come first, or the new leader would mistake a generation of the previous leader for its own.
-        self.feed.begin_session();
-        self.applied.clone()
-    }
-
-    #[must_use]
-    pub fn applied(&self) -> AppliedEndpoints {
-        self.applied.borrow().clone()
-    }
-
-    pub fn admit(&self, admission: Admission) {
-        self.admission.send_replace(admission);
-    }
-
-    /// Whether a request or a TCP connection is being forwarded to an instance.
-    #[must_use]
-    pub fn has_open_requests(&self) -> bool {
-        let ports = self.meter.read().into_iter().filter(|port| port.protocol == Protocol::Tcp);
-        ports.flat_map(|port| port.instances).any(|one| one.in_flight > 0) || !self.applied().busy.is_empty()
-    }
-
-    /// Watches the certificates that the ports present. The current value counts as a change.
-    #[must_use]
-    pub fn served_certificates(&self) -> watch::Receiver<ServedCertificates> {
-        let mut certificates = self.certificates.clone();
-        certificates.mark_changed();
-        certificates
-    }
-
-    #[must_use]
-    pub const fn meter(&self) -> &Arc<LoadMeter> {
-        &self.meter
-    }
-
-    /// Takes an update from the leader of this session. [`AppliedEndpoints`] shows when new requests use it. Returns
-    /// `None` when the agent is stopping.
-    pub async fn apply(&self, update: EndpointsUpdate) -> Option<UpdateOutcome> {
-        (!self.stop.is_cancelled()).then(|| self.feed.apply(update))
-    }
-
-    /// Like [`Self::apply`], and waits until new requests use the update.
-    pub async fn apply_fully(&self, update: EndpointsUpdate) -> Option<UpdateOutcome> {
-        let (mut applied, generation) = (self.applied.clone(), update.generation);
-        let verdict = self.apply(update).await?;
-        if verdict == UpdateOutcome::Accepted {
-            let is_applied = |applied: &AppliedEndpoints| applied.generation >= generation;
-            self.stop.run_until_cancelled(applied.wait_for(is_applied)).await?.ok()?;
-        }
-        Some(verdict)
-    }
 }
 
 /// The control task; spawn [`Balancer::run`].
@@ -206,73 +134,6 @@ pub struct Balancer {
     /// When failed steps are retried.
     retry_at: Option<Instant>,
     stop: CancellationToken,
-}
-
-/// One port of a service.
-struct ServedPort {
-    service_port: Arc<ServicePort>,
-    listening: Option<OpenPort>,
-    address: Option<SocketAddr>,
-    /// Stops the health checks when it is dropped.
-    checking: Option<DropGuard>,
-    /// Why the port could not be opened; logged once.
-    trouble: Option<io::Error>,
-}
-
-impl ServedPort {
-    fn new(
-        service: &ServiceEndpoints,
-        signals: &PortSignals,
-        network: Option<watch::Receiver<Arc<NetworkView>>>,
-    ) -> Self {
-        let (name, policy) = (service.name.clone(), service.policy.clone());
-        let mut port = ServicePort::new(name, policy, signals.clone());
-        port.filter = network.map(|network| ClientFilter { service: service.service, network });
-        Self { service_port: Arc::new(port), listening: None, address: None, checking: None, trouble: None }
-    }
-
-    /// Where to listen, unless the port is already open there. Closes it if it is open elsewhere.
-    fn address_to_open(
-        &mut self,
-        ingress: IpAddr,
-        service: &ServiceEndpoints,
-        port: &BalancedPort,
-    ) -> Option<SocketAddr> {
-        let published = port.published?;
-        let limited = service.policy.address_of(port.protocol, published);
-        let address = SocketAddr::new(listen_address(ingress, limited), published);
-        if self.address.replace(address) != Some(address) {
-            self.listening = None;
-        }
-        self.listening.is_none().then_some(address)
-    }
-
-    /// Records whether its published port could be opened, and logs a change. Returns false if it must be retried.
-    fn record_listen_result(
-        &mut self,
-        opened: io::Result<OpenPort>,
-        name: &str,
-        port: &BalancedPort,
-        at: IpAddr,
-    ) -> bool {
-        let (number, protocol) = (port.published, port.protocol);
-        match opened {
-            Ok(listening) => {
-                tracing::info!(service = name, port = number, %protocol, address = %at, "serving published port");
-                self.trouble = None;
-                self.listening = Some(listening);
-                true
-            }
-            Err(error) => {
-                if self.trouble.as_ref().map(ToString::to_string) != Some(error.to_string()) {
-                    let error = &error as &dyn Error;
-                    tracing::warn!(service = name, port = number, %protocol, address = %at, error, "failed to listen on a published port; retrying");
-                }
-                self.trouble = Some(error);
-                false
-            }
-        }
-    }
 }
 
 impl Balancer {
@@ -475,19 +336,7 @@ impl Balancer {
         let hosts: Vec<_> =
             endpoints.map(|endpoint| endpoint.host.as_str()).chain(down_nodes::hosts(&view, true)).collect();
         self.retry_at = self.hosts.refresh_due_hosts(hosts.into_iter()).await;
-        let wanted: BTreeSet<PortKey> = services.iter().flat_map(|service| keys(service)).collect();
-        // Before new ports are opened, so that a port can move from one service to another.
-        let (kept, gone) =
-            std::mem::take(&mut self.served).into_iter().partition(|(key, _)| wanted.contains(key));
-        self.served = kept;
-        let until = Instant::now() + CLOSED_PORT_GRACE;
-        self.closed.extend(gone.into_values().map(|served| (until, served.service_port)));
-        for service in &services {
-            for port in tcp_ports(service) {
-                let endpoints = self.resolve(&port.endpoints, service.policy.prefer.as_ref());
-                self.serve_port(service, port, endpoints).await;
-            }
-        }
+        self.serve_tcp_ports(&services).await;
         self.abort_lost_connections().await;
         self.serve_datagrams(&services).await;
         let of = |served: &BTreeMap<PortKey, ServedPort>, protocol| -> Vec<_> {
@@ -509,43 +358,6 @@ impl Balancer {
         self.told.table.services().cloned().collect()
     }
 
-    /// Makes shared ports match the routes.
-    async fn serve_routes(&mut self, services: &[Arc<ServiceEndpoints>]) {
-        let served = &self.served;
-        self.shared_ports.update(services, |service, port| {
-            let first = (service, port, None);
-            let mut service_ports =
-                served.range(first..).take_while(|(key, _)| (key.0, key.1) == (service, port));
-            service_ports.next().map(|(_, served)| Arc::clone(&served.service_port))
-        });
-        let shared_ports: BTreeMap<u16, PortOwner> = self
-            .shared_ports
-            .all()
-            .map(|(port, shared_port)| (port, PortOwner::Shared(Arc::clone(shared_port))))
-            .collect();
-        self.shared.retain(|port, _| shared_ports.contains_key(port));
-        for (port, owner) in shared_ports {
-            if matches!(self.shared.get(&port), Some(Ok(_))) {
-                continue;
-            }
-            let listened = self.listen((self.config.ingress, port).into(), &owner).await;
-            if let Err(error) = &listened {
-                self.retry_at = Some(Instant::now() + TRY_AGAIN);
-                if !matches!(self.shared.get(&port), Some(Err(known)) if known.kind() == error.kind()) {
-                    let error = error as &dyn Error;
-                    tracing::warn!(port, address = %self.config.ingress, error, "failed to listen on a route port; retrying");
-                }
-            }
-            self.shared.insert(port, listened);
-        }
-        // Routes come last in a pass.
-        self.holders.end_pass(&self.conflicts);
-        let served = self
-            .shared_ports
-            .served(services, |port| self.shared.get(&port)?.as_ref().err().map(ToString::to_string));
-        self.certificates.send_if_modified(|known| std::mem::replace(known, served) != *known);
-    }
-
     /// Reports what new requests use now, if it has changed.
     fn publish(&mut self) {
         let now = Instant::now();
@@ -559,42 +371,6 @@ impl Balancer {
         busy.sort_unstable();
         busy.dedup();
         self.feed.publish(&self.told, busy);
-    }
-
-    async fn serve_port(
-        &mut self,
-        service: &ServiceEndpoints,
-        port: &BalancedPort,
-        endpoints: Vec<balance::ResolvedEndpoint>,
-    ) {
-        let new = || ServedPort::new(service, &self.signals, self.network.clone());
-        let served = self.served.entry(key(service, port)).or_insert_with(new);
-        self.leaving
-            .extend(served.service_port.update(&service.policy.for_port(port.container_port), &endpoints));
-        match (&service.policy.check, &served.checking) {
-            (Some(_), None) => {
-                let checking = self.stop.child_token();
-                tokio::spawn(health_checks::run(Arc::clone(&served.service_port), checking.clone()));
-                served.checking = Some(checking.drop_guard());
-            }
-            (None, Some(_)) => {
-                served.checking = None;
-                served.service_port.end_checks();
-            }
-            (Some(_), Some(_)) | (None, None) => {}
-        }
-        let Some(address) = served.address_to_open(self.config.ingress, service, port) else { return };
-        let owner = PortOwner::Service(Arc::clone(&served.service_port));
-        let listened = self.listen(address, &owner).await;
-        let Some(served) = self.served.get_mut(&key(service, port)) else { return };
-        if !served.record_listen_result(listened, &service.name, port, address.ip()) {
-            self.retry_at = Some(Instant::now() + TRY_AGAIN);
-        }
-    }
-
-    async fn listen(&mut self, address: SocketAddr, owner: &PortOwner) -> io::Result<OpenPort> {
-        self.holders.check(Protocol::Tcp, address).await?;
-        self.threads()?.listen(address, owner).await
     }
 
     fn threads(&mut self) -> io::Result<&ListenerThreads> {
@@ -645,15 +421,6 @@ impl Balancer {
     }
 }
 
-/// A service cannot open a port at an address that the agent's `ingress` address excludes, except on loopback.
-fn listen_address(ingress: IpAddr, limited: Option<IpAddr>) -> IpAddr {
-    match limited {
-        Some(address) if ingress.is_unspecified() && (ingress.is_ipv6() || address.is_ipv4()) => address,
-        Some(address) if address != ingress && !ingress.is_loopback() => Ipv4Addr::LOCALHOST.into(),
-        _ => ingress,
-    }
-}
-
 /// Returns when the value has changed; never without a `receiver`.
 async fn changed<T>(receiver: &mut Option<watch::Receiver<T>>) {
     let is_open = match receiver {
@@ -663,16 +430,4 @@ async fn changed<T>(receiver: &mut Option<watch::Receiver<T>>) {
     if !is_open {
         std::future::pending::<()>().await;
     }
-}
-
-fn tcp_ports(service: &ServiceEndpoints) -> impl Iterator<Item = &BalancedPort> {
-    service.ports.iter().filter(|port| port.protocol == Protocol::Tcp)
-}
-
-fn keys(service: &ServiceEndpoints) -> impl Iterator<Item = PortKey> {
-    tcp_ports(service).map(|port| key(service, port))
-}
-
-fn key(service: &ServiceEndpoints, port: &BalancedPort) -> PortKey {
-    (service.service, port.container_port, port.published)
 }

@@ -20,7 +20,9 @@ mod exec;
 mod exit_cause;
 mod exposed;
 mod image;
+mod inspection;
 mod labels;
+mod lifecycle;
 mod log_config;
 mod logs;
 mod network;
@@ -37,30 +39,16 @@ mod volume_watch;
 mod volumes;
 mod written_volumes;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    net::Ipv4Addr,
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use bollard::{
-    models::ContainerInspectResponse,
-    query_parameters::{
-        CreateContainerOptions, ListContainersOptions, RemoveContainerOptions, ResizeContainerTTYOptions,
-        StartContainerOptions, StopContainerOptions,
-    },
-};
+use bollard::query_parameters::ResizeContainerTTYOptions;
 use futures_util::{
-    StreamExt, TryStreamExt,
+    StreamExt,
     stream::{self, BoxStream},
 };
 use skein_agent_network::NetworkHandle;
-use skein_common::{
-    InstanceId, cause::EngineCause, instance::assignment::Assignment, service::DEFAULT_STOP_GRACE,
-};
+use skein_common::{InstanceId, instance::assignment::Assignment};
 use tokio::{
     sync::{Mutex, watch},
     task,
@@ -71,8 +59,6 @@ pub use self::body::devices::DevicePaths;
 pub use self::connection::{EngineTimeouts, InvalidHost};
 pub use self::image::login::DockerCredentialStore;
 use self::{
-    bind_addresses::{address_of, is_local_address},
-    call_error::CallError,
     connection::EngineConnection,
     exit_cause::ExitCauseCache,
     image::{
@@ -87,20 +73,13 @@ use self::{
     volume_watch::VolumeWatch,
 };
 use super::{
-    ContainerConfig, ContainerHealth, ContainerPorts, ContainerResolver, ContainerRuntime, ContainerSample,
-    ContainerStatus, ContainerStream, ContainerView, EngineProfile, ExecCommand, ExecCompletion, ImageOrigin,
-    ImageStore, LogLine, LogQuery, MainProcess, Owner, RegistryLogin, RunningExec, RuntimeError,
-    RuntimeEvent, StreamTarget, TerminalSize, container_name,
+    ContainerConfig, ContainerPorts, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStream,
+    ContainerView, EngineProfile, ExecCommand, ExecCompletion, ImageOrigin, ImageStore, LogLine, LogQuery,
+    MainProcess, Owner, RegistryLogin, RunningExec, RuntimeError, RuntimeEvent, StreamTarget, TerminalSize,
 };
 
-/// Concurrent calls to the engine while listing.
-const INSPECTS_AT_ONCE: usize = 8;
-/// How long to wait for the agent's name server, which retries binding its socket every second.
-const NAMES_WITHIN: Duration = Duration::from_secs(2);
 /// The engine records a container's exit shortly after its output closes.
 const ENDED_WITHIN: Duration = Duration::from_secs(1);
-/// How often to check whether another removal of the same container has finished.
-const REMOVAL_POLL: Duration = Duration::from_millis(100);
 
 /// Docker at one address. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -190,75 +169,6 @@ impl DockerRuntime {
     pub fn with_volume_ledger_in(self, directory: &Path) -> Self {
         Self { volume_watch: Some(Arc::new(VolumeWatch::new(directory.into()))), ..self }
     }
-
-    /// Returns the address of the agent's name server; `None` if it is disabled or cannot listen.
-    async fn name_server(&self) -> Result<Option<Ipv4Addr>, RuntimeError> {
-        let mut resolver = self.resolver.subscribe();
-        // After a change of Docker's `bip`, the name server has to move to the bridge's new address first.
-        let known = resolver.wait_for(|resolver| match resolver {
-            ContainerResolver::Agent(address) => is_local_address(address),
-            other => *other != ContainerResolver::Expected,
-        });
-        drop(time::timeout(NAMES_WITHIN, known).await);
-        match *self.resolver.borrow() {
-            ContainerResolver::Agent(address) => Ok(Some(address)),
-            ContainerResolver::Engine | ContainerResolver::NoBridge => Ok(None),
-            ContainerResolver::Expected => {
-                Err(RuntimeError::NetworkPending("waiting for the node's name server".to_owned()))
-            }
-        }
-    }
-
-    async fn inspect_raw(&self, id: &str) -> Result<Option<ContainerInspectResponse>, RuntimeError> {
-        let answer =
-            self.connection
-                .call(self.connection.limits.start, |docker| async move {
-                    docker.inspect_container(id, None).await
-                })
-                .await;
-        match answer {
-            Ok(container) => Ok(Some(container)),
-            Err(error) if error.is(404) => Ok(None),
-            Err(error) => Err(error.on_read(id)),
-        }
-    }
-
-    /// A hostname can resolve to a different local address each time. A container whose ports are bound to any local
-    /// address is therefore kept.
-    fn is_bound_to_hostname_alias(&self, container: &ContainerInspectResponse) -> bool {
-        let is_name = self.address.parse::<Ipv4Addr>().is_err();
-        is_name && view::bound_addresses(container).any(|address| is_local_address(&address))
-    }
-
-    /// Marks a sidecar whose network is gone.
-    async fn check_sidecar(
-        &self,
-        view: &mut ContainerView,
-        owner: Option<String>,
-    ) -> Result<(), RuntimeError> {
-        let owner = owner.filter(|_| view.status.is_running());
-        self.sidecars.record(&view.id, owner.clone().map(|owner| (view.identity.instance, owner)));
-        if let (Some(owner), ContainerStatus::Running { health, .. }) = (owner, &mut view.status)
-            && self.inspect_raw(&owner).await?.and_then(|found| found.state?.running) != Some(true)
-        {
-            *health = ContainerHealth::Detached;
-        }
-        Ok(())
-    }
-
-    /// Waits for a removal of the container that is already in progress.
-    async fn wait_for_removal(&self, id: &str) -> Result<(), RuntimeError> {
-        let deadline = Instant::now() + self.connection.limits.change;
-        while self.inspect_raw(id).await?.is_some() {
-            if Instant::now() >= deadline {
-                return Err(RuntimeError::Failed(format!(
-                    "timed out waiting for the removal of container {id}"
-                )));
-            }
-            time::sleep(REMOVAL_POLL).await;
-        }
-        Ok(())
-    }
 }
 
 #[async_trait]
@@ -283,77 +193,15 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn owners(&self) -> Result<Vec<Owner>, RuntimeError> {
-        let options = ListContainersOptions {
-            all: true,
-            filters: Some(HashMap::from([("label".to_owned(), vec![labels::OWNED.to_owned()])])),
-            ..ListContainersOptions::default()
-        };
-        let limit = self.connection.limits.read;
-        let answer = self
-            .connection
-            .call(limit, |docker| async move { docker.list_containers(Some(options)).await })
-            .await;
-        let found = answer.map_err(|error| error.on_read("list"))?;
-        let owners = found.into_iter().filter_map(|container| labels::owner(&container.labels?));
-        let each_once: BTreeMap<_, _> = owners.map(|owner| ((owner.cluster, owner.node), owner)).collect();
-        Ok(each_once.into_values().collect())
+        self.list_owners().await
     }
 
-    /// Lists the containers and then inspects each one, because the list lacks exit codes and timestamps.
     async fn list(&self, owner: Owner, only: Option<InstanceId>) -> Result<Vec<ContainerView>, RuntimeError> {
-        let options = ListContainersOptions {
-            all: true,
-            filters: Some(HashMap::from([("label".to_owned(), labels::filter(owner, only))])),
-            ..ListContainersOptions::default()
-        };
-        let limit = self.connection.limits.read;
-        let answer = self
-            .connection
-            .call(limit, |docker| async move { docker.list_containers(Some(options)).await })
-            .await;
-        let found = answer.map_err(|error| error.on_read("list"))?;
-        if only.is_none() {
-            self.ends.keep(found.iter().filter_map(|container| container.id.as_deref()));
-            self.reached_at.send_replace(address_of(&self.address).await);
-        }
-        let views: Vec<_> = stream::iter(found.into_iter().filter_map(|container| container.id))
-            .map(|id| async move { self.inspect(owner, &id).await })
-            .buffer_unordered(INSPECTS_AT_ONCE)
-            .try_filter_map(|view| async { Ok(view) })
-            .try_collect()
-            .await?;
-        if let Some(directory) = self.resolver_files.as_ref().filter(|_| only.is_none()) {
-            network::resolv_conf::remove_unused(directory, owner.node, &views).await;
-        }
-        Ok(views)
+        self.list_containers(owner, only).await
     }
 
     async fn inspect(&self, owner: Owner, id: &str) -> Result<Option<ContainerView>, RuntimeError> {
-        let Some(container) = self.inspect_raw(id).await? else {
-            self.volume_watch.iter().for_each(|watch| watch.forget(id));
-            self.sidecars.record(id, None);
-            return Ok(None);
-        };
-        let (mounted, network_owner) =
-            (volume_watch::mounted(&container), sidecars::network_owner(&container));
-        let stop_grace = container.config.as_ref().and_then(|config| config.stop_timeout);
-        let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
-        let stop_signal = container.config.as_ref().and_then(|config| config.stop_signal.clone());
-        let (stop_signal, routed_at) = (stop_signal.unwrap_or_default(), network::routed_address(&container));
-        let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
-        let name = container.name.clone().unwrap_or_default();
-        let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
-        if image::is_copy(&self.connection, &name, &view).await? {
-            return Ok(None);
-        }
-        self.check_sidecar(&mut view, network_owner).await?;
-        self.check_interface(&mut view, routed_at).await?;
-        let stop_grace = stop_grace.unwrap_or(DEFAULT_STOP_GRACE);
-        self.fill_in_interruption(&mut view, stop_grace, &stop_signal).await?;
-        if let Some(watch) = &self.volume_watch {
-            view.volumes = watch.observe(&self.connection, &view, mounted).await?;
-        }
-        Ok(Some(view))
+        self.inspect_container(owner, id).await
     }
 
     fn events(&self, owner: Owner) -> BoxStream<'static, RuntimeEvent> {
@@ -418,121 +266,23 @@ impl ContainerRuntime for DockerRuntime {
     }
 
     async fn create(&self, owner: Owner, config: &ContainerConfig) -> Result<String, RuntimeError> {
-        let name = container_name(&config.identity);
-        let options =
-            CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
-        let limit = self.connection.limits.read;
-        let version = self.connection.call(limit, |docker| async move { Ok(docker.client_version()) }).await;
-        let version = version.map_err(|error| error.on_read("version"))?;
-        if let Some(reason) = requirements::unmet(&config.container, &version) {
-            return Err(RuntimeError::Rejected(reason));
-        }
-        let chosen = image::choose(&self.connection, config).await?;
-        let mut body = Box::pin(self.connected_body(owner, config, &chosen.exposed)).await?;
-        body.image = Some(chosen.reference);
-        let mut anonymous = Vec::new();
-        if self.volume_watch.is_some() {
-            anonymous =
-                anonymous_volumes::name(&self.connection, owner, config, &chosen.volumes, &mut body).await?;
-        }
-        // Boxed, because the request body makes the future large.
-        let answer =
-            Box::pin(self.create_with_defaults(&options, body, config.container.logging.as_ref())).await;
-        match answer {
-            Ok(created) => {
-                if let Some(watch) = &self.volume_watch {
-                    for name in &anonymous {
-                        watch.record_use(name, true).await;
-                    }
-                }
-                Ok(created.id)
-            }
-            Err(error) if error.is(409) => self.adopt(owner, config, &name).await,
-            Err(error) => Err(error.on_create(&config.container.image)),
-        }
+        self.create_container(owner, config).await
     }
 
-    /// If the start is rejected, the container is removed to release its name.
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
-        let limit = self.connection.limits.start;
-        let answer =
-            self.connection
-                .call(limit, |docker| async move {
-                    docker.start_container(id, None::<StartContainerOptions>).await
-                })
-                .await;
-        let Err(error) = answer else { return Ok(()) };
-        let error = error.on_change(id);
-        if let RuntimeError::Rejected(_) = &error
-            && let Err(left) = self.remove(id).await
-        {
-            tracing::warn!(
-                container = id,
-                error = &left as &dyn std::error::Error,
-                "failed to remove a container that could not start"
-            );
-        }
-        Err(error)
+        self.start_container(id).await
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
-        self.ends.record_agent_stop(id);
-        let options = StopContainerOptions { t: Some(body::whole_seconds(grace)), signal: None };
-        let limit = grace.saturating_add(self.connection.limits.change);
-        let answer = self
-            .connection
-            .call(limit, |docker| async move { docker.stop_container(id, Some(options)).await })
-            .await;
-        match answer {
-            Err(error) if !error.is(404) => Err(error.on_change(id)),
-            _ => Ok(()),
-        }
+        self.stop_container(id, grace).await
     }
 
     async fn update_resources(&self, id: &str, assignment: &Assignment) -> Result<(), RuntimeError> {
-        let (limit, mut update) = (self.connection.limits.change, body::update(assignment));
-        let profile = self.profile().await?;
-        // An update rewrites the device rules without those that NVIDIA's hook added. The next container gets the size.
-        if profile.has_nvidia_toolkit && body::devices::nvidia_request(&assignment.devices).is_some() {
-            return Ok(());
-        }
-        if profile.curves_cpu_shares {
-            update.cpu_shares = update.cpu_shares.map(cpu_weight::compensate);
-        }
-        if !assignment.resizable {
-            // Its image may have requested a GPU.
-            if profile.has_nvidia_toolkit {
-                return Ok(());
-            }
-            let inspect = |docker: bollard::Docker| async move { docker.inspect_container(id, None).await };
-            let found = self.connection.call(self.connection.limits.read, inspect).await;
-            let host = found.map_err(|error| error.on_change(id))?.host_config.unwrap_or_default();
-            let Some(raise) = body::raised_weight(host.cpu_shares, update.cpu_shares) else { return Ok(()) };
-            update = raise;
-        }
-        let call =
-            self.connection.call(limit, |docker| async move { docker.update_container(id, update).await });
-        call.await.map_err(|error| error.on_change(id))
+        self.update_container(id, assignment).await
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
-        let retains = self.volume_watch.as_ref().is_some_and(|watch| watch.retains_volumes_of(id));
-        let options =
-            RemoveContainerOptions { v: !retains, force: true, ..RemoveContainerOptions::default() };
-        let limit = self.connection.limits.change;
-        let answer = self
-            .connection
-            .call(limit, |docker| async move { docker.remove_container(id, Some(options)).await })
-            .await;
-        match answer {
-            Err(CallError::Refused { status: 409, message })
-                if EngineCause::RemovalInProgress.matches(&message) =>
-            {
-                self.wait_for_removal(id).await
-            }
-            Err(error) if !error.is(404) => Err(error.on_change(id)),
-            _ => Ok(()),
-        }
+        self.remove_container(id).await
     }
 
     async fn sample(&self, id: &str) -> Result<ContainerSample, RuntimeError> {

@@ -2,11 +2,12 @@
 
 use std::{path::Path, time::Duration};
 
+use skein_agent_core::HeldInstances;
 use skein_common::{
-    NodeId, ServiceId,
+    InstanceId, NodeId, ServiceId,
     instance::{
         DesiredState, InstancePhase, ReportedStatus,
-        assignment::{Assignment, AssignmentContent, ReportedFacts},
+        assignment::{Assignment, AssignmentContent, AssignmentUpdate, ReportedFacts},
     },
     service::{ContainerSpec, Generation, ResourceRequirements, RestartPolicy},
 };

@@ -15,7 +15,13 @@ use skein_common::{
 };
 use tokio::sync::{Notify, watch};
 
-use super::AppliedEndpoints;
+/// Which endpoints new requests use, and which removed endpoints still have requests in flight.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AppliedEndpoints {
+    pub generation: u64,
+    /// Sorted, without duplicates.
+    pub busy: Vec<InstanceId>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct EndpointFeed {

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use skein_common::{endpoint::ServiceEndpoints, service::Protocol};
 
-use super::Balancer;
+use super::{Balancer, served_port::key};
 use crate::host::firewall_table::FirewallTable;
 
 /// For each port of a service address, the port on which the balancer listens.
@@ -30,7 +30,7 @@ impl Balancer {
             let Some(address) = service.address else { continue };
             let published = service.ports.iter().filter_map(|port| {
                 let served = if port.protocol == Protocol::Tcp { &self.served } else { &self.datagrams };
-                served.get(&super::key(service, port))?.listening.as_ref()?;
+                served.get(&key(service, port))?.listening.as_ref()?;
                 Some((port.protocol, port.published?))
             });
             let shared = self.shared.iter().filter(|(_, open)| open.is_ok() && !service.routes.is_empty());

@@ -10,7 +10,10 @@ use skein_common::{
 };
 use tokio::time::Instant;
 
-use super::{Balancer, PortKey, ServedPort, TRY_AGAIN, key};
+use super::{
+    Balancer, PortKey, TRY_AGAIN,
+    served_port::{ServedPort, key},
+};
 
 fn ports(service: &ServiceEndpoints) -> impl Iterator<Item = &BalancedPort> {
     service.ports.iter().filter(|port| port.protocol == Protocol::Udp)

@@ -15,7 +15,8 @@ use std::{
 use skein_common::{ServiceId, endpoint::ServiceEndpoints, service::Protocol};
 use tokio::time::Instant;
 
-use super::{Balancer, OpenPort, PortOwner, ServicePort, TRY_AGAIN, service_names::ServiceNames};
+use super::{Balancer, TRY_AGAIN, service_names::ServiceNames};
+use crate::{port_listeners::OpenPort, service_port::ServicePort, shared_port::PortOwner};
 
 /// A port of a service's containers.
 type VirtualPortKey = (ServiceId, u16, Protocol);

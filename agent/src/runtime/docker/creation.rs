@@ -1,27 +1,91 @@
 //! Creates a container with the engine's defaults, or adopts the one that an earlier attempt created.
 
+use std::{net::Ipv4Addr, time::Duration};
+
 use bollard::{
     models::{ContainerCreateBody, ContainerCreateResponse},
     query_parameters::CreateContainerOptions,
 };
 use skein_common::{routed::InstanceNetwork, service::LoggingConfig};
+use tokio::time;
 
 use super::{
-    DockerRuntime,
-    bind_addresses::BindAddresses,
+    DockerRuntime, anonymous_volumes,
+    bind_addresses::{BindAddresses, is_local_address},
     body,
     call_error::CallError,
-    cpu_weight, exposed, log_config,
+    cpu_weight, exposed, image, log_config,
     network::{self, resolv_conf},
-    sidecars, view,
+    requirements, sidecars, view,
 };
 use crate::runtime::{
     ContainerConfig, ContainerResolver, ContainerRuntime as _, ContainerView, Owner, RuntimeError,
+    container_name,
 };
 
+/// How long to wait for the agent's name server, which retries binding its socket every second.
+const NAMES_WITHIN: Duration = Duration::from_secs(2);
+
 impl DockerRuntime {
+    pub(super) async fn create_container(
+        &self,
+        owner: Owner,
+        config: &ContainerConfig,
+    ) -> Result<String, RuntimeError> {
+        let name = container_name(&config.identity);
+        let options =
+            CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
+        let limit = self.connection.limits.read;
+        let version = self.connection.call(limit, |docker| async move { Ok(docker.client_version()) }).await;
+        let version = version.map_err(|error| error.on_read("version"))?;
+        if let Some(reason) = requirements::unmet(&config.container, &version) {
+            return Err(RuntimeError::Rejected(reason));
+        }
+        let chosen = image::choose(&self.connection, config).await?;
+        let mut body = Box::pin(self.connected_body(owner, config, &chosen.exposed)).await?;
+        body.image = Some(chosen.reference);
+        let mut anonymous = Vec::new();
+        if self.volume_watch.is_some() {
+            anonymous =
+                anonymous_volumes::name(&self.connection, owner, config, &chosen.volumes, &mut body).await?;
+        }
+        // Boxed, because the request body makes the future large.
+        let answer =
+            Box::pin(self.create_with_defaults(&options, body, config.container.logging.as_ref())).await;
+        match answer {
+            Ok(created) => {
+                if let Some(watch) = &self.volume_watch {
+                    for name in &anonymous {
+                        watch.record_use(name, true).await;
+                    }
+                }
+                Ok(created.id)
+            }
+            Err(error) if error.is(409) => self.adopt(owner, config, &name).await,
+            Err(error) => Err(error.on_create(&config.container.image)),
+        }
+    }
+
+    /// Returns the address of the agent's name server; `None` if it is disabled or cannot listen.
+    async fn name_server(&self) -> Result<Option<Ipv4Addr>, RuntimeError> {
+        let mut resolver = self.resolver.subscribe();
+        // After a change of Docker's `bip`, the name server has to move to the bridge's new address first.
+        let known = resolver.wait_for(|resolver| match resolver {
+            ContainerResolver::Agent(address) => is_local_address(address),
+            other => *other != ContainerResolver::Expected,
+        });
+        drop(time::timeout(NAMES_WITHIN, known).await);
+        match *self.resolver.borrow() {
+            ContainerResolver::Agent(address) => Ok(Some(address)),
+            ContainerResolver::Engine | ContainerResolver::NoBridge => Ok(None),
+            ContainerResolver::Expected => {
+                Err(RuntimeError::NetworkPending("waiting for the node's name server".to_owned()))
+            }
+        }
+    }
+
     /// Returns the request body with the container's network and ports. `exposed` are the image's ports.
-    pub(super) async fn connected_body(
+    async fn connected_body(
         &self,
         owner: Owner,
         config: &ContainerConfig,
@@ -79,7 +143,7 @@ impl DockerRuntime {
         Ok(body)
     }
 
-    pub(super) async fn create_with_defaults(
+    async fn create_with_defaults(
         &self,
         options: &CreateContainerOptions,
         mut body: ContainerCreateBody,
@@ -101,7 +165,7 @@ impl DockerRuntime {
     }
 
     /// Handles a name conflict, caused either by an earlier attempt of the same step or by a foreign container.
-    pub(super) async fn adopt(
+    async fn adopt(
         &self,
         owner: Owner,
         config: &ContainerConfig,

@@ -1,0 +1,145 @@
+//! Lists and inspects containers, and adds what the engine's description lacks.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    net::Ipv4Addr,
+    time::Duration,
+};
+
+use bollard::{models::ContainerInspectResponse, query_parameters::ListContainersOptions};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use skein_common::{InstanceId, service::DEFAULT_STOP_GRACE};
+
+use super::{
+    DockerRuntime,
+    bind_addresses::{address_of, is_local_address},
+    image, labels, network, sidecars, view, volume_watch,
+};
+use crate::runtime::{ContainerHealth, ContainerStatus, ContainerView, Owner, RuntimeError};
+
+/// Concurrent calls to the engine while listing.
+const INSPECTS_AT_ONCE: usize = 8;
+
+impl DockerRuntime {
+    pub(super) async fn list_owners(&self) -> Result<Vec<Owner>, RuntimeError> {
+        let options = ListContainersOptions {
+            all: true,
+            filters: Some(HashMap::from([("label".to_owned(), vec![labels::OWNED.to_owned()])])),
+            ..ListContainersOptions::default()
+        };
+        let limit = self.connection.limits.read;
+        let answer = self
+            .connection
+            .call(limit, |docker| async move { docker.list_containers(Some(options)).await })
+            .await;
+        let found = answer.map_err(|error| error.on_read("list"))?;
+        let owners = found.into_iter().filter_map(|container| labels::owner(&container.labels?));
+        let each_once: BTreeMap<_, _> = owners.map(|owner| ((owner.cluster, owner.node), owner)).collect();
+        Ok(each_once.into_values().collect())
+    }
+
+    /// Lists the containers and then inspects each one, because the list lacks exit codes and timestamps.
+    pub(super) async fn list_containers(
+        &self,
+        owner: Owner,
+        only: Option<InstanceId>,
+    ) -> Result<Vec<ContainerView>, RuntimeError> {
+        let options = ListContainersOptions {
+            all: true,
+            filters: Some(HashMap::from([("label".to_owned(), labels::filter(owner, only))])),
+            ..ListContainersOptions::default()
+        };
+        let limit = self.connection.limits.read;
+        let answer = self
+            .connection
+            .call(limit, |docker| async move { docker.list_containers(Some(options)).await })
+            .await;
+        let found = answer.map_err(|error| error.on_read("list"))?;
+        if only.is_none() {
+            self.ends.keep(found.iter().filter_map(|container| container.id.as_deref()));
+            self.reached_at.send_replace(address_of(&self.address).await);
+        }
+        let views: Vec<_> = stream::iter(found.into_iter().filter_map(|container| container.id))
+            .map(|id| async move { self.inspect_container(owner, &id).await })
+            .buffer_unordered(INSPECTS_AT_ONCE)
+            .try_filter_map(|view| async { Ok(view) })
+            .try_collect()
+            .await?;
+        if let Some(directory) = self.resolver_files.as_ref().filter(|_| only.is_none()) {
+            network::resolv_conf::remove_unused(directory, owner.node, &views).await;
+        }
+        Ok(views)
+    }
+
+    pub(super) async fn inspect_container(
+        &self,
+        owner: Owner,
+        id: &str,
+    ) -> Result<Option<ContainerView>, RuntimeError> {
+        let Some(container) = self.inspect_raw(id).await? else {
+            self.volume_watch.iter().for_each(|watch| watch.forget(id));
+            self.sidecars.record(id, None);
+            return Ok(None);
+        };
+        let (mounted, network_owner) =
+            (volume_watch::mounted(&container), sidecars::network_owner(&container));
+        let stop_grace = container.config.as_ref().and_then(|config| config.stop_timeout);
+        let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
+        let stop_signal = container.config.as_ref().and_then(|config| config.stop_signal.clone());
+        let (stop_signal, routed_at) = (stop_signal.unwrap_or_default(), network::routed_address(&container));
+        let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
+        let name = container.name.clone().unwrap_or_default();
+        let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
+        if image::is_copy(&self.connection, &name, &view).await? {
+            return Ok(None);
+        }
+        self.check_sidecar(&mut view, network_owner).await?;
+        self.check_interface(&mut view, routed_at).await?;
+        let stop_grace = stop_grace.unwrap_or(DEFAULT_STOP_GRACE);
+        self.fill_in_interruption(&mut view, stop_grace, &stop_signal).await?;
+        if let Some(watch) = &self.volume_watch {
+            view.volumes = watch.observe(&self.connection, &view, mounted).await?;
+        }
+        Ok(Some(view))
+    }
+
+    pub(super) async fn inspect_raw(
+        &self,
+        id: &str,
+    ) -> Result<Option<ContainerInspectResponse>, RuntimeError> {
+        let answer =
+            self.connection
+                .call(self.connection.limits.start, |docker| async move {
+                    docker.inspect_container(id, None).await
+                })
+                .await;
+        match answer {
+            Ok(container) => Ok(Some(container)),
+            Err(error) if error.is(404) => Ok(None),
+            Err(error) => Err(error.on_read(id)),
+        }
+    }
+
+    /// A hostname can resolve to a different local address each time. A container whose ports are bound to any local
+    /// address is therefore kept.
+    fn is_bound_to_hostname_alias(&self, container: &ContainerInspectResponse) -> bool {
+        let is_name = self.address.parse::<Ipv4Addr>().is_err();
+        is_name && view::bound_addresses(container).any(|address| is_local_address(&address))
+    }
+
+    /// Marks a sidecar whose network is gone.
+    async fn check_sidecar(
+        &self,
+        view: &mut ContainerView,
+        owner: Option<String>,
+    ) -> Result<(), RuntimeError> {
+        let owner = owner.filter(|_| view.status.is_running());
+        self.sidecars.record(&view.id, owner.clone().map(|owner| (view.identity.instance, owner)));
+        if let (Some(owner), ContainerStatus::Running { health, .. }) = (owner, &mut view.status)
+            && self.inspect_raw(&owner).await?.and_then(|found| found.state?.running) != Some(true)
+        {
+            *health = ContainerHealth::Detached;
+        }
+        Ok(())
+    }
+}
