@@ -4,9 +4,9 @@
 
 pub mod address;
 pub mod checks;
+mod conflicts;
 pub mod docker;
 pub mod name_check;
-mod neighbors;
 mod public_address;
 pub mod ranges;
 mod routed;

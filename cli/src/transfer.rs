@@ -3,38 +3,31 @@
 mod local_node;
 mod originals;
 mod path_checks;
+mod project_images;
 mod renamed_directory;
 mod stale_copies;
 mod withheld_source;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    path::PathBuf,
-};
+use std::{collections::BTreeSet, io, path::PathBuf};
 
 use skein_common::{
-    image::{is_pushed, with_tag},
-    service::{Mount, MountKind, PullPolicy},
+    image::with_tag,
+    service::{Mount, MountKind},
 };
-use skein_compose::{
-    ProjectPath, STACK_LABEL, Stack, StackService,
-    stack::image_pins::{DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage, pinned_name},
-};
+use skein_compose::{ProjectPath, STACK_LABEL, Stack, StackService};
 use skein_output::text::{bytes, printable};
 use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_content, pack_files};
-use skein_proto::v1::Service;
 use tokio::task;
 
-pub use self::{path_checks::check_paths, withheld_source::check_source_files};
+pub use self::{
+    path_checks::check_paths,
+    project_images::{BuildWhen, images},
+    withheld_source::check_source_files,
+};
 use crate::{
     app::App,
     failure::Failure,
-    images::{
-        self, docker,
-        local::{self, Unresolved},
-        push,
-    },
+    images::{self, docker, push},
 };
 
 /// Docker Desktop lets every user of a container write to a mounted path, whoever owns it.
@@ -42,144 +35,6 @@ const HIDES_OWNERS: bool = cfg!(target_os = "macos");
 /// Below both limits, packing takes no longer than saving a cache.
 const CACHED_FROM_FILES: usize = 100;
 const CACHED_FROM_BYTES: u64 = 1 << 20;
-
-/// Which images are built.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BuildWhen {
-    Always,
-    Missing,
-    Never,
-}
-
-/// Pins every image. One that does not come from a registry is built, or pushed from the local Docker.
-pub async fn images(
-    app: &App,
-    stack: &mut Stack,
-    known: &[Service],
-    build: BuildWhen,
-    resolve: ResolveWhen,
-) -> Result<(), Failure> {
-    let is_forced =
-        |service: &StackService| service.build.as_ref().is_some_and(|one| one.on_every_deployment);
-    images::build(
-        app,
-        stack,
-        |one| build == BuildWhen::Always || (build != BuildWhen::Never && is_forced(one)),
-        false,
-    )
-    .await?;
-    let (mut notices, results) = images::pin(app, stack, known, resolve).await?;
-    let deployed = images::deployed_specs(known);
-    let unresolved = |service: &StackService| find_unresolved(service, &results, &deployed);
-    let always_pulled = Box::pin(local::always_pulled(app, stack, &deployed, resolve)).await?;
-    let is_missing = |service: &StackService| {
-        let image = &service.spec.container.image;
-        !(is_pushed(image)
-            || image.contains('@')
-            || always_pulled.contains(&service.spec.name)
-            || matches!(unresolved(service), Some((Unresolved::Unavailable, _))))
-    };
-    let cause = |service: &StackService| match build {
-        _ if !is_missing(service) => None,
-        BuildWhen::Never => unresolved(service).map(|(cause, _)| cause),
-        BuildWhen::Always | BuildWhen::Missing => Unresolved::before_build(&service.spec.container.image),
-    };
-    let existing = Box::pin(send_existing(app, stack, cause)).await?;
-    stack.pin_built(&existing);
-    images::build(app, stack, |service| build != BuildWhen::Never && is_missing(service), false).await?;
-    let pushed = Box::pin(send_unbuilt(app, stack, known, &results, &deployed)).await?;
-    stack.pin_built(&pushed);
-    let is_sent = |name: &str| {
-        stack.services.iter().any(|one| one.spec.name == name && is_pushed(&one.spec.container.image))
-    };
-    notices.retain(|notice| !is_sent(&notice.service));
-    images::check(app, notices)
-}
-
-/// Why the service has no registry digest, and the error of the lookup.
-fn find_unresolved<'a>(
-    service: &StackService,
-    results: &'a BTreeMap<ImageQuery, ResolvedImage>,
-    deployed: &DeployedSpecs,
-) -> Option<(Unresolved, &'a str)> {
-    let image = &service.spec.container.image;
-    let written = pinned_name(&service.spec).unwrap_or(image);
-    let mut lookups = results.iter().filter(|(query, _)| query.image == written);
-    lookups.find_map(|(_, lookup)| Some((Unresolved::of(image, lookup, deployed)?, lookup.error.as_str())))
-}
-
-/// Offers the local images of the services without `build`. Returns the references by name.
-async fn send_unbuilt(
-    app: &App,
-    stack: &Stack,
-    known: &[Service],
-    results: &BTreeMap<ImageQuery, ResolvedImage>,
-    deployed: &DeployedSpecs,
-) -> Result<BTreeMap<String, String>, Failure> {
-    let mut handled: BTreeSet<_> = stack
-        .services
-        .iter()
-        .filter(|one| one.build.is_some())
-        .filter_map(|one| pinned_name(&one.spec))
-        .map(with_tag)
-        .collect();
-    let (mut pushed, mut errors, mut checked) = (BTreeMap::new(), stack.unbuilt_services(), BTreeSet::new());
-    for service in stack.services.iter().filter(|service| service.build.is_none()) {
-        let image = &service.spec.container.image;
-        let name = with_tag(pinned_name(&service.spec).unwrap_or(image));
-        let (cause, error) = match find_unresolved(service, results, deployed) {
-            _ if handled.contains(&name) => continue,
-            Some((cause, error)) => (cause, error),
-            None if !checked.insert(format!(
-                "{image} {:?} {:?}",
-                service.spec.container.pull, service.spec.placement.constraints
-            )) =>
-            {
-                continue;
-            }
-            None => match Box::pin(local::never_pulled(app, &service.spec, known)).await? {
-                Some(cause) => (cause, ""),
-                None => continue,
-            },
-        };
-        handled.insert(name.clone());
-        if let Some(reference) = Box::pin(local::offer(app, &service.spec, &name, cause)).await? {
-            pushed.insert(name, reference);
-        } else if cause == Unresolved::NotInRegistry {
-            let message = format!(
-                "no registry, node or local Docker has {image} for these nodes: {}",
-                printable(error)
-            );
-            errors.push(stack.diagnostic_for_field(service, "spec.container.image", message));
-        }
-    }
-    if !errors.is_empty() {
-        return Err(Failure::File(errors));
-    }
-    Ok(pushed)
-}
-
-/// As in Docker Compose, a release is not built if the local Docker has it. Returns the references by name.
-async fn send_existing(
-    app: &App,
-    stack: &Stack,
-    cause: impl Fn(&StackService) -> Option<Unresolved>,
-) -> Result<BTreeMap<String, String>, Failure> {
-    let mut sent = BTreeMap::new();
-    for service in &stack.services {
-        let name = with_tag(&service.spec.container.image);
-        if service.build.as_ref().is_some_and(|build| !build.is_unnamed)
-            && service.spec.container.pull != PullPolicy::Always
-            && !sent.contains_key(&name)
-            && let Some(cause) = cause(service)
-            && let Some(reference) = Box::pin(local::offer(app, &service.spec, &name, cause)).await?
-        {
-            app.terminal.note(&format!("using the local {name}; to build it again, add --build"));
-            sent.insert(name, reference);
-        }
-    }
-    Ok(sent)
-}
 
 /// Sends the files and directories that services mount. The cluster asks only for the parts that it lacks.
 pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {

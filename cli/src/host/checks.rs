@@ -14,8 +14,9 @@ use skein_output::{
 };
 
 use super::{
+    conflicts,
     docker::DockerEndpoint,
-    neighbors, routed,
+    routed,
     unit::{Installation, PackagedUnit, execute},
 };
 
@@ -63,7 +64,7 @@ pub async fn prerequisites(host: &Installation, roles: MachineRoles) -> Vec<Chec
     let filters_input = firewall.status == Warning;
     results.extend([time_sync(), firewall]);
     if roles.node {
-        results.extend(neighbors::checks(host, filters_input));
+        results.extend(conflicts::checks(host, filters_input));
     }
     results
 }
