@@ -8,15 +8,14 @@ use std::time::Duration;
 use skein_output::{
     instance::has_terminated,
     service::{is_run, stack},
-    text::{printable, shorten, with_reason},
+    text::{printable, shorten},
 };
-use skein_proto::v1::{
-    ComposeDialect, Deployment, Instance, LocalVolume, Readiness, ReadinessState, Service,
-};
+use skein_proto::v1::{ComposeDialect, Deployment, Instance, LocalVolume, ReadinessState, Service};
 
 use crate::{
     failure::{UnmetGoal, UnmetGoalReason},
     images::spec_of,
+    legacy::readiness::readiness,
 };
 
 /// The progress of one goal.
@@ -106,22 +105,6 @@ pub fn unmet_goal(name: &str, reason: &str, message: &str, scope: HintScope<'_>)
     UnmetGoal { name: name.to_owned(), obstacle, message: printable(&format!("{name}: {message}")), next }
 }
 
-/// Masters before 0.4 send no summary, and those of 0.1 only the numbers.
-fn readiness(service: &Service) -> Readiness {
-    let status = service.status.clone().unwrap_or_default();
-    let mut readiness = status.readiness.unwrap_or_else(|| {
-        let is_ready = status.ready.min(status.updated).max(status.completed) >= status.desired;
-        let state = if is_ready { ReadinessState::Healthy } else { ReadinessState::Converging };
-        Readiness { state: state.into(), message: status.message, ..Default::default() }
-    });
-    if readiness.summary.is_empty() {
-        let (done, word) =
-            if service.job.is_some() { (status.completed, "completed") } else { (status.ready, "ready") };
-        readiness.summary = with_reason(&format!("{done}/{} {word}", status.desired), &readiness.message);
-    }
-    readiness
-}
-
 /// Returns the progress of a service that must run the spec of `generation`.
 pub fn of_running(name: &str, generation: u64, service: &Service) -> GoalStatus {
     let readiness = readiness(service);
@@ -189,7 +172,7 @@ pub fn of_drained(name: &str, instances: &[&Instance], volumes: &[LocalVolume]) 
 
 #[cfg(test)]
 mod tests {
-    use skein_proto::v1::{Desired, Observed, Phase, ServiceStatus};
+    use skein_proto::v1::{Desired, Observed, Phase, Readiness, ServiceStatus};
 
     use super::*;
 

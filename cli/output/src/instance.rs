@@ -4,7 +4,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::v1::{Desired, Instance, Phase, Protocol, RunState};
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{Column, TableRow, column, json, legacy, text, wide};
 
 impl TableRow for Instance {
     const COLUMNS: &'static [Column] = &[
@@ -76,15 +76,9 @@ pub fn is_wanted(instance: &Instance) -> bool {
 
 /// Returns the state that the masters derived, or an approximation if they are older than 0.5.
 pub fn state(instance: &Instance) -> RunState {
-    match phase(instance) {
-        _ if instance.state() != RunState::Unspecified => instance.state(),
-        _ if !is_wanted(instance) => RunState::Stopped,
-        Phase::Stopped => RunState::Completed,
-        Phase::Failed | Phase::Rejected => RunState::Failing,
-        _ if instance.lost => RunState::Unknown,
-        _ if is_ready(instance) => RunState::Ready,
-        Phase::Pending => RunState::Pending,
-        _ => RunState::Starting,
+    match instance.state() {
+        RunState::Unspecified => legacy::instance_state(instance, phase(instance), is_ready(instance)),
+        state => state,
     }
 }
 

@@ -16,6 +16,7 @@ pub mod image;
 pub mod instance;
 pub mod instance_event;
 pub mod json;
+mod legacy;
 pub mod maintenance;
 pub mod metric;
 pub mod network;

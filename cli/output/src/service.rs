@@ -9,7 +9,7 @@ use skein_proto::v1::{
     service_spec::Mode,
 };
 
-use super::{Column, TableRow, column, json, text, wide};
+use super::{Column, TableRow, column, json, legacy, text, wide};
 
 const SHOW_OOM_KILL_FOR: Duration = Duration::from_hours(1);
 
@@ -95,11 +95,7 @@ pub fn stack(service: &Service) -> Option<&str> {
 pub fn state(service: &Service) -> RunState {
     match &service.status {
         Some(status) if status.state() != RunState::Unspecified => status.state(),
-        _ if service.schedule.is_some() => RunState::Scheduled,
-        Some(status) if status.desired == 0 => RunState::Idle,
-        Some(status) if status.completed >= status.desired => RunState::Completed,
-        Some(status) if status.ready >= status.desired => RunState::Ready,
-        _ => RunState::Unknown,
+        _ => legacy::service_state(service),
     }
 }
 

@@ -25,7 +25,9 @@ use skein_proto::{
 
 pub use self::{options::DeploymentOptions, preparation::adapt};
 use self::{reverted::report_reverted_changes, transaction::Submission};
-use crate::{app::App, completion, compose_files, deployment, failure::Failure, images, transfer};
+use crate::{
+    app::App, completion, compose_files, deployment, failure::Failure, images, legacy::capabilities, transfer,
+};
 
 /// Deploy a stack as stack deploy does, with an optional name
 ///
@@ -98,14 +100,9 @@ pub(super) async fn start(
     if !options.dry_run {
         https::agree_to_terms(app, stack, options.acme_agree).await?;
     }
-    // Older masters would ignore both fields, and start the services.
-    let probe = v1::StopStackRequest { stack: stack.name.clone(), validate_only: true, ..Default::default() };
     let controls_stops = !options.stopped.is_empty() || options.stop_timeout.is_some();
-    if controls_stops && app.api.stop_stack(probe).await?.is_none() {
-        return Err(Failure::Failed(
-            "deploying a stopped service or with --timeout requires all masters to run 0.5\nnext: skein cluster status"
-                .to_owned(),
-        ));
+    if controls_stops {
+        capabilities::require_stop_controls(app, &stack.name).await?;
     }
     let mut request = v1::DeployStackRequest {
         prune: options.prune,

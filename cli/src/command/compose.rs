@@ -7,14 +7,12 @@ mod build;
 mod config;
 mod containers;
 mod deploy;
-mod earlier_name;
 mod events;
 mod format;
 mod inspect;
 mod lifecycle;
 mod logs;
 mod one_off;
-mod project;
 mod ps;
 mod pull;
 mod up;
@@ -25,13 +23,14 @@ use std::slice;
 
 use clap::Args as _;
 
-use self::{
-    earlier_name::CommandEffect,
-    project::{Project, ProjectArgs},
-    up::UpArgs,
-};
+use self::up::UpArgs;
 use super::stack::history;
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::Failure,
+    legacy::earlier_name::{self, CommandEffect},
+    project::{Project, ProjectArgs},
+};
 
 /// Deploy and manage a Docker Compose project
 ///

@@ -12,13 +12,12 @@ use std::{num::ParseIntError, time::SystemTime};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::InstanceId;
-use skein_master_state::FeatureLevel;
 use skein_output::service::name;
 use skein_proto::v1::{Service, stream_logs_request::Source};
 
 use self::reader::LogStreamReader;
 use super::job::order_of_runs;
-use crate::{app::App, completion, failure::Failure, time_argument};
+use crate::{app::App, completion, failure::Failure, legacy::capabilities, time_argument};
 
 /// Show the container logs of a service or an instance
 ///
@@ -110,9 +109,11 @@ pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
     // The name of a job covers all of its runs, and the name of a replica all of its instances.
     let covers_more = match (&service, target.rsplit_once('.')) {
         (Ok(_), _) if options.searches() => true,
-        (Ok(job), _) => options.follow && job.schedule.is_some() && resolves_names(app).await,
+        (Ok(job), _) => {
+            options.follow && job.schedule.is_some() && capabilities::resolves_log_names(app).await
+        }
         (Err(failure), Some((_, slot))) if options.searches() && failure.is_not_found() => {
-            slot.parse::<u32>().is_ok() || resolves_names(app).await
+            slot.parse::<u32>().is_ok() || capabilities::resolves_log_names(app).await
         }
         (Err(_), _) => false,
     };
@@ -127,11 +128,6 @@ pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
         }
         Err(failure) => Err(failure),
     }
-}
-
-/// Masters before version 0.5 select nothing for a followed schedule, or for a replica of a global service.
-async fn resolves_names(app: &App) -> bool {
-    app.api.status().await.is_ok_and(|status| status.level >= FeatureLevel::FIFTH.number())
 }
 
 /// Shows the archived logs of something that does not exist. Fails with `missing` if there are none.

@@ -10,10 +10,7 @@ use skein_proto::{
 };
 
 use super::{each, token::print_new};
-use crate::{app::App, completion, failure::Failure};
-
-/// The first feature level that supports restricted users.
-const RESTRICTED_LEVEL: u32 = 4;
+use crate::{app::App, completion, failure::Failure, legacy::capabilities};
 
 /// Manage users
 #[derive(Debug, clap::Subcommand)]
@@ -158,11 +155,8 @@ pub async fn run(app: &App, command: UserSubcommand) -> Result<(), Failure> {
 }
 
 async fn add(app: &App, args: AddArgs) -> Result<(), Failure> {
-    // An older master would ignore the field, and create a user who can read everything.
-    if args.restricted && app.api.status().await?.level < RESTRICTED_LEVEL {
-        let message =
-            "--restricted requires all masters to run version 0.4 or later\nnext: skein cluster status";
-        return Err(Failure::Failed(message.to_owned()));
+    if args.restricted {
+        capabilities::require_restricted_users(app).await?;
     }
     let previous = app.api.users().await?.into_iter().find(|user| user.name == args.name);
     let user = User {

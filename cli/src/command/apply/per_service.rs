@@ -5,9 +5,7 @@
 
 use std::collections::HashMap;
 
-use skein_common::service::ServiceNetworking;
 use skein_compose::{Diagnostic, STACK_LABEL, Severity, Stack, StackService};
-use skein_master_state::{FeatureLevel, command::level_of_spec};
 use skein_output::{
     service::{is_run, name},
     text::printable,
@@ -24,6 +22,7 @@ use super::{
 use crate::{
     app::App,
     failure::Failure,
+    legacy::capabilities,
     progress::{self, WaitGoal},
 };
 
@@ -43,7 +42,7 @@ pub(super) async fn deploy(
             "--rollback-on-failure is not available, because {why}\nnext: skein cluster status"
         )));
     }
-    require_level(app, stack).await?;
+    capabilities::require_level(app, stack).await?;
     let missing = files::missing(app, stack).await?;
     let warned = validate(app, stack, known, &missing, options).await?;
     if options.dry_run {
@@ -87,26 +86,6 @@ pub(super) async fn deploy(
     progress::wait(app, goals, &options.wait).await?;
     https::report(app, stack, options).await?;
     files::prune(app, &stack.name, &stack.configs, &stack.secrets).await
-}
-
-/// Rejects settings that an earlier master would drop, such as the rules that protect a route.
-async fn require_level(app: &App, stack: &Stack) -> Result<(), Failure> {
-    let level = |service: &StackService| {
-        // Every master discards these unless the cluster has enabled them, which requires their level.
-        let mut spec = service.spec.clone();
-        (spec.networking, spec.container.host_access) = (ServiceNetworking::default(), None);
-        level_of_spec(&spec)
-    };
-    let newest = stack.services.iter().map(|service| (level(service), &service.spec.name)).max();
-    match newest.filter(|(level, _)| *level > FeatureLevel::FIRST) {
-        Some((level, name)) if app.api.status().await?.level < level.number() => {
-            Err(Failure::Failed(format!(
-                "{name} has settings that require version {} on all masters: finish the upgrade first\nnext: skein cluster status",
-                level.version()
-            )))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Returns the warnings that it has shown.

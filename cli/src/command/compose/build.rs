@@ -1,7 +1,6 @@
 //! `skein compose build`.
 
-use super::project::Project;
-use crate::{app::App, failure::Failure, images};
+use crate::{app::App, failure::Failure, images, project::Project};
 
 /// Build images, and send them to the cluster
 #[derive(Debug, clap::Args)]

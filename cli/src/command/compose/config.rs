@@ -2,8 +2,7 @@
 
 use skein_output::{self as output, OutputFormat};
 
-use super::project::Project;
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Failure, project::Project};
 
 /// Print the merged Compose file; with --quiet, only check it
 #[derive(Debug, clap::Args)]

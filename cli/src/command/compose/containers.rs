@@ -8,7 +8,7 @@ use std::{
 use skein_proto::v1::{self, Instance, exec_start::ConnectTo};
 use tokio::io::empty;
 
-use super::{format, project::Project, ps};
+use super::{format, ps};
 use crate::{
     app::App,
     command::{
@@ -18,6 +18,8 @@ use crate::{
         exec,
     },
     failure::Failure,
+    legacy::capabilities,
+    project::Project,
 };
 
 #[derive(Debug, clap::Args)]
@@ -143,19 +145,10 @@ pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<(), Fa
         process.overrides(app, &command)?;
     let connect_to = Some(ConnectTo::Detached(v1::DetachedCommand { command }));
     let start = v1::ExecStart { target, user, working_dir, environment, connect_to, ..Default::default() };
-    exec::connect(app, start).await.map(drop).map_err(|failure| explain_old_masters(failure, "exec --detach"))
-}
-
-/// Masters of version 0.4 see a request without a command.
-fn explain_old_masters(failure: Failure, command: &str) -> Failure {
-    match failure {
-        Failure::Refused(why) if why.fields.iter().any(|(field, _)| field == "start.command") => {
-            Failure::Failed(format!(
-                "{command} requires version 0.5 on all masters\nnext: skein cluster status"
-            ))
-        }
-        other => other,
-    }
+    exec::connect(app, start)
+        .await
+        .map(drop)
+        .map_err(|failure| capabilities::explain_old_masters(failure, "exec --detach"))
 }
 
 pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(), Failure> {
@@ -218,7 +211,7 @@ pub async fn top(app: &App, project: &Project, args: &TopArgs) -> Result<(), Fai
         let stream = ContainerStream::open(app, &one.id, ConnectTo::Processes(v1::ProcessList {})).await;
         let mut table = Vec::new();
         stream
-            .map_err(|failure| explain_old_masters(failure, "top"))?
+            .map_err(|failure| capabilities::explain_old_masters(failure, "top"))?
             .copy_both_ways(empty(), &mut table)
             .await?;
         let table = String::from_utf8_lossy(&table);

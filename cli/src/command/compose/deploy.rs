@@ -16,12 +16,7 @@ use skein_compose::{
 use skein_output::service::{is_run, name, state};
 use skein_proto::v1::{DeployStackRequest, Deployment, JobPhase, JobRun, RunState, Service};
 
-use super::{
-    activity::is_active,
-    lifecycle::{has_exited, now},
-    project::Project,
-    pull,
-};
+use super::{activity::is_active, pull};
 use crate::{
     app::App,
     command::{
@@ -35,6 +30,8 @@ use crate::{
     failure::Failure,
     images::{self, spec_of},
     progress::WaitArgs,
+    project::Project,
+    restart::{has_exited, now},
     transfer::{self, BuildWhen},
 };
 

@@ -7,10 +7,10 @@ use skein_output::text::printable;
 use skein_proto::v1::Event;
 use tokio::time::sleep;
 
-use super::project::Project;
 use crate::{
     app::App,
     failure::Failure,
+    project::Project,
     time_argument,
     watch::{EventsSubject, ResumableWatch, WatchUpdate},
 };

@@ -5,8 +5,8 @@ use skein_common::image::with_tag;
 use skein_compose::STACK_LABEL;
 use skein_output::service::{StackSummary, is_run, stack};
 
-use super::{format, project::Project, ps};
-use crate::{app::App, failure::Failure, images::spec_of};
+use super::{format, ps};
+use crate::{app::App, failure::Failure, images::spec_of, project::Project};
 
 /// List projects
 #[derive(Debug, clap::Args)]

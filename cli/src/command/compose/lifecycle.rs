@@ -4,7 +4,6 @@
 
 mod args;
 mod edited_files;
-mod older_masters;
 mod selection;
 
 use std::time::Duration;
@@ -17,21 +16,21 @@ use skein_proto::{
     v1::{self, Service},
 };
 
+pub use self::args::{DownArgs, KillArgs, RestartArgs, RmArgs, StartArgs, StopArgs};
 use self::{
     args::RemovedImages,
     selection::{SelectedServices, is_disposable, select},
 };
-pub use self::{
-    args::{DownArgs, KillArgs, RestartArgs, RmArgs, StartArgs, StopArgs},
-    older_masters::{has_exited, now},
-};
-use super::{activity::is_active, project::Project};
+use super::activity::is_active;
 use crate::{
     app::App,
     command::stack,
     failure::Failure,
     images::{docker, spec_of},
+    legacy,
     progress::{self, WaitArgs, WaitGoal},
+    project::Project,
+    restart::use_current_files,
     stop_timeout::StopTimeout,
     transfer,
 };
@@ -65,8 +64,8 @@ async fn stop_selected(
     let stopped = if let Some(stopped) = app.api.stop_stack(request).await? {
         stopped
     } else {
-        older_masters::warn_of_timeout(app, timeout);
-        older_masters::stop(app, &services).await?
+        legacy::lifecycle::warn_of_timeout(app, timeout);
+        legacy::lifecycle::stop(app, &services).await?
     };
     follow(app, &stopped, "stopping", &wait_for_stops(&services, timeout)).await
 }
@@ -112,7 +111,7 @@ pub async fn request_start(app: &App, stack: &Stack, services: &[Service]) -> Re
     };
     match app.api.start_stack(request).await? {
         Some(started) => Ok(started),
-        None => older_masters::start(app, stack, services, false).await,
+        None => legacy::lifecycle::start(app, stack, services, false).await,
     }
 }
 
@@ -162,7 +161,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     transfer::files(app, &mut stack).await?;
     // The history has no entry for this change, and the checkout may be outdated.
     for mut spec in services.iter().filter_map(spec_of) {
-        if older_masters::use_current_files(&mut spec, &stack) {
+        if use_current_files(&mut spec, &stack) {
             app.terminal
                 .note(&format!("{} gets this checkout's files, which differ from its own", spec.name));
         }
@@ -178,8 +177,8 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     let restarted = if let Some(restarted) = app.api.restart_stack(request).await? {
         restarted
     } else {
-        older_masters::warn_of_timeout(app, args.timeout);
-        older_masters::start(app, &stack, &services, true).await?
+        legacy::lifecycle::warn_of_timeout(app, args.timeout);
+        legacy::lifecycle::start(app, &stack, &services, true).await?
     };
     warn_of_missing_replicas(app, &stack, &services, &restarted);
     let wait = WaitArgs { until_ready: true, ..wait_for_stops(&services, args.timeout) };

@@ -3,11 +3,12 @@
 use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
 use skein_proto::v1::stream_logs_request::Source;
 
-use super::{deploy::find, project::Project};
+use super::deploy::find;
 use crate::{
     app::App,
     command::logs::{self, LogOptions},
     failure::Failure,
+    project::Project,
 };
 
 /// Show the output of the project's containers

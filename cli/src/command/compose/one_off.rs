@@ -11,14 +11,13 @@ use skein_common::service::{
 };
 use skein_compose::{STACK_LABEL, Stack, StackService};
 use skein_output::service::{name, state};
-use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service, StopStackRequest};
+use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service};
 
 use self::overrides::ServiceOverrides;
 use super::{
     activity::{is_active, is_scaled_to_zero},
     containers::TerminalArgs,
     deploy::{self, DeployArgs, find},
-    project::Project,
     pull,
 };
 use crate::{
@@ -29,6 +28,8 @@ use crate::{
     },
     failure::Failure,
     images::{deployed_specs, spec_of},
+    legacy::{capabilities, one_off::require_deployed_settings},
+    project::Project,
     transfer,
 };
 
@@ -234,7 +235,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
             make_idle(&mut own.spec, args.overrides.publishes());
             // The steps would run even without replicas. Without the steps, the next deployment could fall back to
             // this version before they have run.
-            if !own.spec.pre_start.is_empty() && can_defer_steps(app, &own.spec).await? {
+            if !own.spec.pre_start.is_empty() && capabilities::can_defer_steps(app, &own.spec).await? {
                 options.stopped.push(own.spec.name.clone());
             }
         }
@@ -249,20 +250,6 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         apply::wait(app, &part, &started, &options).await?;
     }
     Ok(PreparedRun { spec, external_volumes: part.external_volumes, has_new_secrets })
-}
-
-/// Masters of version 0.4 cannot deploy a stopped service.
-async fn can_defer_steps(app: &App, spec: &ServiceSpec) -> Result<bool, Failure> {
-    let probe =
-        StopStackRequest { stack: spec.stack().to_owned(), validate_only: true, ..Default::default() };
-    let is_supported = app.api.stop_stack(probe).await?.is_some();
-    if !is_supported {
-        app.terminal.print_stderr(&format!(
-            "warning: until all masters run 0.5, this also runs the pre_start steps of {}",
-            spec.name
-        ));
-    }
-    Ok(is_supported)
 }
 
 /// Stores the configs and secrets that the deployment of `stack` does not, and takes from it the secrets that it would
@@ -303,30 +290,8 @@ async fn start(app: &App, prepared: PreparedRun, request: RunOneOffRequest) -> R
         }
         result => return result,
     }
-    let deployed = spec_of(&app.api.service(&spec.name).await?);
-    if has_new_secrets
-        || !request.name.is_empty()
-        || !deployed.is_some_and(|deployed| runs_alike(&deployed, &spec))
-    {
-        return Err(Failure::Failed(format!(
-            "this run differs from the deployed {0}, which requires version 0.5 on all masters\nnext: upgrade the \
-             masters, or run skein compose up -d first; skein run {0} uses the deployed settings",
-            spec.name
-        )));
-    }
+    require_deployed_settings(app, &spec, &request, has_new_secrets).await?;
     run::start(app, RunOneOffRequest { service: spec.name, ..request }).await
-}
-
-/// Whether a command gets the same container from both specs.
-fn runs_alike(deployed: &ServiceSpec, own: &ServiceSpec) -> bool {
-    let container = |spec| {
-        let mut container = OneOff::default().job(spec).container;
-        // The cluster decides these.
-        container.configs.iter_mut().for_each(|mount| mount.id = None);
-        container.host_access = None;
-        container
-    };
-    own.ports.is_empty() && container(deployed) == container(own)
 }
 
 #[cfg(test)]
@@ -359,12 +324,5 @@ mod tests {
             let service = Service { stopped: true, exited: true, job, ..Default::default() };
             assert_eq!(must_start(Some(&service)), starts);
         }
-    }
-
-    #[test]
-    fn older_masters_never_run_another_image() {
-        let spec = |image| ServiceSpec::new("web", ContainerSpec::new(image));
-        assert!(runs_alike(&spec("web:1"), &OneOff::default().job(&spec("web:1"))));
-        assert!(!runs_alike(&spec("web:1"), &spec("web:2")));
     }
 }

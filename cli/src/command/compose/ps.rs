@@ -18,8 +18,8 @@ use skein_output::{
 };
 use skein_proto::v1::{Instance, Observed, Phase, RunState, Service};
 
-use super::{format, project::Project};
-use crate::{app::App, failure::Failure, images::spec_of};
+use super::format;
+use crate::{app::App, failure::Failure, images::spec_of, project::Project};
 
 const STATES: [&str; 8] =
     ["created", "running", "restarting", "exited", "unknown", "paused", "removing", "dead"];

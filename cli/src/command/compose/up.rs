@@ -22,10 +22,7 @@ use self::no_recreate::KeptServices;
 use super::{
     activity::is_active,
     deploy::{self, DeployArgs, find},
-    lifecycle::{self, has_exited},
-    logs,
-    project::Project,
-    ps,
+    lifecycle, logs, ps,
 };
 use crate::{
     app::App,
@@ -37,6 +34,8 @@ use crate::{
     },
     failure::Failure,
     progress::{self, WaitArgs, WaitGoal},
+    project::Project,
+    restart::has_exited,
     stop_timeout::StopTimeout,
 };
 

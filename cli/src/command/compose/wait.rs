@@ -6,8 +6,8 @@ use skein_output::{instance::has_terminated, service::name};
 use skein_proto::v1::Instance;
 use tokio::time::sleep;
 
-use super::{activity::is_active, lifecycle, project::Project, ps};
-use crate::{app::App, command::exec, failure::Failure};
+use super::{activity::is_active, lifecycle, ps};
+use crate::{app::App, command::exec, failure::Failure, project::Project};
 
 const POLL: Duration = Duration::from_millis(300);
 

@@ -16,7 +16,7 @@ use skein_proto::v1::{
 };
 
 use super::{ProgressMeter, ended_early};
-use crate::{app::App, command::each, completion, failure::Failure, time_argument};
+use crate::{app::App, command::each, completion, failure::Failure, legacy::capabilities, time_argument};
 
 /// A backup that is dated further in the future was taken while a clock was wrong.
 const CLOCK_TOLERANCE: Duration = Duration::from_mins(10);
@@ -86,8 +86,7 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
         .iter()
         .any(|one| one.is_some())
     {
-        // A master of version 0.2 would ignore these options and replace all of the replica's data. It fails this call.
-        app.api.volume_tasks().await?;
+        capabilities::require_restore_options(app).await?;
     }
     match &args.node {
         Some(node) => restore_node(app, args, node).await,

@@ -6,11 +6,7 @@ use skein_common::service::ServiceSpec;
 use skein_output::service::name;
 use skein_proto::v1::Service;
 
-use crate::{
-    app::App,
-    command::compose::{activity::is_scaled_to_zero, project::Project},
-    failure::Failure,
-};
+use crate::{app::App, command::compose::activity::is_scaled_to_zero, failure::Failure, project::Project};
 
 pub struct SelectedServices {
     /// Absent services are no error, so that a command can be repeated.

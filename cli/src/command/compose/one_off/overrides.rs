@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use skein_common::service::ServiceSpec;
 use skein_compose::{Stack, input::paths};
 
-use crate::{app::App, command::compose::project::Project, failure::Failure};
+use crate::{app::App, failure::Failure, project::Project};
 
 #[derive(Debug, clap::Args)]
 pub struct ServiceOverrides {

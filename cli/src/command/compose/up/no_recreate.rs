@@ -14,10 +14,10 @@ use crate::{
         activity::{is_active, is_scaled_to_zero},
         deploy::{DeployArgs, find},
         lifecycle,
-        project::Project,
     },
     failure::Failure,
     images::spec_of,
+    project::Project,
     stop_timeout::StopTimeout,
     transfer,
 };

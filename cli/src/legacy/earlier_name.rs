@@ -8,8 +8,7 @@ use std::{collections::BTreeSet, fs};
 use skein_compose::{STACK_LABEL, service_name, stack::name_of_folder};
 use skein_output::service::{is_run, name};
 
-use super::project::Project;
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Failure, project::Project};
 
 /// What a command would do to the wrong stack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -53,15 +53,15 @@ pub struct ProjectArgs {
 pub struct Project {
     /// The name in the cluster.
     pub stack: String,
-    pub(super) name: String,
+    pub name: String,
     /// The project name and stack name that version 0.4 derived, if they differ.
-    pub(super) earlier: Option<(String, String)>,
+    pub earlier: Option<(String, String)>,
     /// Empty if only the name is known.
     sources: Vec<ComposeSource>,
     /// The user has given a name and no file, so the files that were found may belong to another project.
     is_selected_by_name: bool,
     /// Without symbolic links.
-    pub(super) folder: PathBuf,
+    pub folder: PathBuf,
     environment: BTreeMap<String, String>,
     env_files: Vec<PathBuf>,
 }
@@ -196,7 +196,7 @@ impl Project {
     }
 
     /// Reads these services and all active ones.
-    pub(super) fn read_quietly(&self, keys: &[String]) -> Result<Stack, Failure> {
+    pub fn read_quietly(&self, keys: &[String]) -> Result<Stack, Failure> {
         if self.sources.is_empty() {
             return Err(no_file());
         }
@@ -204,26 +204,26 @@ impl Project {
     }
 
     /// Adds a Compose file that overrides the others.
-    pub(super) fn add_source(&mut self, name: &str, text: String) {
+    pub fn add_source(&mut self, name: &str, text: String) {
         self.sources.push(ComposeSource { name: name.to_owned(), text });
     }
 
-    pub(super) fn profiles(&self) -> Result<BTreeSet<String>, Failure> {
+    pub fn profiles(&self) -> Result<BTreeSet<String>, Failure> {
         project::profiles(&self.input(Some(&self.name)), &self.options(&[])).map_err(Failure::File)
     }
 
-    pub(super) fn variables(&self) -> BTreeMap<String, String> {
+    pub fn variables(&self) -> BTreeMap<String, String> {
         project::variables(&self.input(Some(&self.name)), &self.options(&[]))
     }
 
     /// The names in the files of all services, whatever their profiles are; `None` = the files are invalid.
-    pub(super) fn all_keys(&self) -> Option<Vec<String>> {
+    pub fn all_keys(&self) -> Option<Vec<String>> {
         let stack = project::read(&self.input(Some(&self.name)), &self.options(&[])).ok()?;
         Some(stack.services.into_iter().map(|service| service.key).chain(stack.inactive).collect())
     }
 
     /// The names of the services that a command without arguments stops or removes; `None` = all that are deployed.
-    pub(super) fn own_keys(&self) -> Result<Option<Vec<String>>, Failure> {
+    pub fn own_keys(&self) -> Result<Option<Vec<String>>, Failure> {
         if self.is_selected_by_name || self.sources.is_empty() {
             return Ok(None);
         }
@@ -232,7 +232,7 @@ impl Project {
             .map_err(Failure::File)
     }
 
-    pub(super) fn has_name_variable(&self) -> bool {
+    pub fn has_name_variable(&self) -> bool {
         self.environment.contains_key("COMPOSE_PROJECT_NAME")
     }
 

@@ -1,28 +1,17 @@
 //! Stops and starts services by scaling them, for masters before 0.5.
 
-use std::time::SystemTime;
-
-use skein_common::service::{ServiceMode, ServiceSpec};
+use skein_common::service::ServiceMode;
 use skein_compose::{RESTARTED, Stack};
 use skein_output::service::name;
-use skein_proto::v1::{ReadinessState, Service};
+use skein_proto::v1::Service;
 
-use crate::{app::App, failure::Failure, images::spec_of, stop_timeout::StopTimeout};
-
-/// A new value for the label that makes a service replace its containers.
-pub fn now() -> String {
-    humantime::format_rfc3339_nanos(SystemTime::now()).to_string()
-}
-
-/// Whether all containers of the service have exited, and none is going to start.
-pub fn has_exited(service: &Service) -> bool {
-    service.exited
-        || service.status.as_ref().is_some_and(|status| {
-            let has_failed =
-                status.readiness.as_ref().is_some_and(|one| one.state() == ReadinessState::Failed);
-            status.running == 0 && status.desired > 0 && (has_failed || status.completed >= status.desired)
-        })
-}
+use crate::{
+    app::App,
+    failure::Failure,
+    images::spec_of,
+    restart::{has_exited, now, use_current_files},
+    stop_timeout::StopTimeout,
+};
 
 pub fn warn_of_timeout(app: &App, timeout: StopTimeout) {
     if timeout.duration().is_some() {
@@ -73,14 +62,4 @@ pub async fn start(
         started.push(Box::pin(app.api.update(&service.id, (&spec).into(), &service.etag)).await?);
     }
     Ok(started)
-}
-
-/// Gives a deployed spec the files that were just sent, as a bind mount would. Returns whether they differ.
-pub fn use_current_files(spec: &mut ServiceSpec, stack: &Stack) -> bool {
-    let before = spec.container.mounts.clone();
-    for mount in spec.container.mounts.iter_mut().filter(|mount| mount.options.files.is_some()) {
-        let path = stack.paths.iter().find(|path| path.name == mount.source);
-        mount.options.files = path.and_then(|path| path.reference.clone()).or(mount.options.files.take());
-    }
-    spec.container.mounts != before
 }

@@ -1,0 +1,9 @@
+//! Fallbacks for masters of older releases, and for projects that those releases deployed.
+//!
+//! See `per_service` in `skein apply` for masters without deployments. It also serves stacks that are too large for one.
+
+pub mod capabilities;
+pub mod earlier_name;
+pub mod lifecycle;
+pub mod one_off;
+pub mod readiness;
