@@ -10,6 +10,7 @@ pub mod credentials;
 pub mod host;
 pub mod identity;
 mod images;
+mod legacy;
 mod log_archive;
 pub mod machine;
 pub mod metrics;

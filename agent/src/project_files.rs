@@ -24,10 +24,7 @@ use skein_common::{
     service::{Mount, MountKind, MountOptions},
 };
 use skein_os::clock::now;
-use skein_project_files::{
-    ProjectCopy, SINGLE_FILE, UnpackedVersion, VOLUME_RECORD, expire_removed_files, has_written_files,
-    last_modified,
-};
+use skein_project_files::{ProjectCopy, UnpackedVersion, expire_removed_files, last_modified};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
     task,
@@ -38,6 +35,7 @@ use self::shared_version::{VolumeUser, is_of_stopped_service, versions_of_others
 use crate::{
     host::selinux,
     images::puller::ImagePuller,
+    legacy,
     runtime::{
         ContainerConfig, ContainerIdentity, ContainerRuntime, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL,
         RuntimeError,
@@ -101,6 +99,13 @@ fn volume_users<'a>(all: &'a [Arc<Assignment>], mount: &Mount) -> Vec<VolumeUser
     all.iter().filter_map(|one| volume_user(one, mount)).collect()
 }
 
+/// The instances whose specs mount this directory's files without a volume.
+fn bind_users<'a>(all: &'a [Arc<Assignment>], name: &str) -> Vec<&'a Assignment> {
+    let is_user =
+        |one: &&Assignment| mounts(one).any(|(mount, own, _)| own == name && mount.kind == MountKind::Files);
+    all.iter().map(Arc::as_ref).filter(is_user).collect()
+}
+
 impl ProjectFiles {
     pub(crate) fn new(runtime: Arc<dyn ContainerRuntime>, owner: Owner, puller: ImagePuller) -> Self {
         tokio::spawn(expire(Arc::downgrade(&runtime), owner));
@@ -112,17 +117,11 @@ impl ProjectFiles {
     /// Puts the records of version 0.4 next to their volumes, where backups and copies find them. If this fails, the
     /// next container of each volume does it.
     async fn migrate_records(self) -> Option<()> {
-        let mut entries = tokio::fs::read_dir(self.directory().ok()?).await.ok()?;
-        let volumes = self.runtime.volumes(self.owner).await.ok()?;
-        while let Some(entry) = entries.next_entry().await.ok()? {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let volume =
-                volumes.iter().find(|one| name.split_once('-').is_some_and(|(_, source)| source == one.name));
-            if let Some(volume) = volume.filter(|one| !one.folder.with_file_name(VOLUME_RECORD).exists()) {
-                let _lock = self.lock(format!("{VOLUME}{}", volume.name)).await;
-                let copy = ProjectCopy { directory: entry.path(), volume: Some(volume.folder.clone()) };
-                drop(task::spawn_blocking(move || copy.version()).await);
-            }
+        for (volume, copy) in
+            legacy::unmigrated_copies(&*self.runtime, self.owner, &self.directory().ok()?).await?
+        {
+            let _lock = self.lock(format!("{VOLUME}{volume}")).await;
+            drop(task::spawn_blocking(move || copy.version()).await);
         }
         Some(())
     }
@@ -149,7 +148,10 @@ impl ProjectFiles {
             let mut last = self.lock(lock_name(mount, &name)).await;
             let unpacked = async {
                 let copy = self.locate(mount, &name, identity).await?;
-                self.move_into_volume(&copy, &name, others).await?;
+                if let Some(file) = copy.file_outside_volume() {
+                    let users = bind_users(others, &name);
+                    legacy::move_file_into_volume(&*self.runtime, self.owner, &copy, &file, &users).await?;
+                }
                 let is_restart = identity.attempt > 1;
                 let in_use =
                     if is_restart { BTreeSet::new() } else { shared_versions(assignment, mount, others) };
@@ -212,13 +214,7 @@ impl ProjectFiles {
     /// Creates the mount's volume if it is missing.
     async fn locate(&self, mount: &Mount, name: &str, user: &ContainerIdentity) -> io::Result<ProjectCopy> {
         let mut copy = ProjectCopy { directory: self.directory()?.join(name), volume: None };
-        // A rollback or an older CLI can bring a spec from before the file had a volume.
-        let exists = async || {
-            let volumes = self.runtime.volumes(self.owner).await.map_err(io::Error::other)?;
-            io::Result::Ok(
-                volumes.iter().any(|one| one.name == mount.source && one.folder.join(SINGLE_FILE).is_file()),
-            )
-        };
+        let exists = || legacy::has_file_volume(&*self.runtime, self.owner, mount);
         if mount.kind == MountKind::Volume
             || (mount.is_node_local() && (copy.has_moved_into_volume() || exists().await?))
         {
@@ -226,31 +222,6 @@ impl ProjectFiles {
             copy.volume = Some(created.map_err(io::Error::other)?);
         }
         Ok(copy)
-    }
-
-    /// Waits for the containers that could still write to the file's old location.
-    async fn move_into_volume(
-        &self,
-        copy: &ProjectCopy,
-        name: &str,
-        others: &[Arc<Assignment>],
-    ) -> io::Result<()> {
-        let Some(file) = copy.file_outside_volume() else { return Ok(()) };
-        let is_user = |one: &&Arc<Assignment>| {
-            mounts(one).any(|(mount, own, _)| own == name && mount.kind == MountKind::Files)
-        };
-        for other in others.iter().filter(is_user) {
-            let containers =
-                self.runtime.list(self.owner, Some(other.instance)).await.map_err(io::Error::other)?;
-            if containers.iter().any(|one| one.status.is_running()) && has_written_files(&file)? {
-                return Err(io::Error::other(format!(
-                    "the file cannot move into a volume while {} uses it: run skein compose stop, then up",
-                    other.service_name
-                )));
-            }
-        }
-        let copy = copy.clone();
-        task::spawn_blocking(move || copy.move_file_into_volume()).await?
     }
 
     async fn unpack(
