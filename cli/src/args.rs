@@ -3,6 +3,8 @@
 //! Invariant: an invalid flag or value exits with code 64 and a message that lists what is allowed. Help exits with
 //! code 0.
 
+pub mod help;
+
 use std::time::Duration;
 
 use clap::{Args, Parser};

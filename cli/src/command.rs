@@ -1,61 +1,33 @@
-//! Lists the commands and implements them, one file each.
+//! Lists the commands and implements them, one file each, grouped by subject.
 //!
 //! Invariant: when an object does not exist, every command suggests the most similar existing name.
 
-pub mod alert;
-pub mod apply;
-pub mod attach;
-pub mod autoscale;
-pub mod backup;
-pub mod balance;
-pub mod certificate;
-pub mod cluster;
+pub mod access;
+pub mod administration;
 pub mod completions;
-pub mod compose;
-pub mod config;
-pub mod console;
-mod container_stream;
-pub mod context;
-pub mod cp;
-pub mod doctor;
-pub mod events;
-pub mod exec;
-pub mod explain;
-pub mod image;
-pub mod init;
-pub mod instance;
-pub mod job;
-pub mod join;
-pub mod leave;
-pub mod login;
-pub mod logs;
+pub mod containers;
 pub mod manual;
-pub mod metrics;
-pub mod network;
-pub mod node;
-pub mod owner;
-pub mod plan;
-pub mod pool;
-pub mod port_forward;
-pub mod rebalance;
-pub mod recommend;
-pub mod recovery;
-pub mod run;
-pub mod secret;
-pub mod service;
-pub mod simulate;
-pub mod stack;
-pub mod token;
-pub mod top;
-pub mod up;
-pub mod user;
+pub mod monitoring;
+pub mod resources;
+pub mod setup;
+pub mod stacks;
 pub mod version;
-pub mod volume;
+pub mod workloads;
 
 use std::time::Duration;
 
 use skein_compose::diagnostic::suggest;
 
+use self::{
+    access::{context, login, owner, token, user},
+    administration::{backup, cluster, node, pool, rebalance, recovery},
+    containers::{attach, cp, exec, logs, port_forward, run},
+    monitoring::{alert, autoscale, balance, console, events, explain, metrics, recommend, simulate, top},
+    resources::{certificate, config, image, network, secret, volume},
+    setup::{doctor, init, join, leave, up},
+    stacks::{apply, compose, plan, stack},
+    workloads::{instance, job, service},
+};
 use crate::{
     app::App,
     failure::Failure,

@@ -12,10 +12,9 @@ use clap_complete::{CompleteEnv, CompletionCandidate, Shell};
 
 use crate::{
     api::ApiClient,
-    contexts,
     masters::FailoverClient,
     names::{self, NameKind},
-    target,
+    target::{self, contexts},
 };
 
 /// The variable that the completion scripts set.

@@ -2,6 +2,11 @@
 //!
 //! Invariant: this code only watches. Exiting early (Ctrl-C, `--detach`, the timeout) changes nothing in the cluster.
 
+mod convergence;
+pub mod deployment;
+pub mod leaving;
+pub mod poll;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
@@ -14,9 +19,9 @@ use skein_output::{
 use skein_proto::v1::{Instance, JobPhase, Service};
 use tokio::time::{Instant, sleep_until};
 
+use self::convergence::{GoalStatus, of_drained, of_removed, of_running};
 use crate::{
     app::App,
-    convergence::{GoalStatus, of_drained, of_removed, of_running},
     failure::{Failure, UnmetGoal, UnmetGoalReason},
     watch::{InstancesSubject, ResumableWatch, WatchUpdate},
 };

@@ -7,16 +7,22 @@ use clap::{CommandFactory as _, Parser as _};
 use crate::{
     api::ApiClient,
     app::App,
-    args::{Cli, GlobalOptions},
+    args::{Cli, GlobalOptions, help},
     command::{
-        self, Command, cluster, completions, compose::ComposeCommand, context, doctor, init, join, leave,
-        login, manual, simulate, up,
+        self, Command,
+        access::{context, login},
+        administration::cluster,
+        completions, manual,
+        monitoring::simulate,
+        setup::{doctor, init, join, leave, up},
+        stacks::compose::ComposeCommand,
     },
-    contexts, docker_compat,
+    docker_compat,
     failure::{EXIT_FAILED, EXIT_NOT_CONVERGED, EXIT_USAGE, Failure},
-    formation, help,
+    formation,
     masters::{FailoverClient, NoticeCallback},
-    stop_timeout, target,
+    stop_timeout,
+    target::{self, contexts},
     terminal::Terminal,
 };
 

@@ -1,7 +1,7 @@
 //! Converts the `docker service inspect` output of a running Swarm into Compose files.
 //!
 //! Invariant: the code is pure. Defaults that Docker filled in are omitted, so that the result looks hand-written.
-//! Dollar signs are escaped by doubling, because they would otherwise start a variable. See `command/stack/import` for
+//! Dollar signs are escaped by doubling, because they would otherwise start a variable. See `skein stack import` for
 //! reading the input and writing the files.
 
 mod container;

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a token from the contexts file is sent only to the cluster that it was stored with.
 
+pub mod contexts;
+
 use std::{
     collections::BTreeMap,
     io::ErrorKind,
@@ -12,9 +14,9 @@ use std::{
 use skein_common::access::Digest;
 use skein_security::{TokenPurpose, TokenText};
 
+use self::contexts::ClusterContext;
 use crate::{
     connection::{ClientCredentials, is_socket},
-    contexts::{self, ClusterContext},
     failure::Failure,
     masters::{DEFAULT_PORT, parse_address},
 };

@@ -2,6 +2,8 @@
 //!
 //! Invariant: no other code prints. Control sequences are written to terminals only.
 
+pub mod meter;
+
 use std::io::{self, IsTerminal as _, Write as _};
 
 use rustix::io::Errno;

@@ -4,6 +4,8 @@
 //! repeated. It restarts with a full snapshot only if the masters no longer retain that revision, and then reports this
 //! to its reader.
 
+pub mod live;
+
 use std::collections::VecDeque;
 
 use futures_util::stream::{self, LocalBoxStream, StreamExt as _};

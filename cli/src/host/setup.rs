@@ -23,7 +23,9 @@ use super::{
     ranges::ChosenRanges,
     unit::{Installation, PACKAGED_ADDRESS, PACKAGED_NAME, PackagedUnit},
 };
-use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT, poll::Poller, terminal::Terminal};
+use crate::{
+    api::ApiClient, failure::Failure, masters::DEFAULT_PORT, progress::poll::Poller, terminal::Terminal,
+};
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);

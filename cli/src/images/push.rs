@@ -15,7 +15,7 @@ use skein_proto::v1;
 use tokio::{task, time::sleep};
 
 use super::{docker, platform, upload_pace::UploadPace};
-use crate::{app::App, failure::Failure, meter::ProgressMeter};
+use crate::{app::App, failure::Failure, terminal::meter::ProgressMeter};
 
 /// After a node has failed, the cluster chooses another one.
 const MAX_RETRIES: u32 = 8;

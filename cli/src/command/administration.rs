@@ -1,0 +1,8 @@
+//! Commands for masters, nodes and the cluster's state.
+
+pub mod backup;
+pub mod cluster;
+pub mod node;
+pub mod pool;
+pub mod rebalance;
+pub mod recovery;

@@ -1,0 +1,118 @@
+//! `skein cluster rotate-key`, `lock` and `unlock`: manage the cluster key that all masters share.
+//!
+//! Invariant: the unlock key is the only text on standard output, so that scripts can capture it. It is shown only
+//! once.
+
+use std::path::Path;
+
+use skein_proto::v1::ReplaceClusterKeyResponse;
+
+use crate::{app::App, command::resources::secret::read_secret_input, failure::Failure};
+
+/// Length of the pin prefix that identifies a key.
+const SHORT: usize = 12;
+/// Longer than any unlock key.
+const MAX_KEY_BYTES: u64 = 4096;
+
+/// Rotate the cluster key shared by all masters
+///
+/// Rotate the key if someone who should no longer have access has a copy. Nothing is restarted, and logins remain
+/// valid. All masters must be running.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein cluster rotate-key")]
+pub struct RotateArgs {}
+
+/// Lock the cluster key stored on the masters' disks
+///
+/// Prints an unlock key. From then on, a master that starts waits until you provide that key with skein cluster unlock.
+/// A stolen disk cannot be read without it.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein cluster lock               print a new unlock key and invalidate the old one
+  skein cluster lock --off         let masters start without an unlock key")]
+pub struct LockArgs {
+    /// Disable locking, so that masters start without an unlock key
+    #[arg(long)]
+    pub off: bool,
+}
+
+/// Unlock the master on this machine
+///
+/// Run this command as root on the master's machine. It prompts for the unlock key that skein cluster lock printed.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein cluster unlock
+  skein cluster unlock < unlock-key")]
+pub struct UnlockArgs {}
+
+/// # Errors
+/// When the command fails.
+pub async fn rotate(app: &App) -> Result<(), Failure> {
+    app.on_interrupt("the key rotation may still complete; check skein events".to_owned());
+    let replaced = app.api.replace_cluster_key().await?;
+    app.report(&rotation_summary(&replaced))?;
+    app.terminal.note(
+        "next: if you keep a copy of cluster.key, replace it; the new key can also decrypt old backups",
+    );
+    Ok(())
+}
+
+fn rotation_summary(replaced: &ReplaceClusterKeyResponse) -> String {
+    let id: String = replaced.cluster_pin.chars().take(SHORT).collect();
+    let mut text = format!("the cluster has a new key, {id}; the old key is no longer accepted\n");
+    for file in &replaced.outdated_files {
+        text.push_str(&format!(
+            "{}: {} still contains the old key; replace the file with {}\n",
+            file.master, file.path, file.new_path
+        ));
+    }
+    text
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn lock(app: &App, args: &LockArgs) -> Result<(), Failure> {
+    let unlock_key = app.api.lock_masters(args.off).await?;
+    if args.off {
+        return app.report("masters now start without an unlock key\n");
+    }
+    app.terminal
+        .note("masters need this unlock key to start; it is shown only once, so keep it in a safe place:");
+    Ok(app.terminal.print_line(&unlock_key)?)
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn unlock(app: &App) -> Result<(), Failure> {
+    let typed = read_secret_input(app, Path::new("-"), "the unlock key", MAX_KEY_BYTES).await?;
+    let unlock_key = String::from_utf8_lossy(&typed).trim().to_owned();
+    app.api.unlock_master(unlock_key).await?;
+    app.report("the master is unlocked and is starting\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_proto::v1::OutdatedKeyFile;
+
+    use super::*;
+
+    #[test]
+    fn rotation_lists_outdated_key_files() {
+        let file = OutdatedKeyFile {
+            master: "m2".to_owned(),
+            path: "/etc/skein/cluster.key".to_owned(),
+            new_path: "/var/lib/skein/master/cluster.key".to_owned(),
+        };
+        let replaced = ReplaceClusterKeyResponse {
+            cluster_pin: "0123456789abcdef".to_owned(),
+            outdated_files: vec![file],
+        };
+        assert_eq!(
+            rotation_summary(&replaced),
+            "the cluster has a new key, 0123456789ab; the old key is no longer accepted\n\
+             m2: /etc/skein/cluster.key still contains the old key; replace the file with /var/lib/skein/master/cluster.key\n"
+        );
+    }
+}

@@ -1,0 +1,313 @@
+//! `skein node`: manages the machines that run containers.
+
+mod reboot;
+
+use std::{collections::HashMap, time::Duration};
+
+use clap_complete::ArgValueCompleter;
+use skein_output::node::{describe_data, name, needed_data};
+use skein_proto::v1::{Availability, DataKind, DataNeed, Node};
+
+use crate::{
+    app::App,
+    command::each,
+    completion,
+    failure::Failure,
+    progress::{self, WaitArgs, WaitGoal, leaving},
+    watch::live::{self, RefreshTrigger},
+};
+
+/// List, inspect, drain, reboot, label and remove nodes
+#[derive(Debug, clap::Subcommand)]
+pub enum NodeCommand {
+    Ls(LsArgs),
+    Ps(PsArgs),
+    Inspect(NodesArgs),
+    Drain(DrainArgs),
+    Activate(ActivateArgs),
+    Pause(PauseArgs),
+    Reboot(reboot::RebootArgs),
+    Label(LabelArgs),
+    Rm(RmArgs),
+}
+
+/// List nodes
+#[derive(Debug, clap::Args)]
+#[command(
+    visible_alias = "list",
+    after_help = "\
+Examples:
+  skein node ls
+  skein node ls -o wide          also show platform, versions and labels
+  skein node ls --watch
+
+CPU and MEMORY show reserved / allocatable resources.
+A degraded node is up, but containers do not work there as they should; skein doctor shows how to fix it."
+)]
+pub struct LsArgs {
+    /// Watch for changes and update the list
+    #[arg(long, short)]
+    pub watch: bool,
+}
+
+/// List the instances on a node
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein node ps n1 --watch")]
+pub struct PsArgs {
+    /// Name or ID of a node
+    #[arg(add = ArgValueCompleter::new(completion::nodes))]
+    pub node: String,
+    /// Watch for changes and update the list
+    #[arg(long, short)]
+    pub watch: bool,
+}
+
+/// Show detailed information about nodes
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein node inspect n1 -o json")]
+pub struct NodesArgs {
+    /// Names or IDs of nodes
+    #[arg(required = true, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
+    pub nodes: Vec<String>,
+}
+
+/// Move all instances off nodes and stop placing new ones on them
+///
+/// Instances are replaced only as fast as each service's disruption limits allow. Jobs are allowed to finish. Use skein
+/// node activate to stop draining.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein node drain n2
+  skein node drain n2 --deadline 10m     stop remaining instances, including jobs, after 10 minutes
+  skein node drain n2 --force            stop all instances immediately
+  skein node drain n2 --traffic          also take it out of external load balancers
+  skein node drain n2 --detach")]
+pub struct DrainArgs {
+    #[command(flatten)]
+    pub nodes: NodesArgs,
+    /// Stop all remaining instances after this duration, ignoring disruption limits
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub deadline: Option<Duration>,
+    /// Stop all instances immediately, ignoring disruption limits
+    #[arg(long, conflicts_with = "deadline")]
+    pub force: bool,
+    /// First make /ready fail until the node is activated, and wait for its open requests
+    #[arg(long)]
+    pub traffic: bool,
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+/// Make drained or paused nodes schedulable again
+///
+/// Instances do not move back automatically; use skein rebalance to move them.
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "uncordon", after_help = "Example:\n  skein node activate n2")]
+pub struct ActivateArgs {
+    #[command(flatten)]
+    pub nodes: NodesArgs,
+}
+
+/// Stop placing new instances on nodes; existing instances keep running
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "cordon", after_help = "Example:\n  skein node pause n2")]
+pub struct PauseArgs {
+    #[command(flatten)]
+    pub nodes: NodesArgs,
+}
+
+/// Set or remove node labels for use in placement constraints
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein node label n1 zone=a disk=ssd
+  skein node label n1 disk-                remove a label
+
+In a Compose file: deploy.placement.constraints: [node.labels.zone == a]")]
+pub struct LabelArgs {
+    /// Name or ID of a node
+    #[arg(add = ArgValueCompleter::new(completion::nodes))]
+    pub node: String,
+    /// KEY=VALUE sets a label, KEY- removes one
+    #[arg(required = true, value_name = "LABEL", value_parser = parse_label)]
+    pub labels: Vec<(String, Option<String>)>,
+}
+
+/// Remove nodes from the cluster
+///
+/// Without --force, a node cannot be removed while it is up, has instances, or holds the only copy of a local volume.
+/// In a secured cluster, a removed node can rejoin only with a join token that is created after the removal.
+#[derive(Debug, clap::Args)]
+#[command(
+    visible_alias = "remove",
+    after_help = "\
+Examples:
+  skein node drain n2 && ssh n2 systemctl stop skein-agent && skein node rm n2
+  skein node rm n3 --force                 remove a node that has failed permanently"
+)]
+pub struct RmArgs {
+    #[command(flatten)]
+    pub nodes: NodesArgs,
+    /// Remove nodes even if they are up, have instances, or hold the only copy of data. Instances are replaced without
+    /// that data, unless they wait for a restore
+    #[arg(long)]
+    pub force: bool,
+}
+
+fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
+    let label = match text.split_once('=') {
+        Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
+        None => match text.strip_suffix('-') {
+            Some(key) => (key.to_owned(), None),
+            None => return Err("expected KEY=VALUE, or KEY- to remove a label".to_owned()),
+        },
+    };
+    if label.0.is_empty() { Err("the key is missing".to_owned()) } else { Ok(label) }
+}
+
+/// Describes the data that existed only on a node that has been removed.
+fn lost_volumes(node: &Node) -> String {
+    let volumes = needed_data(node);
+    if volumes.is_empty() {
+        return String::new();
+    }
+    format!("; its services have lost this data: {}", volumes.join(", "))
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
+    match command {
+        NodeCommand::Ls(args) => {
+            live::list(app, args.watch, RefreshTrigger::Nodes, || async {
+                let mut nodes = app.api.nodes().await?;
+                nodes.sort_by(|a, b| name(a).cmp(name(b)));
+                Ok(app.api.with_conditions(nodes).await)
+            })
+            .await
+        }
+        NodeCommand::Ps(args) => {
+            live::list(app, args.watch, RefreshTrigger::Instances, || async {
+                let node = app.api.node(&args.node).await?;
+                let mut found = app.api.instances("", &node.id).await?;
+                crate::command::workloads::service::sort(&mut found);
+                Ok(found)
+            })
+            .await
+        }
+        NodeCommand::Inspect(args) => {
+            let found = each(app, &args.nodes, |node| async move { app.api.node(&node).await }).await?;
+            match app.api.with_conditions(found).await.as_slice() {
+                [node] => app.print_one(node),
+                nodes => app.print_list(nodes),
+            }
+        }
+        NodeCommand::Drain(args) => {
+            let within = if args.force { Some(Duration::ZERO) } else { args.deadline };
+            for node in &args.nodes.nodes {
+                warn_of_data_left_behind(app, node).await;
+                if args.traffic {
+                    app.api.leave_traffic(node).await?;
+                }
+            }
+            if args.traffic && !args.force && !args.wait.detach {
+                for node in &args.nodes.nodes {
+                    leaving::wait(app, node, args.wait.wait_timeout).await?;
+                }
+            }
+            let drained = set(app, &args.nodes, Availability::Drained, within, "draining").await?;
+            progress::wait(app, drained, &args.wait).await
+        }
+        NodeCommand::Activate(args) => {
+            set(app, &args.nodes, Availability::Active, None, "active").await.map(|_| ())
+        }
+        NodeCommand::Pause(args) => {
+            set(app, &args.nodes, Availability::Paused, None, "paused").await.map(|_| ())
+        }
+        NodeCommand::Reboot(args) => reboot::run(app, args).await,
+        NodeCommand::Label(args) => label(app, &args).await,
+        NodeCommand::Rm(args) => {
+            each(app, &args.nodes.nodes, |node| async move {
+                // Read before the removal, because the record of the node lists its volumes.
+                let known = if args.force { app.api.node(&node).await.ok() } else { None };
+                if let Some(known) = &known {
+                    warn_of_loss(app, known);
+                }
+                remove(app, &node, args.force).await?;
+                let lost = known.map(|node| lost_volumes(&node)).unwrap_or_default();
+                app.report(&format!("{node} removed{lost}\n"))
+            })
+            .await?;
+            Ok(())
+        }
+    }
+}
+
+/// `--force` is the confirmation, because the refusal without it names the data before any other obstacle.
+fn warn_of_loss(app: &App, node: &Node) {
+    let (data, name) = (needed_data(node), name(node));
+    if data.is_empty() {
+        return;
+    }
+    app.terminal.print_stderr(&format!(
+        "warning: {name} has the only copy of {}\nIts replicas start with empty volumes, unless skein service ps shows that they \
+         wait for skein volume restore.",
+        data.join(", ")
+    ));
+}
+
+async fn remove(app: &App, node: &str, force: bool) -> Result<(), Failure> {
+    let mut result = app.api.delete_node(node, force).await;
+    if let Err(Failure::Refused(refusal)) = &mut result
+        && refusal.code == tonic::Code::FailedPrecondition
+        && !force
+        && app.api.node(node).await.is_ok_and(|node| node.liveness() == skein_proto::v1::Liveness::Unknown)
+    {
+        refusal.hint = Some(
+            "run skein node ls to see why the node is not marked as down; if the node is permanently gone, \
+             retry the command with --force",
+        );
+    }
+    result
+}
+
+/// The drain itself reports a node that cannot be read.
+async fn warn_of_data_left_behind(app: &App, node: &str) {
+    for data in app.api.node(node).await.map(|node| node.data).unwrap_or_default() {
+        if data.need() == DataNeed::InUse
+            && matches!(data.kind(), DataKind::BindMount | DataKind::AnonymousVolume)
+        {
+            app.terminal
+                .print_stderr(&format!("warning: {} leaves its data behind on {node}", describe_data(&data)));
+        }
+    }
+}
+
+async fn set(
+    app: &App,
+    args: &NodesArgs,
+    availability: Availability,
+    drain_within: Option<Duration>,
+    word: &str,
+) -> Result<Vec<WaitGoal>, Failure> {
+    each(app, &args.nodes, |node| async move {
+        let node = app.api.set_availability(&node, availability, drain_within).await?;
+        app.print_done(&node, &format!("{} {word}", name(&node)))?;
+        Ok(WaitGoal::Drained { id: node.id.clone(), name: name(&node).to_owned() })
+    })
+    .await
+}
+
+async fn label(app: &App, args: &LabelArgs) -> Result<(), Failure> {
+    let node = app.api.node(&args.node).await?;
+    let mut labels: HashMap<String, String> = node.labels.clone();
+    for (key, value) in &args.labels {
+        match value {
+            Some(value) => labels.insert(key.clone(), value.clone()),
+            None => labels.remove(key),
+        };
+    }
+    let node = app.api.set_labels(&node, labels).await?;
+    app.print_done(&node, &format!("{} labelled", name(&node)))
+}

@@ -1,0 +1,244 @@
+//! `skein pool`: manages groups of nodes that a provider creates and deletes as needed.
+
+mod check;
+mod replace;
+
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap_complete::ArgValueCompleter;
+use skein_common::pool::{HourlyCost, PoolSpec, ProviderSpec};
+use skein_compose::{self as compose, DEFAULT_HOLD};
+use skein_output::{OutputFormat, text};
+use skein_proto::v1;
+
+use crate::{app::App, command::each, completion, failure::Failure, files};
+
+const POLL_EVERY: Duration = Duration::from_millis(500);
+
+/// Manage node pools, which add nodes when instances do not fit and delete idle nodes
+#[derive(Debug, clap::Subcommand)]
+pub enum PoolCommand {
+    Apply(ApplyArgs),
+    Ls(LsArgs),
+    Inspect(InspectArgs),
+    Check(check::CheckArgs),
+    Scale(ScaleArgs),
+    Replace(replace::ReplaceArgs),
+    History(HistoryArgs),
+    Simulate(SimulateArgs),
+    Rm(RmArgs),
+}
+
+/// Create or update pools from a file
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein pool apply -f pools.yaml
+  skein pool apply -f pools.yaml --dry-run
+
+The file has the form pools: {NAME: {provider, min, max, template: {cpus, memory, labels}, ...}}. See docs/operate/pools.md.")]
+pub struct ApplyArgs {
+    /// Pool definition file, or - for standard input
+    #[arg(long, short, value_name = "FILE")]
+    pub file: PathBuf,
+    /// Validate the file without applying it
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// List pools
+#[derive(Debug, clap::Args)]
+#[command(
+    visible_alias = "list",
+    after_help = "\
+Examples:
+  skein pool ls
+  skein pool ls -o json
+
+COST is the hourly price of one machine, and HOURLY the cost of all of the pool's machines.
+START is the measured time from requesting a node until it joins the cluster."
+)]
+pub struct LsArgs {}
+
+/// Show a pool's settings, its nodes and the reason for its current size
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein pool inspect burst")]
+pub struct InspectArgs {
+    /// Name or ID of a pool
+    #[arg(add = ArgValueCompleter::new(completion::pools))]
+    pub pool: String,
+}
+
+/// Temporarily set the number of nodes in a pool
+///
+/// While the override is active, the pool does not scale with demand. Nodes are drained before they are deleted.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein pool scale burst 3
+  skein pool scale burst 3 --for 2h
+  skein pool scale burst --release          resume scaling with demand")]
+pub struct ScaleArgs {
+    /// Name or ID of a pool
+    #[arg(add = ArgValueCompleter::new(completion::pools))]
+    pub pool: String,
+    /// Number of nodes, between the pool's min and max
+    #[arg(required_unless_present = "release")]
+    pub nodes: Option<u32>,
+    /// How long to keep the pool at this size
+    #[arg(long = "for", value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
+    pub hold: Duration,
+    /// Remove the override and resume scaling with demand
+    #[arg(long, conflicts_with = "nodes")]
+    pub release: bool,
+}
+
+/// List a pool's scaling actions and their reasons
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein pool history burst
+  skein pool history burst --limit 5 -o json")]
+pub struct HistoryArgs {
+    /// Name or ID of a pool
+    #[arg(add = ArgValueCompleter::new(completion::pools))]
+    pub pool: String,
+    /// Number of actions to show, latest first; 0 shows all retained actions
+    #[arg(long, default_value = "0", value_name = "COUNT")]
+    pub limit: u32,
+}
+
+/// Simulate how pools would scale now, optionally with different pools or replica counts
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein pool simulate
+  skein pool simulate --scale shop_web=40
+  skein pool simulate -f pools.yaml --scale shop_web=40")]
+pub struct SimulateArgs {
+    /// Use the pools in this file in place of existing pools with the same names
+    #[arg(long, short, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Assume this replica count for a service (shop_web=40); can be repeated
+    #[arg(
+        long,
+        value_name = "SERVICE=REPLICAS",
+        value_parser = scale,
+        add = ArgValueCompleter::new(completion::services_to_scale)
+    )]
+    pub scale: Vec<(String, u32)>,
+}
+
+/// Remove pools
+///
+/// A pool that still has nodes cannot be removed. Set its min to 0 and wait for its nodes to be deleted.
+#[derive(Debug, clap::Args)]
+#[command(
+    visible_alias = "remove",
+    after_help = "Examples:\n  skein pool rm burst\n  skein pool rm burst --force"
+)]
+pub struct RmArgs {
+    /// Names or IDs of pools
+    #[arg(required = true, add = ArgValueCompleter::new(completion::pools))]
+    pub pools: Vec<String>,
+    /// Remove pools even if they have nodes; the nodes remain, and the cluster no longer deletes them
+    #[arg(long)]
+    pub force: bool,
+}
+
+fn scale(text: &str) -> Result<(String, u32), String> {
+    let read = text.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)));
+    read.ok_or_else(|| format!("expected SERVICE=REPLICAS, got {text:?}"))
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: PoolCommand) -> Result<(), Failure> {
+    match command {
+        PoolCommand::Apply(args) => apply(app, args).await,
+        PoolCommand::Ls(LsArgs {}) => list(app).await,
+        PoolCommand::Check(args) => check::run(app, &args).await,
+        PoolCommand::Replace(args) => replace::run(app, &args).await,
+        PoolCommand::Inspect(args) => app.print_one(&app.api.pool(&args.pool).await?),
+        PoolCommand::Scale(args) => {
+            let hold = if args.release { DEFAULT_HOLD } else { args.hold };
+            let pool = app.api.scale_pool(&args.pool, args.nodes, hold).await?;
+            let said = match args.nodes {
+                Some(nodes) => {
+                    format!("{} is held at {nodes} nodes for {}", args.pool, text::exact_duration(hold))
+                }
+                None => format!("{} has resumed scaling with demand", args.pool),
+            };
+            app.print_done(&pool, &said)
+        }
+        PoolCommand::History(args) => app.print_list(&app.api.pool_history(&args.pool, args.limit).await?),
+        PoolCommand::Simulate(args) => simulate(app, args).await,
+        PoolCommand::Rm(args) => each(app, &args.pools, |pool| async move {
+            app.api.delete_pool(&pool, args.force).await?;
+            app.report(&format!("{pool} removed\n"))
+        })
+        .await
+        .map(drop),
+    }
+}
+
+async fn list(app: &App) -> Result<(), Failure> {
+    let v1::ListPoolsResponse { mut pools, max_hourly_cost } = app.api.pools().await?;
+    pools.sort_by_key(|pool| pool.spec.as_ref().map(|spec| spec.name.clone()));
+    app.print_list(&pools)?;
+    let total: Option<HourlyCost> =
+        pools.iter().map(|pool| pool.hourly_cost.parse::<HourlyCost>().ok()).sum();
+    if let Some(total) = total.filter(|total| total.0 > 0 || !max_hourly_cost.is_empty())
+        && matches!(app.format, OutputFormat::Table | OutputFormat::Wide)
+    {
+        let limit = if max_hourly_cost.is_empty() { "not set" } else { &max_hourly_cost };
+        app.terminal.note(&format!("all pools cost {total} per hour; pools.max_hourly_cost is {limit}"));
+    }
+    Ok(())
+}
+
+fn read(app: &App, file: &Path) -> Result<Vec<PoolSpec>, Failure> {
+    let name = file.display().to_string();
+    let text = files::read_text_argument(&app.folder, file, files::MAX_TEXT_BYTES);
+    let text = text.map_err(|error| Failure::Usage(format!("{name}: {error}")))?;
+    compose::pools(&name, &text).map_err(Failure::File)
+}
+
+async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
+    for spec in read(app, &args.file)? {
+        let answer = app.api.apply_pool(v1::PoolSpec::from(&spec), args.dry_run).await?;
+        let did = match (answer.created, args.dry_run) {
+            (true, false) => "created",
+            (false, false) => "applied",
+            (true, true) => "would be created",
+            (false, true) => "would be applied",
+        };
+        app.print_done(&answer.pool.unwrap_or_default(), &format!("pool {} {did}", spec.name))?;
+        if matches!(&spec.provider, ProviderSpec::Hetzner(hetzner) if hetzner.firewalls.is_empty()) {
+            app.terminal.note(&format!("warning: pool {} has no firewalls, so its machines serve all published ports to the internet", spec.name));
+        }
+        if answer.created && !args.dry_run && spec.package.is_some() {
+            app.terminal.note(&format!("next: try one machine with skein pool check {}", spec.name));
+        }
+    }
+    Ok(())
+}
+
+async fn simulate(app: &App, args: SimulateArgs) -> Result<(), Failure> {
+    let pools = match &args.file {
+        Some(file) => read(app, file)?,
+        None => Vec::new(),
+    };
+    let pools = pools.iter().map(v1::PoolSpec::from).collect();
+    let replicas: HashMap<String, u32> = args.scale.into_iter().collect();
+    let answer = app.api.simulate_pools(pools, replicas).await?;
+    app.print_list(&answer.pools)?;
+    if matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && answer.unplaced > 0 {
+        app.terminal.note(&format!("{} instances would still not fit on any node", answer.unplaced));
+    }
+    Ok(())
+}

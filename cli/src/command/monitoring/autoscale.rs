@@ -1,0 +1,232 @@
+//! `skein autoscale`: shows the decisions of the autoscaler.
+
+use std::time::Duration;
+
+use clap_complete::ArgValueCompleter;
+use serde_json::Value;
+use skein_common::Timestamp;
+use skein_output::{
+    Column, OutputFormat, TableRow,
+    chart::{self, Bar},
+    column, json, pretty, text, wide, yaml,
+};
+use skein_proto::v1::{AutoscaleDecision, AutoscaleMode, AutoscaleStatus};
+
+use crate::{
+    app::App,
+    completion,
+    failure::Failure,
+    watch::live::{self, RefreshTrigger},
+};
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+/// Show autoscaler decisions
+///
+/// A service has an autoscale policy if its Compose file sets x-skein.autoscale. The masters recalculate its desired
+/// number of instances every five seconds.
+#[derive(Debug, clap::Subcommand)]
+pub enum AutoscaleCommand {
+    Status(StatusArgs),
+    History(HistoryArgs),
+    Explain(ExplainArgs),
+}
+
+/// Show services with an autoscale policy; for a single service, also chart the last few minutes
+///
+/// The chart has one column per minute. Bars show the number of instances that the load required, and the line shows
+/// the number that the autoscaler chose.
+#[derive(Debug, clap::Args)]
+#[command(
+    visible_alias = "ls",
+    after_help = "Examples:\n  skein autoscale status\n  skein autoscale status shop_web --watch"
+)]
+pub struct StatusArgs {
+    /// Show only this service (name or ID)
+    #[arg(
+        value_name = "SERVICE",
+        default_value = "",
+        hide_default_value = true,
+        add = ArgValueCompleter::new(completion::services)
+    )]
+    service: String,
+    #[command(flatten)]
+    repeat: super::top::RefreshArgs,
+}
+
+/// List the scaling decisions for a service, latest first, and chart its load over the last day
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  skein autoscale history shop_web\n  skein autoscale history shop_web -o json"
+)]
+pub struct HistoryArgs {
+    /// Name or ID of a service with an autoscale policy
+    #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+    service: String,
+}
+
+/// Explain a service's current number of instances and what would change it
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  skein autoscale explain shop_web\n  skein autoscale explain shop_web --last-change"
+)]
+pub struct ExplainArgs {
+    /// Name or ID of a service with an autoscale policy
+    #[arg(value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+    service: String,
+    /// Explain the last decision that scaled the service instead of the current decision
+    #[arg(long)]
+    last_change: bool,
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: AutoscaleCommand) -> Result<(), Failure> {
+    match command {
+        AutoscaleCommand::Status(args) => status(app, &args).await,
+        AutoscaleCommand::History(args) => history(app, &args).await,
+        AutoscaleCommand::Explain(args) => explain(app, &args).await,
+    }
+}
+
+const fn is_table(format: OutputFormat) -> bool {
+    matches!(format, OutputFormat::Table | OutputFormat::Wide)
+}
+
+async fn status(app: &App, args: &StatusArgs) -> Result<(), Failure> {
+    let fetch = || async {
+        let services = app.api.autoscale_status(&args.service).await?;
+        Ok(services.into_iter().map(AutoscaledService).collect::<Vec<_>>())
+    };
+    if args.repeat.watch || args.service.is_empty() || !is_table(app.format) {
+        return live::list(app, args.repeat.watch, RefreshTrigger::Every(args.repeat.interval), fetch).await;
+    }
+    let services = fetch().await?;
+    app.print_list(&services)?;
+    let Some(AutoscaledService(service)) = services.first() else { return Ok(()) };
+    let bars: Vec<Bar> = service
+        .recent
+        .iter()
+        .map(|point| Bar { value: point.need, line: Some(f64::from(point.replicas)) })
+        .collect();
+    Ok(app.terminal.print(&chart::bar_chart(&bars, 1.0, &caption(&bars, MINUTE)))?)
+}
+
+/// `bar` is the duration that one bar covers.
+fn caption(bars: &[Bar], bar: Duration) -> String {
+    let shown = u32::try_from(bars.len().min(chart::WIDTH)).unwrap_or(u32::MAX);
+    format!("instances over the last {}", text::exact_duration(bar.saturating_mul(shown)))
+}
+
+async fn history(app: &App, args: &HistoryArgs) -> Result<(), Failure> {
+    let answer = app.api.autoscale_decisions(&args.service).await?;
+    if !is_table(app.format) {
+        let value = json::of_message("ListDecisionsResponse", &answer);
+        let text = if app.format == OutputFormat::Yaml { yaml::render(&value) } else { pretty(&value) };
+        return Ok(app.terminal.print(&text)?);
+    }
+    app.print_list(&answer.decisions.into_iter().map(DecisionRow).collect::<Vec<_>>())?;
+    // There are twelve samples per hour, and one column of the chart covers four of them.
+    let day = answer.demand.len().saturating_sub(288);
+    let bars: Vec<Bar> = answer.demand[day..]
+        .chunks(4)
+        .map(|part| {
+            let most = part.iter().map(|sample| sample.instances).fold(0.0, f64::max);
+            Bar { value: Some(most), line: None }
+        })
+        .collect();
+    Ok(app.terminal.print(&chart::bar_chart(&bars, 1.0, &caption(&bars, 20 * MINUTE)))?)
+}
+
+async fn explain(app: &App, args: &ExplainArgs) -> Result<(), Failure> {
+    let answer = app.api.explain_autoscale(&args.service, args.last_change).await?;
+    let value = || json::of_message("ExplainAutoscaleResponse", &answer);
+    let text = match app.format {
+        OutputFormat::Json | OutputFormat::Name => pretty(&value()),
+        OutputFormat::Yaml => yaml::render(&value()),
+        OutputFormat::Table | OutputFormat::Wide => answer.sentences.join("\n") + "\n",
+    };
+    Ok(app.terminal.print(&text)?)
+}
+
+struct AutoscaledService(AutoscaleStatus);
+
+impl TableRow for AutoscaledService {
+    const COLUMNS: &'static [Column] = &[
+        column("SERVICE"),
+        column("REPLICAS"),
+        column("READY"),
+        column("MIN"),
+        column("MAX"),
+        column("MODE"),
+        wide("START-UP"),
+        column("DECIDED"),
+        column("REASON"),
+    ];
+
+    fn cells(&self, now: Timestamp) -> Vec<String> {
+        let service = &self.0;
+        let mode = AutoscaleMode::try_from(service.mode).unwrap_or_default();
+        let seconds = service.start_up.map(|took| format!("{}s", took.seconds));
+        let decision = service.decision.clone().unwrap_or_default();
+        vec![
+            service.service_name.clone(),
+            service.replicas.to_string(),
+            service.ready.to_string(),
+            service.min.to_string(),
+            service.max.to_string(),
+            text::enum_word(mode.as_str_name(), "AUTOSCALE_MODE_"),
+            seconds.unwrap_or_else(|| "-".to_owned()),
+            text::age(decision.at.as_ref(), now),
+            self.why(&decision),
+        ]
+    }
+
+    fn name(&self) -> String {
+        self.0.service_name.clone()
+    }
+
+    fn json(&self) -> Value {
+        json::of_message("AutoscaleStatus", &self.0)
+    }
+}
+
+impl AutoscaledService {
+    fn why(&self, decision: &AutoscaleDecision) -> String {
+        if self.0.stopped {
+            return "manually scaled to 0; run skein service scale to start the service again".to_owned();
+        }
+        let mut why = decision.explanation.clone();
+        if let Some(floor) = &self.0.manual_floor {
+            why = format!("{why} (a user has set a minimum of {})", floor.replicas);
+        }
+        why
+    }
+}
+
+struct DecisionRow(AutoscaleDecision);
+
+impl TableRow for DecisionRow {
+    const COLUMNS: &'static [Column] =
+        &[column("TIME"), column("FROM"), column("TO"), wide("READY"), column("REASON"), column("DETAILS")];
+
+    fn cells(&self, _now: Timestamp) -> Vec<String> {
+        let decision = &self.0;
+        vec![
+            text::instant(decision.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default(),
+            decision.from.to_string(),
+            decision.replicas.to_string(),
+            decision.ready.to_string(),
+            decision.reason.clone(),
+            decision.explanation.clone(),
+        ]
+    }
+
+    fn name(&self) -> String {
+        text::instant(self.0.at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default()
+    }
+
+    fn json(&self) -> Value {
+        json::of_message("AutoscaleDecision", &self.0)
+    }
+}

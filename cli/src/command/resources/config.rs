@@ -1,0 +1,114 @@
+//! `skein config`: manages files that services mount.
+//!
+//! See `apply/files` for configs that belong to stacks.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use clap_complete::ArgValueCompleter;
+use skein_common::config::{ConfigSpec, MAX_CONFIG_BYTES};
+use skein_proto::v1::{self, Config};
+
+use crate::{app::App, command::each, completion, failure::Failure, files};
+
+/// Manage configs (files that services mount)
+#[derive(Debug, clap::Subcommand)]
+pub enum ConfigCommand {
+    Ls(LsArgs),
+    Inspect(InspectArgs),
+    Create(CreateArgs),
+    Rm(RmArgs),
+}
+
+/// List configs
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "list", after_help = "Example:\n  skein config ls")]
+pub struct LsArgs {}
+
+/// Show a config's details, its content and the services that use it
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein config inspect app.conf
+  skein config inspect app.conf --content > app.conf")]
+pub struct InspectArgs {
+    /// Name or ID of a config
+    #[arg(add = ArgValueCompleter::new(completion::configs))]
+    pub config: String,
+    /// Print only the raw content
+    #[arg(long)]
+    pub content: bool,
+}
+
+/// Create a config
+///
+/// Configs are immutable. To change one, create a new config and update the services that use it. skein apply does this
+/// automatically for configs defined in a Compose file.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein config create app.conf ./app.conf
+  make-config | skein config create app.conf -
+  skein config create --label team=web app.conf ./app.conf")]
+pub struct CreateArgs {
+    /// Name of the config, unique in the cluster
+    pub name: String,
+    /// File to read the content from, or - for standard input; at most 1000 KiB
+    pub file: PathBuf,
+    /// Set a label on the config; can be repeated
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub label: Vec<String>,
+}
+
+/// Remove configs that are not in use
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "remove", after_help = "Example:\n  skein config rm app.conf")]
+pub struct RmArgs {
+    /// Names or IDs of configs
+    #[arg(required = true, add = ArgValueCompleter::new(completion::configs))]
+    pub configs: Vec<String>,
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: ConfigCommand) -> Result<(), Failure> {
+    match command {
+        ConfigCommand::Ls(LsArgs {}) => {
+            let mut configs = app.api.configs().await?;
+            configs.sort_by(|one, other| name(one).cmp(name(other)));
+            app.print_list(&configs)
+        }
+        ConfigCommand::Inspect(args) => {
+            let config = app.api.config(&args.config).await?;
+            match config.spec {
+                Some(spec) if args.content => Ok(app.terminal.print_bytes(&spec.content)?),
+                _ => app.print_one(&config),
+            }
+        }
+        ConfigCommand::Create(args) => create(app, args).await,
+        ConfigCommand::Rm(args) => each(app, &args.configs, |config| async move {
+            app.api.delete_config(&config).await?;
+            app.report(&format!("{config} removed\n"))
+        })
+        .await
+        .map(drop),
+    }
+}
+
+fn name(config: &Config) -> &str {
+    config.spec.as_ref().map_or("", |spec| spec.name.as_str())
+}
+
+async fn create(app: &App, args: CreateArgs) -> Result<(), Failure> {
+    let file = args.file.display();
+    let content = files::read_argument(&app.folder, &args.file, MAX_CONFIG_BYTES as u64);
+    let content = content.map_err(|error| Failure::Usage(format!("{file}: {error}")))?;
+    let labels: BTreeMap<String, String> = args
+        .label
+        .iter()
+        .map(|label| label.split_once('=').unwrap_or((label, "")))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let spec = ConfigSpec { name: args.name, labels, content: content.into() };
+    let made = app.api.create_config(v1::ConfigSpec::from(&spec)).await?;
+    app.print_done(&made, &format!("{} created", spec.name))
+}

@@ -1,0 +1,121 @@
+//! `skein secret`: manages passwords and keys that containers read as files.
+//!
+//! Invariant: the content of a secret is never printed by a command or echoed while it is typed.
+
+mod no_echo;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use clap_complete::ArgValueCompleter;
+use skein_master_state::access::MAX_SECRET_BYTES;
+
+use crate::{app::App, command::each, completion, failure::Failure, files};
+
+/// Manage secrets (passwords and keys that containers read as files)
+#[derive(Debug, clap::Subcommand)]
+pub enum SecretCommand {
+    Ls(LsArgs),
+    Set(SetArgs),
+    Rm(RmArgs),
+}
+
+/// List secrets; their contents are never shown
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "list", after_help = "Example:\n  skein secret ls")]
+pub struct LsArgs {}
+
+/// Create a secret or add a new version of it
+///
+/// The content is read from a file or from standard input. In a terminal, skein prompts for it without echoing it. A
+/// new version is rolled out to the services that use the secret.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein secret set db_password
+  skein secret set tls.key ./tls.key
+  openssl rand -hex 32 | skein secret set session_key")]
+pub struct SetArgs {
+    /// Name of the secret, unique in the cluster
+    #[arg(add = ArgValueCompleter::new(completion::secrets))]
+    pub name: String,
+    /// File to read the content from, or - for standard input; at most 500 KiB
+    #[arg(default_value = "-", hide_default_value = true)]
+    pub file: PathBuf,
+    /// Set a label on the secret; can be repeated
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub label: Vec<String>,
+}
+
+/// Remove secrets that are not in use
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "remove", after_help = "Example:\n  skein secret rm db_password")]
+pub struct RmArgs {
+    /// Secret names
+    #[arg(required = true, add = ArgValueCompleter::new(completion::secrets))]
+    pub names: Vec<String>,
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: SecretCommand) -> Result<(), Failure> {
+    match command {
+        SecretCommand::Ls(LsArgs {}) => app.print_list(&app.api.secrets().await?),
+        SecretCommand::Set(args) => set(app, args).await,
+        SecretCommand::Rm(args) => each(app, &args.names, |name| async move {
+            app.api.delete_secret(&name).await?;
+            app.report(&format!("{name} removed\n"))
+        })
+        .await
+        .map(drop),
+    }
+}
+
+async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
+    let what = format!("value for {}", args.name);
+    let content = read_secret_input(app, &args.file, &what, MAX_SECRET_BYTES as u64).await?;
+    if content.is_empty() {
+        return Err(Failure::Usage(format!("{}: the content is empty, so nothing was changed", args.name)));
+    }
+    let labels: BTreeMap<String, String> = args
+        .label
+        .iter()
+        .map(|label| label.split_once('=').unwrap_or((label, "")))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let (secret, changed) = app.api.set_secret(&args.name, labels, content, false).await?;
+    if secret.rollout_pending {
+        app.terminal.print_stderr(&format!(
+            "warning: {} is not in use yet, because the certificate and its key do not match: set the other one, or \
+             correct this one",
+            secret.name
+        ));
+    }
+    let sentence = match (changed, secret.version) {
+        (false, _) => "unchanged".to_owned(),
+        (true, 1) => "created".to_owned(),
+        (true, version) => format!("updated to version {version}"),
+    };
+    app.print_done(&secret, &format!("{} {sentence}", secret.name))
+}
+
+/// Reads a secret value from a file or from standard input (`-`). Terminal input is not echoed.
+///
+/// # Errors
+/// When the file cannot be read, or is larger than `limit`.
+pub async fn read_secret_input(app: &App, file: &Path, what: &str, limit: u64) -> Result<Vec<u8>, Failure> {
+    let wrong = |error: &dyn std::fmt::Display| Failure::Usage(format!("{}: {error}", file.display()));
+    let is_standard_input = file == Path::new("-");
+    let hidden =
+        if is_standard_input { no_echo::NoEchoGuard::begin().map_err(|error| wrong(&error))? } else { None };
+    if hidden.is_some() {
+        app.terminal.print_stderr(&format!("{what} (input is hidden; finish with Enter and Ctrl-D):"));
+    }
+    let (folder, path) = (app.folder.clone(), file.to_owned());
+    // Read on another thread, so that Ctrl-C can interrupt the command.
+    let reading = tokio::task::spawn_blocking(move || files::read_argument(&folder, &path, limit));
+    let content = reading.await.map_err(|error| wrong(&error))?.map_err(|error| wrong(&error))?;
+    Ok(if hidden.is_some() { no_echo::without_last_newline(content) } else { content })
+}

@@ -1,0 +1,346 @@
+//! `skein volume`: lists, copies, backs up and restores volumes, showing progress.
+//!
+//! Invariant: Ctrl-C stops only the CLI. The cluster finishes any copy, backup or restore that it has started.
+
+mod relocate;
+mod restore;
+
+use std::time::Duration;
+
+use clap_complete::ArgValueCompleter;
+use skein_compose::diagnostic::suggest;
+use skein_output::{text, volume::short_id};
+use skein_proto::v1::{
+    CopyVolumeRequest, Volume, VolumeCopied, copy_volume_response::News as CopyNews,
+    create_volume_backup_response::News as BackupNews, verify_volume_backups_response::News as VerifyNews,
+};
+
+use self::{relocate::MoveArgs, restore::RestoreArgs};
+use crate::{app::App, completion, failure::Failure, terminal::meter::ProgressMeter};
+
+/// How long a deployment waits for the list of backups.
+const LISTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// List, copy, move, back up and restore volumes
+///
+/// See docs/operate/volume-backups.md for how to set up backups and run them nightly.
+#[derive(Debug, clap::Subcommand)]
+pub enum VolumeSubcommand {
+    Ls(LsArgs),
+    Inspect(InspectArgs),
+    Rm(RmArgs),
+    Copy(CopyArgs),
+    Move(MoveArgs),
+    Backup(BackupArgs),
+    Backups(BackupsArgs),
+    Restore(RestoreArgs),
+    Verify(VerifyArgs),
+    Tasks(TasksArgs),
+    Cancel(CancelArgs),
+}
+
+/// List the volumes on all nodes
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "list", after_help = "Examples:\n  skein volume ls\n  skein volume ls --node n1")]
+pub struct LsArgs {
+    /// Show only volumes on this node
+    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
+    pub node: Option<String>,
+}
+
+/// Show detailed information about a volume
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein volume inspect shop_data")]
+pub struct InspectArgs {
+    #[command(flatten)]
+    pub volume: VolumeArgs,
+}
+
+/// Delete a volume and its contents
+///
+/// A volume cannot be deleted while a container is using it or it holds a replica's data.
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "remove", after_help = "Example:\n  skein volume rm shop_data --node n1")]
+pub struct RmArgs {
+    #[command(flatten)]
+    pub volume: VolumeArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct VolumeArgs {
+    /// Name of the volume
+    pub name: String,
+    /// Node that holds the volume; required if several nodes have a volume with this name
+    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
+    pub node: Option<String>,
+}
+
+/// Copy a volume to a new volume on the same node or another node
+///
+/// The data is transferred through the backup repository, which deduplicates it. If the volume was backed up recently,
+/// only the changes are uploaded.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein volume copy shop_data shop_data_test              copy on the same node
+  skein volume copy shop_data shop_data --to n3           copy to another node under the same name
+  skein volume copy shop_data new_data --node n1 --to n3  select the source if several nodes have shop_data")]
+pub struct CopyArgs {
+    #[command(flatten)]
+    pub volume: VolumeArgs,
+    /// Name of the new volume
+    pub new_name: String,
+    /// Destination node [default: the node that holds the source volume]
+    #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
+    pub to: Option<String>,
+    /// Copy even if a running container is using the volume; files modified during the copy may be inconsistent
+    #[arg(long)]
+    pub while_used: bool,
+}
+
+/// Back up the volumes of one replica or of all replicas of a service
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  skein volume backup shop_db\n  skein volume backup shop_db.1")]
+pub struct BackupArgs {
+    /// Service, or a replica such as db.1
+    #[arg(add = ArgValueCompleter::new(completion::services_and_instances))]
+    pub target: String,
+    /// Back up new volumes even though backups of earlier data exist; retention then also deletes those. After
+    /// a rebuild, this resumes all backups
+    #[arg(long)]
+    pub fresh_start: bool,
+}
+
+/// List volume backups, optionally for one service or replica
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  skein volume backups shop_db.1\n  skein volume backups -o wide")]
+pub struct BackupsArgs {
+    /// Service, or a replica such as db.1
+    #[arg(default_value = "", hide_default_value = true, add = ArgValueCompleter::new(completion::services_and_instances))]
+    pub target: String,
+    /// Include the backups that other clusters have saved in the same location
+    #[arg(long)]
+    pub all_clusters: bool,
+}
+
+/// List running and recent backups, restores, copies, prunes and verifications
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein volume tasks")]
+pub struct TasksArgs {}
+
+/// Cancel a task
+///
+/// A replica that was stopped or paused for the task resumes, unless a restore may already have changed its data.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein volume cancel 3k7q")]
+pub struct CancelArgs {
+    /// Task ID or ID prefix, as shown by skein volume tasks
+    pub id: String,
+}
+
+/// Check that the backups can be restored
+///
+/// Checks that no backup lacks data, and reads back a sample of each replica's latest backup. The masters also do this
+/// once a day.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein volume verify")]
+pub struct VerifyArgs {}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
+    match command {
+        VolumeSubcommand::Ls(args) => list(app, args.node.as_deref()).await,
+        VolumeSubcommand::Inspect(args) => app.print_one(&find(app, &args.volume).await?),
+        VolumeSubcommand::Rm(args) => {
+            let volume = match (find(app, &args.volume).await, args.volume.node) {
+                // The masters may still have a record of a volume that was deleted outside Skein.
+                (Err(missing), Some(node)) => {
+                    let data = app.api.node(&node).await.map(|node| node.data).unwrap_or_default();
+                    let name = data
+                        .into_iter()
+                        .map(|one| one.source)
+                        .find(|one| *one == args.volume.name)
+                        .ok_or(missing)?;
+                    Volume { name, node, ..Volume::default() }
+                }
+                (found, _) => found?,
+            };
+            app.api.remove_volume(&volume.node, &volume.name).await?;
+            app.report(&format!("{} removed from {}\n", volume.name, volume.node))
+        }
+        VolumeSubcommand::Copy(args) => copy(app, args).await,
+        VolumeSubcommand::Move(args) => relocate::run(app, args).await,
+        VolumeSubcommand::Backup(args) => back_up(app, &args.target, args.fresh_start).await,
+        VolumeSubcommand::Backups(args) => list_backups(app, &args).await,
+        VolumeSubcommand::Restore(args) => restore::run(app, &args).await,
+        VolumeSubcommand::Verify(_) => verify(app).await,
+        VolumeSubcommand::Tasks(_) => app.print_list(&app.api.volume_tasks().await?),
+        VolumeSubcommand::Cancel(args) => {
+            let task = app.api.cancel_volume_task(&args.id).await?;
+            if !task.message.is_empty() {
+                app.terminal.note(&task.message);
+            }
+            let already = if task.state == "canceled" { "" } else { "has already " };
+            app.print_done(&task, &format!("{} of {} {already}{}", task.kind, task.target, task.state))
+        }
+    }
+}
+
+async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
+    let mut listed = app.api.volumes().await?;
+    listed.volumes.retain(|volume| node.is_none_or(|node| volume.node == node));
+    app.print_list(&listed.volumes)?;
+    for warning in skein_output::volume::split_warnings(&listed.volumes) {
+        app.terminal.print_stderr(&warning.to_string());
+    }
+    for unreached in listed.unreached.iter().filter(|one| node.is_none_or(|node| one.node == node)) {
+        app.terminal.print_stderr(&format!(
+            "Could not list volumes on {}: the node {}.",
+            unreached.node, unreached.reason
+        ));
+    }
+    Ok(())
+}
+
+async fn find(app: &App, args: &VolumeArgs) -> Result<Volume, Failure> {
+    let listed = app.api.volumes().await?.volumes;
+    let is_there = |volume: &&Volume| args.node.as_ref().is_none_or(|node| volume.node == *node);
+    let mut found: Vec<_> = listed.iter().filter(is_there).filter(|one| one.name == args.name).collect();
+    match (found.pop(), found.as_slice()) {
+        (Some(only), []) => Ok(only.clone()),
+        (Some(last), others) => {
+            let nodes: Vec<_> = others.iter().copied().chain([last]).map(|one| one.node.as_str()).collect();
+            let nodes = nodes.join(", ");
+            Err(Failure::Usage(format!(
+                "{} exists on multiple nodes ({nodes}); choose one with --node",
+                args.name
+            )))
+        }
+        (None, _) => {
+            let meant = suggest::did_you_mean(&args.name, listed.iter().map(|volume| volume.name.as_str()));
+            let meant = meant.map(|question| format!("\n{question}")).unwrap_or_default();
+            Err(Failure::Failed(format!(
+                "volume {} not found on any connected node{meant}\nnext: skein volume ls",
+                args.name
+            )))
+        }
+    }
+}
+
+async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
+    let Volume { name, node, .. } = find(app, &args.volume).await?;
+    let to_node = args.to.unwrap_or_else(|| node.clone());
+    let look = format!("skein volume ls --node {to_node}");
+    let (source, target) = (format!("{name} on {node}"), format!("{} on {to_node}", args.new_name));
+    let (new_name, while_used) = (args.new_name, args.while_used);
+    let request = CopyVolumeRequest { node, name, to_node, new_name, while_used };
+    let mut answers = app.api.copy_volume(request).await?;
+    app.on_interrupt(format!("the copy continues in the background; next: {look}"));
+    let mut meter = ProgressMeter::new(&app.terminal);
+    while let Some(answer) = answers.message().await? {
+        match answer.news {
+            Some(CopyNews::Saved(progress)) => meter.show(&format!("reading {source}"), &progress),
+            Some(CopyNews::Written(progress)) => meter.show(&format!("writing {target}"), &progress),
+            Some(CopyNews::Copied(VolumeCopied { volume, not_deleted })) => {
+                meter.clear();
+                if !not_deleted.is_empty() {
+                    app.terminal.print_stderr(&format!(
+                        "Could not delete the copy's temporary data ({not_deleted}); it remains in the \
+                         repository until old backups are pruned"
+                    ));
+                }
+                let volume = volume.unwrap_or_default();
+                let size = text::bytes(volume.size_bytes.unwrap_or_default());
+                return app.print_done(&volume, &format!("{source} copied to {target}: {size}"));
+            }
+            None => {}
+        }
+    }
+    Err(ended_early(&format!("{look}; if the volume is missing, retry the command")))
+}
+
+async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<(), Failure> {
+    let mut answers = app.api.back_up_volumes(target, fresh_start).await?;
+    app.on_interrupt(format!("the backup continues in the background; next: skein volume backups {target}"));
+    let (mut meter, mut failures, mut count) = (ProgressMeter::new(&app.terminal), Vec::new(), 0);
+    while let Some(answer) = answers.message().await? {
+        let name = format!("{} on {}", answer.replica, answer.node);
+        match answer.news {
+            Some(BackupNews::Progress(progress)) => meter.show(&name, &progress),
+            Some(BackupNews::Backup(backup)) => {
+                count += 1;
+                meter.clear();
+                let (size, added) = (text::bytes(backup.size_bytes), text::bytes(backup.added_bytes));
+                let sentence = format!("{name} backed up: {size} ({added} new) as {}", short_id(&backup));
+                app.print_done(&backup, &sentence)?;
+                warn(app, &backup.warnings);
+            }
+            Some(BackupNews::Error(error)) => {
+                count += 1;
+                meter.clear();
+                failures.push(format!("failed to back up {}: {error}", answer.replica));
+            }
+            None => {}
+        }
+    }
+    match failures.as_slice() {
+        [] if count == 0 => Err(ended_early(&format!("skein volume backups {target}"))),
+        [] => Ok(()),
+        [only] if count == 1 => Err(Failure::Failed(only.clone())),
+        _ => {
+            failures.iter().for_each(|failure| app.terminal.print_stderr(failure));
+            Err(Failure::Failed(format!("{} of {count} backups failed", failures.len())))
+        }
+    }
+}
+
+async fn list_backups(app: &App, args: &BackupsArgs) -> Result<(), Failure> {
+    let listed = app.api.volume_backups(&args.target, args.all_clusters).await?;
+    app.print_list(&listed.backups)?;
+    if listed.other_clusters_backups > 0 {
+        let count = listed.other_clusters_backups;
+        app.terminal
+            .note(&format!("Backups of other clusters: {count}. Add --all-clusters -o wide to list them."));
+    }
+    warn(app, &listed.warnings);
+    Ok(())
+}
+
+/// Warns about replicas of these services that have new volumes although backups exist. An unavailable repository does
+/// not fail a deployment: the masters check again before each backup.
+pub async fn warn_of_unrestored(app: &App, services: &[&str]) {
+    if services.is_empty() {
+        return;
+    }
+    let listing = app.api.volume_backups(if let [only] = services { only } else { "" }, false);
+    if let Ok(Ok(mut listed)) = tokio::time::timeout(LISTED_WITHIN, listing).await {
+        listed.warnings.retain(|text| services.iter().any(|name| text.starts_with(&format!("{name}."))));
+        warn(app, &listed.warnings);
+    }
+}
+
+fn warn(app: &App, warnings: &[String]) {
+    warnings.iter().for_each(|text| app.terminal.print_stderr(&format!("warning: {text}")));
+}
+
+async fn verify(app: &App) -> Result<(), Failure> {
+    let mut answers = app.api.verify_volume_backups().await?;
+    app.on_interrupt("the verification continues in the background; next: skein volume tasks".to_owned());
+    let mut meter = ProgressMeter::new(&app.terminal);
+    while let Some(answer) = answers.message().await? {
+        match answer.news {
+            Some(VerifyNews::Progress(progress)) => meter.show("verifying", &progress),
+            Some(VerifyNews::SampledBackups(count)) => {
+                meter.clear();
+                return app.report(&format!("no corrupt backup found; backups sampled: {count}\n"));
+            }
+            None => {}
+        }
+    }
+    Err(ended_early("skein volume tasks"))
+}
+
+fn ended_early(next: &str) -> Failure {
+    Failure::Failed(format!("the result is unknown because the leader changed\nnext: {next}"))
+}

@@ -1,0 +1,193 @@
+//! `skein apply`: creates and updates the services of a Compose file.
+//!
+//! Invariant: the masters commit the whole stack or nothing, and decide the outcome. The
+//! output reports any change made with other commands that the file reverts.
+
+pub mod files;
+mod https;
+mod options;
+mod order;
+pub mod per_service;
+mod preparation;
+mod reverted;
+pub mod transaction;
+
+use std::{collections::HashMap, path::PathBuf};
+
+use clap_complete::ArgValueCompleter;
+use skein_common::service::ServiceSpec;
+use skein_compose::{Stack, StackService};
+use skein_output::service::name;
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{self, Deployment, Service},
+};
+
+pub use self::{options::DeploymentOptions, preparation::adapt};
+use self::{reverted::report_reverted_changes, transaction::Submission};
+use crate::{
+    app::App, completion, compose_files, failure::Failure, images, legacy::capabilities,
+    progress::deployment, transfer,
+};
+
+/// Deploy a stack as stack deploy does, with an optional name
+///
+/// skein reads the file the same way as `docker stack deploy`. Services are named STACK_SERVICE. The stack name is
+/// taken from --name, then from `name:` in the file, then from the name of the file's directory. Unchanged services
+/// keep running. The stack changes as a whole, and skein stack rollback undoes the change.
+///
+/// If the stack is a Compose project, skein reads the file and sends the mounted paths as skein compose does.
+///
+/// The file overrides changes made with skein service scale, skein service update or skein job suspend; the output
+/// lists the replica counts and schedules that are affected.
+///
+/// Variables are read from the shell environment, then from a `.env` file in the same directory as the first Compose
+/// file. (`docker stack deploy` does not read `.env`.)
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein apply -f compose.yaml                    deploy and wait until all services are running
+  skein apply -f compose.yaml --dry-run          show which services would change
+  skein apply -f compose.yaml --prune            also remove services that are no longer in the file
+  skein apply -f compose.yaml --plan-etag ETAG   apply only if nothing has changed since skein plan
+  cat compose.yaml | skein apply -f - --name shop")]
+pub struct ApplyStackArgs {
+    /// Compose file, or - for standard input; later files override earlier ones
+    #[arg(long, short, value_name = "FILE", required = true)]
+    pub file: Vec<PathBuf>,
+    /// Stack name
+    #[arg(long, value_name = "STACK", add = ArgValueCompleter::new(completion::stacks))]
+    pub name: Option<String>,
+    #[command(flatten)]
+    pub options: DeploymentOptions,
+}
+
+/// # Errors
+/// When the file is invalid, the cluster rejects it, or the services do not become ready in time.
+pub async fn run(app: &App, args: ApplyStackArgs) -> Result<(), Failure> {
+    Box::pin(deploy(app, &args.file, args.name.as_deref(), &args.options)).await
+}
+
+/// # Errors
+/// As [`run`].
+pub async fn deploy(
+    app: &App,
+    files: &[PathBuf],
+    stack: Option<&str>,
+    options: &DeploymentOptions,
+) -> Result<(), Failure> {
+    let mut stack =
+        Box::pin(compose_files::read_in_deployed_dialect(app, files, stack, &options.profiles)).await?;
+    let known = adapt(app, &mut stack).await?;
+    Box::pin(transfer::check_paths(app, &stack, &known, options.prune, options.accept_storage_change))
+        .await?;
+    if options.dry_run {
+        Box::pin(transfer::preview_files(app, &mut stack)).await?;
+    } else {
+        Box::pin(transfer::files(app, &mut stack)).await?;
+    }
+    Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
+    let Some(started) = Box::pin(start(app, &stack, &known, options)).await? else { return Ok(()) };
+    wait(app, &stack, &started, options).await
+}
+
+/// Returns the deployment, unless there is nothing left to wait for.
+pub(super) async fn start(
+    app: &App,
+    stack: &Stack,
+    known: &[Service],
+    options: &DeploymentOptions,
+) -> Result<Option<Deployment>, Failure> {
+    if !options.dry_run {
+        https::agree_to_terms(app, stack, options.acme_agree).await?;
+    }
+    let controls_stops = !options.stopped.is_empty() || options.stop_timeout.is_some();
+    if controls_stops {
+        capabilities::require_stop_controls(app, &stack.name).await?;
+    }
+    let mut request = v1::DeployStackRequest {
+        prune: options.prune,
+        stopped: options.stopped.clone(),
+        stop_timeout: options.stop_timeout.map(duration_to_wire),
+        accept_storage_change: options.accept_storage_change,
+        message: options.message.clone(),
+        rollback_on_failure: options.rollback_on_failure,
+        monitor: options.wait_monitor.map(duration_to_wire),
+        plan_etag: options.plan_etag.clone(),
+        validate_only: options.dry_run,
+        ..Default::default()
+    };
+    if options.if_unchanged {
+        request.plan_etag = Box::pin(transaction::etag_of(app, stack, known, request.clone())).await?;
+    }
+    let response = match Box::pin(transaction::submit(app, stack, request)).await? {
+        Submission::Accepted(response) => response,
+        Submission::Unsupported(why) if controls_stops => return Err(Failure::Failed(why)),
+        Submission::Unsupported(why) => {
+            return Box::pin(per_service::deploy(app, stack, known, options, &why)).await.map(|()| None);
+        }
+    };
+    let started = response.deployment.unwrap_or_default();
+    print_changes(app, &started, &response.services, known, options.dry_run)?;
+    if options.dry_run {
+        return Ok(None);
+    }
+    let is_new =
+        |spec: &&ServiceSpec| spec.backup.is_some() && known.iter().all(|one| name(one) != spec.name);
+    let backed_up: Vec<_> =
+        stack.services.iter().map(|one| &one.spec).filter(is_new).map(|spec| spec.name.as_str()).collect();
+    crate::command::resources::volume::warn_of_unrestored(app, &backed_up).await;
+    Ok(Some(started))
+}
+
+pub(super) async fn wait(
+    app: &App,
+    stack: &Stack,
+    started: &Deployment,
+    options: &DeploymentOptions,
+) -> Result<(), Failure> {
+    deployment::wait(app, started, &options.wait).await?;
+    if !options.wait.detach {
+        Box::pin(transfer::check_source_files(app, stack)).await?;
+    }
+    https::report(app, stack, options).await
+}
+
+fn print_changes(
+    app: &App,
+    started: &Deployment,
+    services: &[Service],
+    known: &[Service],
+    is_dry_run: bool,
+) -> Result<(), Failure> {
+    deployment::print_file_changes(app, started, is_dry_run)?;
+    let services: HashMap<_, _> = services.iter().map(|service| (name(service), service)).collect();
+    for deployed in &started.services {
+        let service = services.get(deployed.name.as_str()).copied();
+        report_reverted_changes(app, known, service);
+        match (deployment::service_change(deployed, is_dry_run), service) {
+            (Some(change), Some(service)) if !is_dry_run => app.print_done(service, &change)?,
+            (Some(change), _) => app.report(&format!("{change}\n"))?,
+            (None, _) => {}
+        }
+    }
+    Ok(())
+}
+
+async fn prepare_images(
+    app: &App,
+    stack: &mut Stack,
+    known: &[Service],
+    options: &DeploymentOptions,
+) -> Result<(), Failure> {
+    if options.build && stack.services.iter().all(|service| service.build.is_none()) {
+        app.terminal.note("--build has no effect: no service has a build section");
+    }
+    let is_due = |one: &StackService| {
+        options.build || one.build.as_ref().is_some_and(|build| build.on_every_deployment)
+    };
+    images::build(app, stack, is_due, options.dry_run).await?;
+    images::pin_stack(app, stack, known, options.resolve, options.build).await?;
+    let unbuilt = stack.unbuilt_services();
+    if options.build || unbuilt.is_empty() { Ok(()) } else { Err(Failure::File(unbuilt)) }
+}

@@ -1,0 +1,229 @@
+//! The commands that reach into running containers: `skein compose exec`, `attach`, `cp` and `top`.
+
+use std::{
+    io::{self, IsTerminal as _},
+    slice,
+};
+
+use skein_proto::v1::{self, Instance, exec_start::ConnectTo};
+use tokio::io::empty;
+
+use super::{format, ps};
+use crate::{
+    app::App,
+    command::containers::{
+        attach,
+        container_stream::ContainerStream,
+        cp::{self, CopyLocation},
+        exec,
+    },
+    failure::Failure,
+    legacy::capabilities,
+    project::Project,
+};
+
+#[derive(Debug, clap::Args)]
+pub struct ReplicaArgs {
+    /// Service
+    pub service: String,
+    /// Number of the replica [default: the first that is running]
+    #[arg(long, value_name = "N")]
+    index: Option<u32>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct TerminalArgs {
+    /// Do not allocate a pseudo-terminal
+    #[arg(long, short = 'T', alias = "no-TTY")]
+    no_tty: bool,
+}
+
+/// Run a command in a running container
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  skein compose exec web sh\n  skein compose exec -T db psql < dump.sql")]
+pub struct ExecArgs {
+    #[command(flatten)]
+    pub replica: ReplicaArgs,
+    /// Command and arguments
+    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    command: Vec<String>,
+    /// Run the command in the background, and discard its output
+    #[arg(long, short)]
+    detach: bool,
+    #[command(flatten)]
+    process: exec::ProcessArgs,
+    #[command(flatten)]
+    terminal: TerminalArgs,
+}
+
+/// Attach to the main process of a container
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose attach console")]
+pub struct AttachArgs {
+    #[command(flatten)]
+    pub replica: ReplicaArgs,
+    /// Do not attach standard input
+    #[arg(long)]
+    no_stdin: bool,
+}
+
+/// Copy files or directories between running containers and this machine
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose cp db:/tmp/dump.sql .")]
+pub struct CpArgs {
+    /// SERVICE:PATH, a local path, or - for a tar archive
+    source: String,
+    /// Destination, in the same format as SOURCE
+    destination: String,
+    /// Number of the replica [default: from the first, or to all]
+    #[arg(long, value_name = "N")]
+    index: Option<u32>,
+}
+
+/// List the processes in the project's containers
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose top web")]
+pub struct TopArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    names: Vec<String>,
+}
+
+impl ReplicaArgs {
+    fn target(&self, project: &Project) -> String {
+        project.service_name(&self.service) + &self.index.map(|index| format!(".{index}")).unwrap_or_default()
+    }
+}
+
+impl TerminalArgs {
+    pub fn connect(&self, process: &mut exec::ProcessArgs) {
+        process.interactive = true;
+        process.tty =
+            !self.no_tty && (process.tty || (io::stdin().is_terminal() && io::stdout().is_terminal()));
+    }
+}
+
+/// The running replicas of a service; at least one.
+pub async fn running(
+    app: &App,
+    project: &Project,
+    key: &String,
+    index: Option<u32>,
+) -> Result<Vec<Instance>, Failure> {
+    let mut found = running_in(app, project, slice::from_ref(key)).await?;
+    found.retain(|one| index.is_none_or(|index| one.slot == index));
+    if found.is_empty() {
+        return Err(not_running(key, index));
+    }
+    Ok(found)
+}
+
+fn not_running(key: &str, index: Option<u32>) -> Failure {
+    let replica = index.map(|index| format!("replica {index} of ")).unwrap_or_default();
+    Failure::Failed(format!("{replica}{key} is not running\nnext: skein compose ps -a {key}"))
+}
+
+async fn running_in(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>, Failure> {
+    let mut found = Vec::new();
+    for service in project.existing(app, keys).await? {
+        found.extend(
+            ps::containers(app, &service).await?.into_iter().filter(|one| ps::state(one) == "running"),
+        );
+    }
+    Ok(found)
+}
+
+pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<(), Failure> {
+    let ExecArgs { replica, command, detach, mut process, terminal } = args;
+    let target = replica.target(project);
+    if !detach {
+        terminal.connect(&mut process);
+        return exec::run(app, exec::ExecArgs { target, command, process }).await;
+    }
+    process.tty = false;
+    let v1::ProcessOverrides { command, user, working_dir, environment } =
+        process.overrides(app, &command)?;
+    let connect_to = Some(ConnectTo::Detached(v1::DetachedCommand { command }));
+    let start = v1::ExecStart { target, user, working_dir, environment, connect_to, ..Default::default() };
+    exec::connect(app, start)
+        .await
+        .map(drop)
+        .map_err(|failure| capabilities::explain_old_masters(failure, "exec --detach"))
+}
+
+pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(), Failure> {
+    attach::run(app, attach::AttachArgs { target: args.replica.target(project), no_stdin: args.no_stdin })
+        .await
+}
+
+/// The running containers of the first `most` replicas; at least one. A copy must not silently miss a replica.
+fn replicas_for_copy<'a>(
+    key: &str,
+    all: &'a [Instance],
+    index: Option<u32>,
+    most: usize,
+) -> Result<Vec<&'a Instance>, Failure> {
+    let selected: Vec<_> = all.iter().filter(|one| index.is_none_or(|index| one.slot == index)).collect();
+    let mut found = Vec::new();
+    for replica in selected.chunk_by(|one, other| one.name == other.name).take(most) {
+        let before = found.len();
+        found.extend(replica.iter().copied().filter(|one| ps::state(one) == "running"));
+        if found.len() == before {
+            let choice =
+                if selected.len() > replica.len() { "select a replica with --index, or " } else { "" };
+            return Err(Failure::Failed(format!(
+                "{} is not running\nnext: {choice}see skein compose ps -a {key}",
+                replica[0].name
+            )));
+        }
+    }
+    if found.is_empty() { Err(not_running(key, index)) } else { Ok(found) }
+}
+
+pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failure> {
+    let locations = async |text: &str, most: usize| match CopyLocation::parse(text) {
+        CopyLocation::Container { target, path } => {
+            let mut all = Vec::new();
+            for service in project.existing(app, &[target.to_owned()]).await? {
+                all.extend(ps::containers(app, &service).await?);
+            }
+            let found = replicas_for_copy(target, &all, args.index, most)?;
+            Ok::<_, Failure>(found.iter().map(|one| format!("{}:{path}", one.id)).collect())
+        }
+        CopyLocation::Local(_) | CopyLocation::Standard => Ok(vec![text.to_owned()]),
+    };
+    let (source, destinations) =
+        (locations(&args.source, 1).await?.remove(0), locations(&args.destination, usize::MAX).await?);
+    if source == "-" && destinations.len() > 1 {
+        return Err(Failure::Usage(
+            "standard input can be copied to only one replica: add --index".to_owned(),
+        ));
+    }
+    for destination in destinations {
+        cp::run(app, cp::CpArgs { source: source.clone(), destination }).await?;
+    }
+    Ok(())
+}
+
+pub async fn top(app: &App, project: &Project, args: &TopArgs) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    for one in running_in(app, project, &args.names).await? {
+        let stream = ContainerStream::open(app, &one.id, ConnectTo::Processes(v1::ProcessList {})).await;
+        let mut table = Vec::new();
+        stream
+            .map_err(|failure| capabilities::explain_old_masters(failure, "top"))?
+            .copy_both_ways(empty(), &mut table)
+            .await?;
+        let table = String::from_utf8_lossy(&table);
+        if lines.is_empty() {
+            lines.extend(table.lines().next().map(|titles| format!("SERVICE\t#\t{titles}")));
+        }
+        lines.extend(
+            table
+                .lines()
+                .skip(1)
+                .map(|row| format!("{}\t{}\t{row}", project.key(&one.service_name), one.slot)),
+        );
+    }
+    Ok(app.terminal.print(&format::align(&lines.join("\n")))?)
+}

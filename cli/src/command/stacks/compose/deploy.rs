@@ -1,0 +1,377 @@
+//! The deployment that `skein compose up`, `create`, `scale` and `run` share.
+//!
+//! Invariant: a dry run builds, sends and removes nothing.
+
+use std::{
+    collections::BTreeSet,
+    mem::discriminant,
+    time::{Duration, SystemTime},
+};
+
+use skein_common::service::{AutoscaleMode, DependencyCondition, ServiceMode, ServiceSpec};
+use skein_compose::{
+    RESTARTED, Stack, StackService,
+    stack::image_pins::{ResolveWhen, pinned_name},
+};
+use skein_output::service::{is_run, name, state};
+use skein_proto::v1::{DeployStackRequest, Deployment, JobPhase, JobRun, RunState, Service};
+
+use super::{activity::is_active, pull};
+use crate::{
+    app::App,
+    command::{
+        stacks::{
+            apply::{
+                self, DeploymentOptions,
+                transaction::{self, Submission},
+            },
+            stack,
+        },
+        workloads::service::parse_scale,
+    },
+    failure::Failure,
+    images::{self, spec_of},
+    progress::WaitArgs,
+    project::Project,
+    restart::{has_exited, now},
+    transfer::{self, BuildWhen},
+};
+
+pub const PULL_POLICIES: [&str; 5] = ["always", "missing", "if_not_present", "never", "policy"];
+
+#[derive(Debug, Default, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags of docker compose up")]
+pub struct DeployArgs {
+    /// Services, with their dependencies [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+    /// Build all images, not only the missing ones
+    #[arg(long)]
+    pub build: bool,
+    /// Do not build missing images
+    #[arg(long, conflicts_with = "build")]
+    pub no_build: bool,
+    /// With always, update services whose tag now refers to another image
+    #[arg(long, value_name = "WHEN", value_parser = PULL_POLICIES)]
+    pub pull: Option<String>,
+    /// Replace the containers even if nothing has changed
+    #[arg(long)]
+    pub force_recreate: bool,
+    /// Start the services that exist without updating them
+    #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes"])]
+    pub no_recreate: bool,
+    /// Replace the containers, and give them empty anonymous volumes
+    #[arg(long, short = 'V')]
+    pub renew_anon_volumes: bool,
+    /// Let services start without data that they have now, or that an unreachable node might have
+    #[arg(long)]
+    pub accept_storage_change: bool,
+    /// Remove services that are no longer in the files
+    #[arg(long)]
+    pub remove_orphans: bool,
+    /// Do not start the dependencies
+    #[arg(long)]
+    pub no_deps: bool,
+    /// Override the number of replicas
+    #[arg(long, value_name = "SERVICE=N", value_parser = parse_scale)]
+    pub scale: Vec<(String, u32)>,
+    /// Also replace the containers of the dependencies
+    #[arg(long, conflicts_with = "no_recreate")]
+    pub always_recreate_deps: bool,
+    /// Accept the certificate authority's terms of service, which tls: auto requires once
+    #[arg(long)]
+    pub acme_agree: bool,
+    #[arg(long, hide = true, aliases = ["no-color", "quiet-build", "yes"], short = 'y')]
+    pub quiet_pull: bool,
+}
+
+impl DeployArgs {
+    pub fn options(&self) -> DeploymentOptions {
+        DeploymentOptions {
+            prune: self.remove_orphans,
+            accept_storage_change: self.accept_storage_change,
+            acme_agree: self.acme_agree,
+            wait_monitor: Some(Duration::ZERO),
+            wait: WaitArgs { until_ready: true, ..WaitArgs::default() },
+            ..DeploymentOptions::default()
+        }
+    }
+
+    pub fn is_named(&self, key: &String) -> bool {
+        self.names.is_empty() || self.names.contains(key)
+    }
+
+    /// Reads the selected services, with the replica counts of `--scale`.
+    pub fn read(&self, app: &App, project: &Project) -> Result<Stack, Failure> {
+        let mut stack = project.read(app, &self.names, !self.no_deps)?;
+        if !self.names.is_empty() {
+            stack.withhold_unused_secrets();
+        }
+        for (key, count) in &self.scale {
+            match stack.services.iter_mut().find(|one| one.key == *key).map(|one| &mut one.spec.mode) {
+                Some(ServiceMode::Replicated { replicas }) => *replicas = *count,
+                Some(_) => {
+                    return Err(Failure::Usage(format!("cannot scale {key}, which is global or a job")));
+                }
+                None => return Err(not_selected(key)),
+            }
+        }
+        Ok(stack)
+    }
+
+    /// A deployment keeps the number of replicas that the autoscaler has chosen, so it would ignore `--scale`.
+    pub fn check_scale(&self, stack: &Stack, deployed: &[Service]) -> Result<(), Failure> {
+        let is_autoscaled = |spec: &ServiceSpec| {
+            spec.autoscale.as_ref().is_some_and(|policy| policy.mode != AutoscaleMode::Off)
+        };
+        for (key, count) in &self.scale {
+            let Some(own) = stack.services.iter().find(|one| one.key == *key && is_autoscaled(&one.spec))
+            else {
+                continue;
+            };
+            if find(deployed, &own.spec.name).and_then(spec_of).is_some_and(|spec| is_autoscaled(&spec)) {
+                return Err(Failure::Usage(format!(
+                    "the autoscaler sets the replicas of {key}\nnext: change x-skein.autoscale, or run skein service scale {}={count}",
+                    own.spec.name
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub fn not_selected(key: &str) -> Failure {
+    Failure::Usage(format!("{key} is not among the services that are started"))
+}
+
+pub fn find<'a>(deployed: &'a [Service], wanted: &str) -> Option<&'a Service> {
+    deployed.iter().find(|service| name(service) == wanted)
+}
+
+/// Gives the stack its files and images, and returns the services that it has in the cluster.
+pub async fn prepare(
+    app: &App,
+    stack: &mut Stack,
+    args: &DeployArgs,
+    dry_run: bool,
+) -> Result<Vec<Service>, Failure> {
+    let known = apply::adapt(app, stack).await?;
+    Box::pin(transfer::check_paths(app, stack, &known, args.remove_orphans, args.accept_storage_change))
+        .await?;
+    let is_recovery = app.api.status().await?.recovery_open;
+    let build = match args {
+        DeployArgs { build: true, .. } => BuildWhen::Always,
+        DeployArgs { no_build: true, .. } => BuildWhen::Never,
+        // A restored state has the images and exits of its backup, not those of the running release.
+        _ if is_recovery => BuildWhen::Always,
+        _ => BuildWhen::Missing,
+    };
+    let resolve = match args.pull.as_deref() {
+        Some("always") => ResolveWhen::Always,
+        Some("never") => ResolveWhen::Never,
+        _ => ResolveWhen::Changed,
+    };
+    if resolve == ResolveWhen::Always {
+        pull::pull_over_pushed(app, stack, build == BuildWhen::Always, dry_run).await?;
+    } else {
+        pull::pin_pulled(app, stack, build == BuildWhen::Always).await?;
+    }
+    if !matches!(args.pull.as_deref(), Some("never" | "missing" | "if_not_present")) {
+        pull::follow_tags(app, stack, &known, resolve == ResolveWhen::Always).await?;
+    }
+    // Files come first, so that an unchanged service compares as equal when its image is resolved.
+    if dry_run {
+        Box::pin(transfer::preview_files(app, stack)).await?;
+        Box::pin(preview_images(app, stack, &known, build, resolve)).await?;
+    } else {
+        Box::pin(transfer::files(app, stack)).await?;
+        Box::pin(transfer::images(app, stack, &known, build, resolve)).await?;
+    }
+    Ok(known)
+}
+
+async fn preview_images(
+    app: &App,
+    stack: &mut Stack,
+    known: &[Service],
+    build: BuildWhen,
+    resolve: ResolveWhen,
+) -> Result<(), Failure> {
+    images::report(app, images::pin(app, stack, known, resolve).await?.0);
+    let deployed = images::deployed_specs(known);
+    let always_pulled = Box::pin(images::local::always_pulled(app, stack, &deployed, resolve)).await?;
+    let is_due = |one: &StackService| {
+        let is_missing = pinned_name(&one.spec).is_none() && !always_pulled.contains(&one.spec.name);
+        let is_forced = one.build.as_ref().is_some_and(|build| build.on_every_deployment);
+        build == BuildWhen::Always || (build == BuildWhen::Missing && (is_missing || is_forced))
+    };
+    images::build(app, stack, is_due, true).await
+}
+
+pub fn report_orphans(app: &App, stack: &Stack, known: &[Service]) {
+    let mut listed = stack.kept_names();
+    listed.extend(stack.services.iter().map(|service| service.spec.name.clone()));
+    let orphans = known
+        .iter()
+        .filter(|one| !is_run(one))
+        .map(name)
+        .filter(|name| !listed.iter().any(|one| one == name));
+    let orphans: Vec<_> = orphans.collect();
+    if !orphans.is_empty() {
+        app.terminal.note(&format!(
+            "{} is no longer in the files: add --remove-orphans to remove it",
+            orphans.join(", ")
+        ));
+    }
+}
+
+/// The services that `create` leaves stopped: all but the running ones that keep their containers.
+pub async fn to_stop(
+    app: &App,
+    stack: &Stack,
+    known: &[Service],
+    args: &DeployArgs,
+) -> Result<Vec<String>, Failure> {
+    let mut trial = stack.clone();
+    let obsolete = renew(&mut trial, known, args, false);
+    omit(&mut trial, &obsolete);
+    let mut kept: Vec<_> = known.iter().filter(|one| is_active(one)).map(name).collect();
+    kept.retain(|name| trial.services.iter().any(|one| one.spec.name == *name));
+    let request = DeployStackRequest {
+        validate_only: true,
+        prune: args.remove_orphans,
+        accept_storage_change: args.accept_storage_change,
+        ..Default::default()
+    };
+    if !kept.is_empty()
+        && let Submission::Accepted(response) = Box::pin(transaction::send(app, &trial, request)).await?
+    {
+        kept.retain(|name| {
+            let [before, after] = [known, &response.services].map(|all| find(all, name).and_then(spec_of));
+            before.zip(after).is_some_and(|(before, after)| before.can_reuse_instances(&after))
+        });
+    }
+    Ok(stack
+        .services
+        .iter()
+        .map(|one| one.spec.name.clone())
+        .filter(|name| !kept.contains(&name.as_str()))
+        .collect())
+}
+
+fn omit(stack: &mut Stack, services: &[Service]) {
+    let others = stack.services.iter().filter(|one| find(services, &one.spec.name).is_none());
+    let others: Vec<_> = others.map(|one| one.key.clone()).collect();
+    stack.select(&others, false);
+}
+
+/// Returns the deployment, unless there is nothing left to wait for. One that `starts` nothing keeps the completions.
+pub async fn submit(
+    app: &App,
+    stack: &mut Stack,
+    mut known: Vec<Service>,
+    args: &DeployArgs,
+    options: &DeploymentOptions,
+    starts: bool,
+) -> Result<Option<Deployment>, Failure> {
+    // A restored state has the completions of its backup.
+    let reruns = starts && !app.api.status().await?.recovery_open;
+    let obsolete = renew(stack, &known, args, reruns);
+    check_no_command(&obsolete, &known)?;
+    if options.dry_run {
+        obsolete.iter().try_for_each(|one| app.report(&format!("{} would be recreated\n", name(one))))?;
+        omit(stack, &obsolete);
+    } else {
+        stack::remove_services(app, &obsolete, &options.wait).await?;
+    }
+    if stack.services.is_empty() && !options.prune {
+        return Ok(None);
+    }
+    known.retain(|service| !obsolete.contains(service));
+    Box::pin(apply::start(app, stack, &known, options)).await
+}
+
+/// The removal of a service would also end its runs.
+fn check_no_command(obsolete: &[Service], known: &[Service]) -> Result<(), Failure> {
+    let mut running = known
+        .iter()
+        .filter(|one| !one.deleting && one.job.as_ref().is_some_and(|job| job.phase() == JobPhase::Running));
+    let found =
+        running.find_map(|run| Some((name(obsolete.iter().find(|one| one.id == run.owner_id)?), name(run))));
+    let Some((service, run)) = found else { return Ok(()) };
+    Err(Failure::Failed(format!(
+        "{service} must be recreated to change its mode, which would end {run}\nnext: wait for it, or run skein \
+         service rm {run}"
+    )))
+}
+
+/// Whether a dependency may never meet its condition. The others are kept, because they also order stops and starts.
+fn blocks(dependency: &Service, condition: DependencyCondition) -> bool {
+    match dependency.job.as_ref().map(JobRun::phase) {
+        Some(JobPhase::Completed) => false,
+        Some(phase) => phase == JobPhase::Failed || dependency.stopped,
+        None if condition == DependencyCondition::CompletedSuccessfully => dependency.schedule.is_none(),
+        None => matches!(
+            state(dependency),
+            RunState::Pending | RunState::Starting | RunState::Failing | RunState::Exited | RunState::Unknown
+        ),
+    }
+}
+
+/// Marks the services whose containers are replaced; with `reruns`, also those that have exited. Returns the idle ones
+/// that must be removed to change their mode.
+fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) -> Vec<Service> {
+    let started: BTreeSet<_> = stack.services.iter().map(|service| service.spec.name.clone()).collect();
+    let (now, mut obsolete) = (now(), Vec::new());
+    let epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    for service in &mut stack.services {
+        let (is_named, spec) = (args.is_named(&service.key), &mut service.spec);
+        spec.depends_on.retain(|one| {
+            started.contains(&one.service)
+                || find(known, &one.service)
+                    .is_some_and(|other| !(args.no_deps && blocks(other, one.condition)))
+        });
+        let Some(deployed) = find(known, &spec.name) else { continue };
+        let is_forced = if is_named { args.force_recreate } else { args.always_recreate_deps };
+        if is_forced || (reruns && has_exited(deployed)) {
+            spec.container.labels.insert(RESTARTED.to_owned(), now.clone());
+        }
+        if args.renew_anon_volumes && is_named {
+            spec.container.change_options(|options| options.volume_epoch = u64::try_from(epoch).ok());
+        }
+        let is_idle = deployed.status.as_ref().is_some_and(|status| status.running == 0);
+        if is_idle && spec_of(deployed).is_some_and(|old| discriminant(&old.mode) != discriminant(&spec.mode))
+        {
+            obsolete.push(deployed.clone());
+        }
+    }
+    obsolete
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_deps_does_not_wait_for_a_failed_job() {
+        for (phase, is_skipped) in
+            [(JobPhase::Failed, true), (JobPhase::Running, false), (JobPhase::Completed, false)]
+        {
+            let job = Service {
+                job: Some(JobRun { phase: phase.into(), ..Default::default() }),
+                ..Default::default()
+            };
+            assert_eq!(blocks(&job, DependencyCondition::CompletedSuccessfully), is_skipped);
+        }
+    }
+
+    #[test]
+    fn a_change_of_mode_does_not_end_a_command() {
+        let owner = [Service { id: "1".to_owned(), ..Default::default() }];
+        for (phase, is_allowed) in [(JobPhase::Running, false), (JobPhase::Completed, true)] {
+            let job = Some(JobRun { phase: phase.into(), ..Default::default() });
+            let run = Service { owner_id: "1".to_owned(), job, ..Default::default() };
+            assert_eq!(check_no_command(&owner, &[run]).is_ok(), is_allowed);
+        }
+    }
+}

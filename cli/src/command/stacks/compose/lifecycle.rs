@@ -1,0 +1,349 @@
+//! `skein compose stop`, `kill`, `start`, `restart`, `down` and `rm`. Each is one request, which the masters finish.
+//!
+//! Invariant: only `down --volumes` deletes data, and never that of a project's directory.
+
+mod args;
+mod edited_files;
+mod selection;
+
+use std::time::Duration;
+
+use skein_common::{image::with_tag, service::RestartCondition};
+use skein_compose::{STACK_LABEL, Stack, StackService};
+use skein_output::service::name;
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{self, Service},
+};
+
+pub use self::args::{DownArgs, KillArgs, RestartArgs, RmArgs, StartArgs, StopArgs};
+use self::{
+    args::RemovedImages,
+    selection::{SelectedServices, is_disposable, select},
+};
+use super::activity::is_active;
+use crate::{
+    app::App,
+    command::stacks::stack,
+    failure::Failure,
+    images::{docker, spec_of},
+    legacy,
+    progress::{self, WaitArgs, WaitGoal},
+    project::Project,
+    restart::use_current_files,
+    stop_timeout::StopTimeout,
+    transfer,
+};
+
+pub async fn stop(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    timeout: StopTimeout,
+) -> Result<(), Failure> {
+    stop_selected(app, project, keys, timeout, false).await
+}
+
+async fn stop_selected(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    timeout: StopTimeout,
+    with_orphans: bool,
+) -> Result<(), Failure> {
+    let SelectedServices { deployed: services, orphans } = select(app, project, keys, with_orphans).await?;
+    if services.is_empty() {
+        return Ok(());
+    }
+    let request = v1::StopStackRequest {
+        stack: project.stack.clone(),
+        services: if keys.is_empty() && orphans.is_empty() { Vec::new() } else { names(&services) },
+        timeout: timeout.duration().map(duration_to_wire),
+        ..Default::default()
+    };
+    let stopped = if let Some(stopped) = app.api.stop_stack(request).await? {
+        stopped
+    } else {
+        legacy::lifecycle::warn_of_timeout(app, timeout);
+        legacy::lifecycle::stop(app, &services).await?
+    };
+    follow(app, &stopped, "stopping", &wait_for_stops(&services, timeout)).await
+}
+
+pub async fn kill(app: &App, project: &Project, args: &KillArgs) -> Result<(), Failure> {
+    stop_selected(app, project, &args.names, StopTimeout::KILL, args.remove_orphans).await
+}
+
+pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(), Failure> {
+    let (mut stack, services) = selection(app, project, &args.names, true).await?;
+    project.deployed(app, &args.names).await?;
+    if services.is_empty() {
+        return Err(Failure::Failed(format!(
+            "project {} is not deployed\nnext: skein compose up -d",
+            project.stack
+        )));
+    }
+    transfer::files(app, &mut stack).await?;
+    let edited = Box::pin(edited_files::find(app, &stack)).await;
+    let started = request_start(app, &stack, &services).await?;
+    let seconds = if args.wait_timeout == 0 { u32::MAX } else { args.wait_timeout };
+    let wait = WaitArgs {
+        detach: false,
+        wait_timeout: Duration::from_secs(seconds.into()),
+        until_ready: !args.wait,
+    };
+    warn_of_missing_replicas(app, &stack, &services, &started);
+    follow(app, &started, "starting", &wait).await?;
+    // An earlier command may have started the others, and been interrupted.
+    let others = services.iter().filter(|one| args.wait && started.iter().all(|new| new.id != one.id));
+    progress::wait(app, others.map(WaitGoal::running).collect(), &wait).await?;
+    Box::pin(transfer::check_source_files(app, &stack)).await?;
+    edited_files::check(&stack, &started, &edited)
+}
+
+/// Returns the services that were not running. The files of `stack` must have been sent.
+pub async fn request_start(app: &App, stack: &Stack, services: &[Service]) -> Result<Vec<Service>, Failure> {
+    let request = v1::StartStackRequest {
+        stack: stack.name.clone(),
+        services: names(services),
+        options: Some(start_options(stack)),
+        ..Default::default()
+    };
+    match app.api.start_stack(request).await? {
+        Some(started) => Ok(started),
+        None => legacy::lifecycle::start(app, stack, services, false).await,
+    }
+}
+
+/// The masters do not start a service that was deployed without replicas, as by `run`, whatever the files say.
+fn warn_of_missing_replicas(app: &App, stack: &Stack, deployed: &[Service], started: &[Service]) {
+    let left = deployed.iter().filter(|one| started.iter().all(|new| new.id != one.id)).filter_map(spec_of);
+    for spec in left.filter(|spec| spec.replicas() == Some(0) && spec.autoscale.is_none()) {
+        if let Some(written) = stack.services.iter().find(|one| one.spec.name == spec.name)
+            && written.spec.replicas() != Some(0)
+        {
+            app.terminal.print_stderr(&format!(
+                "warning: {} was deployed without replicas: start it with skein compose up -d {}",
+                spec.name, written.key
+            ));
+        }
+    }
+}
+
+/// Adds the running sidecars that would otherwise stay down, because they lose their network and are never restarted.
+async fn with_sidecars(app: &App, project: &Project, keys: &[String]) -> Result<Vec<String>, Failure> {
+    let mut all = keys.to_vec();
+    for spec in project.deployed(app, &[]).await?.iter().filter(|one| is_active(one)).filter_map(spec_of) {
+        let loses_network =
+            keys.iter().any(|key| project.service_name(key) == spec.container.options().network_of);
+        if loses_network && spec.restart.condition == RestartCondition::None && !spec.mode.is_job() {
+            let known = project.all_keys().unwrap_or_default();
+            all.extend(known.into_iter().filter(|key| project.service_name(key) == spec.name));
+        }
+    }
+    Ok(all)
+}
+
+pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result<(), Failure> {
+    let keys = with_sidecars(app, project, &args.names).await?;
+    let (mut stack, services) = selection(app, project, &keys, false).await?;
+    // As with Docker Compose, this is no error.
+    let absent =
+        stack.services.iter().filter(|one| services.iter().all(|known| name(known) != one.spec.name));
+    for key in absent.map(|one| &one.key).filter(|_| services.is_empty() || !args.names.is_empty()) {
+        app.terminal.print_stderr(&format!(
+            "warning: {key} is not deployed: start it with skein compose up -d {key}"
+        ));
+    }
+    if services.is_empty() {
+        return Ok(());
+    }
+    transfer::files(app, &mut stack).await?;
+    // The history has no entry for this change, and the checkout may be outdated.
+    for mut spec in services.iter().filter_map(spec_of) {
+        if use_current_files(&mut spec, &stack) {
+            app.terminal
+                .note(&format!("{} gets this checkout's files, which differ from its own", spec.name));
+        }
+    }
+    let edited = Box::pin(edited_files::find(app, &stack)).await;
+    let request = v1::RestartStackRequest {
+        stack: project.stack.clone(),
+        services: names(&services),
+        options: Some(start_options(&stack)),
+        timeout: args.timeout.duration().map(duration_to_wire),
+        ..Default::default()
+    };
+    let restarted = if let Some(restarted) = app.api.restart_stack(request).await? {
+        restarted
+    } else {
+        legacy::lifecycle::warn_of_timeout(app, args.timeout);
+        legacy::lifecycle::start(app, &stack, &services, true).await?
+    };
+    warn_of_missing_replicas(app, &stack, &services, &restarted);
+    let wait = WaitArgs { until_ready: true, ..wait_for_stops(&services, args.timeout) };
+    follow(app, &restarted, "restarting", &wait).await?;
+    Box::pin(transfer::check_source_files(app, &stack)).await?;
+    edited_files::check(&stack, &restarted, &edited)
+}
+
+pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), Failure> {
+    let SelectedServices { deployed: mut services, orphans } =
+        select(app, project, &args.names, args.remove_orphans).await?;
+    // A request without services removes the whole stack.
+    let keys = if orphans.is_empty() { args.names.clone() } else { project.own_keys()?.unwrap_or_default() };
+    if keys.is_empty() && !orphans.is_empty() {
+        return Ok(());
+    }
+    let mut request = v1::RemoveStackRequest {
+        stack: project.stack.clone(),
+        services: keys.iter().map(|key| project.service_name(key)).collect(),
+        timeout: args.timeout.duration().map(duration_to_wire),
+        ..Default::default()
+    };
+    let mut built = Vec::new();
+    if args.volumes || args.rmi.is_some() {
+        let stack = project.read(app, &args.names, false)?;
+        let loses_image = |service: &&StackService| match args.rmi {
+            Some(RemovedImages::Local) => service.build.as_ref().is_some_and(|build| build.is_unnamed),
+            which => which.is_some(),
+        };
+        request.images =
+            stack.services.iter().filter(loses_image).map(|one| one.spec.container.image.clone()).collect();
+        let named =
+            stack.services.iter().filter(|one| one.build.as_ref().is_some_and(|build| !build.is_unnamed));
+        built.extend(named.filter(loses_image).map(|one| with_tag(&one.spec.container.image)));
+        let active: Vec<_> = stack.services.iter().map(|one| &one.spec).collect();
+        let inactive = services
+            .iter()
+            .filter(|one| stack.inactive.iter().any(|key| project.service_name(key) == name(one)));
+        let others: Vec<_> = inactive.chain(&orphans).filter_map(spec_of).collect();
+        for volume in stack.volumes.iter().filter(|_| args.volumes) {
+            if is_disposable(volume, &active, &others) {
+                request.volumes.push(volume.clone());
+            } else {
+                app.terminal.note(&format!("keeping {volume}, which may belong to another profile or file"));
+            }
+        }
+    }
+    if Box::pin(spare_commands(app, project, args, &mut services)).await? {
+        if services.is_empty() {
+            return Ok(());
+        }
+        request.services = names(&services);
+    }
+    stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await?;
+    // The next `up` would send these instead of building them.
+    for image in built {
+        if let Err(error) = docker::remove(app, &image).await {
+            app.terminal.print_stderr(&format!("warning: cannot remove the local {image}: {error}"));
+        }
+    }
+    Ok(())
+}
+
+/// As with Docker Compose, the commands of `run` may finish. They would be removed with their services, so those are only
+/// stopped, and taken out of `services`. Returns whether there are any.
+async fn spare_commands(
+    app: &App,
+    project: &Project,
+    args: &DownArgs,
+    services: &mut Vec<Service>,
+) -> Result<bool, Failure> {
+    let mut busy = Vec::new();
+    for run in app.api.services(&[(STACK_LABEL, &project.stack)]).await? {
+        let owner = services.iter().find(|owner| owner.id == run.owner_id);
+        let Some(owner) = owner.filter(|_| !run.deleting && is_active(&run)) else { continue };
+        let is_command = run.pre_start_run.is_none() && owner.schedule.is_none();
+        let is_running = run.status.as_ref().is_some_and(|status| status.running > 0);
+        app.terminal.print_stderr(&if is_command && is_running && !(args.remove_orphans || args.volumes) {
+            busy.push(run.owner_id.clone());
+            format!(
+                "warning: {} is only stopped, because {} is still running: repeat down later, or add --remove-orphans",
+                name(owner),
+                name(&run)
+            )
+        } else {
+            format!("warning: terminating {}, which is still running", name(&run))
+        });
+    }
+    if !busy.is_empty() {
+        stop(app, project, &args.names, args.timeout).await?;
+        services.retain(|one| !busy.contains(&one.id));
+    }
+    Ok(!busy.is_empty())
+}
+
+pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failure> {
+    let request = |services| v1::RemoveStackRequest {
+        stack: project.stack.clone(),
+        services,
+        only_stopped: !args.stop,
+        ..Default::default()
+    };
+    let existing = select(app, project, &args.names, false).await?.deployed;
+    if existing.is_empty() {
+        return Ok(());
+    }
+    let preview = v1::RemoveStackRequest { validate_only: true, ..request(names(&existing)) };
+    let services = app.api.remove_stack(preview).await?.ok_or_else(|| {
+        Failure::Failed("rm requires all masters to run 0.5\nnext: skein compose down SERVICE".to_owned())
+    })?;
+    if services.is_empty() {
+        app.terminal.note(&format!("project {} has no stopped services to remove", project.stack));
+        return Ok(());
+    }
+    let listed = names(&services).join(", ");
+    if !args.force && !app.terminal.confirm(&format!("Remove {listed}?")).await {
+        return Err(Failure::Failed(format!("the removal of {listed} was not confirmed\nnext: add --force")));
+    }
+    stack::remove_stack(app, request(names(&services)), &services, &WaitArgs::default()).await
+}
+
+/// Returns the selected part of the project, and its deployed services.
+async fn selection(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    with_dependencies: bool,
+) -> Result<(Stack, Vec<Service>), Failure> {
+    let stack = project.read(app, keys, with_dependencies)?;
+    let mut services = project.deployed(app, &[]).await?;
+    services.retain(|service| stack.services.iter().any(|one| one.spec.name == name(service)));
+    Ok((stack, services))
+}
+
+fn start_options(stack: &Stack) -> v1::StartOptions {
+    let on_failure =
+        stack.services.iter().filter(|one| one.spec.restart.condition == RestartCondition::OnFailure);
+    v1::StartOptions {
+        rerun: true,
+        files: stack
+            .paths
+            .iter()
+            .filter_map(|path| Some((path.name.clone(), path.reference.clone()?)))
+            .collect(),
+        restart_on_failure: on_failure.map(|one| one.spec.name.clone()).collect(),
+    }
+}
+
+fn names(services: &[Service]) -> Vec<String> {
+    services.iter().map(|service| name(service).to_owned()).collect()
+}
+
+/// The services may stop one at a time, and each may use all of its grace period.
+fn wait_for_stops(services: &[Service], timeout: StopTimeout) -> WaitArgs {
+    let grace = |service| timeout.duration().or_else(|| Some(spec_of(service)?.container.stop_grace));
+    let usual = WaitArgs::default();
+    WaitArgs {
+        wait_timeout: usual.wait_timeout + services.iter().filter_map(grace).sum::<Duration>(),
+        ..usual
+    }
+}
+
+async fn follow(app: &App, services: &[Service], activity: &str, wait: &WaitArgs) -> Result<(), Failure> {
+    for service in services {
+        app.print_done(service, &format!("{} {activity}", name(service)))?;
+    }
+    progress::wait(app, services.iter().map(WaitGoal::running).collect(), wait).await
+}

@@ -1,0 +1,328 @@
+//! `skein compose run`: runs a command with the settings in the current files and the latest build.
+//!
+//! Invariant: a service that is running, or trying to, is never deployed.
+
+mod overrides;
+
+use std::time::Duration;
+
+use skein_common::service::{
+    BalancePolicy, DependencyCondition, JobPolicy, OneOff, ServiceMode, ServiceSpec,
+};
+use skein_compose::{STACK_LABEL, Stack, StackService};
+use skein_output::service::{name, state};
+use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service};
+
+use self::overrides::ServiceOverrides;
+use super::{
+    activity::{is_active, is_scaled_to_zero},
+    containers::TerminalArgs,
+    deploy::{self, DeployArgs, find},
+    pull,
+};
+use crate::{
+    app::App,
+    command::{
+        containers::run::{self, RunOptions},
+        stacks::apply::{self, DeploymentOptions, files, transaction::STALE_PLAN},
+    },
+    failure::Failure,
+    images::{deployed_specs, spec_of},
+    legacy::{capabilities, one_off::require_deployed_settings},
+    project::Project,
+    transfer,
+};
+
+/// How often the deployment is tried while others change the project.
+const MAX_ATTEMPTS: u32 = 5;
+
+/// Start a service's dependencies, and run a command in a new container of the service
+///
+/// The container has the settings in the current files, and the image that was last built or pulled. Running services do
+/// not change.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example:\n  skein compose run --rm web ./manage.py migrate",
+    mut_arg("entrypoint", |arg| arg.value_name("COMMAND_LINE"))
+)]
+pub struct OneOffArgs {
+    /// Service, followed by the command and its arguments [default: the service's command]
+    #[arg(required = true, trailing_var_arg = true, value_name = "SERVICE")]
+    words: Vec<String>,
+    #[command(flatten)]
+    options: RunOptions,
+    #[command(flatten)]
+    overrides: ServiceOverrides,
+    /// Name the run PROJECT_SERVICE-run-NAME, and fail if that exists
+    #[arg(long)]
+    name: Option<String>,
+    /// Do not start the dependencies
+    #[arg(long)]
+    no_deps: bool,
+    /// Let services start without data that they have now, or that an unreachable node might have
+    #[arg(long)]
+    accept_storage_change: bool,
+    /// Build the images first
+    #[arg(long)]
+    build: bool,
+    /// With always, pull the images first
+    #[arg(long, value_name = "WHEN", value_parser = deploy::PULL_POLICIES)]
+    pull: Option<String>,
+    #[command(flatten)]
+    terminal: TerminalArgs,
+    #[arg(long, hide = true, alias = "quiet-build")]
+    quiet_pull: bool,
+}
+
+impl OneOffArgs {
+    /// The service, as a list.
+    pub fn keys(&self) -> &[String] {
+        &self.words[..1]
+    }
+
+    /// The spec that the masters receive.
+    fn job(&self, service: &ServiceSpec) -> ServiceSpec {
+        let mut job = ServiceSpec { sizing: None, ..OneOff::default().job(service) };
+        if self.overrides.publishes() {
+            job.ports.clone_from(&service.ports);
+            job.balance.copy_addresses(&service.balance);
+        }
+        // A dependency that only has to start may be failing until this command has run.
+        let awaited = service
+            .depends_on
+            .iter()
+            .filter(|one| !self.no_deps && one.condition != DependencyCondition::Started);
+        job.depends_on = awaited.cloned().collect();
+        // A finished run would keep its name and its ports.
+        if self.options.detach && self.options.rm && (self.name.is_some() || self.overrides.publishes()) {
+            job.job.ttl_after_finished = Some(Duration::from_secs(1));
+        }
+        job
+    }
+
+    /// The keys of the services that must be deployed before the command can run.
+    fn needed(&self, stack: &Stack, deployed: &[Service]) -> Vec<String> {
+        let is_needed = |one: &&StackService| match find(deployed, &one.spec.name) {
+            Some(known) if self.keys().contains(&one.key) => {
+                self.overrides.publishes() && spec_of(known).is_some_and(|spec| is_scaled_to_zero(&spec))
+            }
+            // Only a job can satisfy a wait for its completion, and a service is none while its dependents are inactive.
+            Some(known) if one.spec.mode.is_job() && known.job.is_none() && known.schedule.is_none() => {
+                !is_active(known)
+            }
+            known => must_start(known),
+        };
+        stack.services.iter().filter(is_needed).map(|one| one.key.clone()).collect()
+    }
+
+    fn command(&self) -> &[String] {
+        &self.words[if self.words.get(1).is_some_and(|word| word == "--") { 2 } else { 1 }..]
+    }
+}
+
+/// What a run needs from the files.
+struct PreparedRun {
+    spec: ServiceSpec,
+    external_volumes: Vec<String>,
+    has_new_secrets: bool,
+}
+
+pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<(), Failure> {
+    if !args.options.detach {
+        args.terminal.connect(&mut args.options.process);
+    }
+    let variables = project.variables();
+    args.options.process.env.retain_mut(|text| {
+        text.contains('=')
+            || variables.get(text.as_str()).map(|value| *text = format!("{text}={value}")).is_some()
+    });
+    let request = RunOneOffRequest {
+        entrypoint: args.options.entrypoint.as_deref().map(split).transpose()?.unwrap_or_default(),
+        name: args.name.clone().unwrap_or_default(),
+        accept_storage_change: args.accept_storage_change,
+        ..args.options.request(app, args.command())?
+    };
+    // Standard output belongs to the command.
+    app.report_to_stderr();
+    let prepared = tokio::select! {
+        prepared = Box::pin(prepare(app, project, &args)) => prepared?,
+        Ok(()) = tokio::signal::ctrl_c() => return Err(Failure::Command(130)),
+    };
+    let job = Box::pin(start(app, prepared, request)).await?;
+    if args.options.detach {
+        return Ok(app.terminal.print_line(name(&job))?);
+    }
+    Box::pin(run::follow(app, &job, &args.options)).await
+}
+
+/// Splits like the key `entrypoint`. One empty word removes the image's entrypoint.
+fn split(line: &str) -> Result<Vec<String>, Failure> {
+    // A `#` starts no comment, so it is hidden as a NUL, which no argument can contain.
+    let words = shlex::split(&line.replace('#', "\0"))
+        .ok_or_else(|| Failure::Usage(format!("--entrypoint {line:?} has an unclosed quote")))?;
+    let restored = words.iter().map(|word| word.replace('\0', "#"));
+    Ok(if words.is_empty() { vec![String::new()] } else { restored.collect() })
+}
+
+/// Whether `run` deploys a dependency. One that has completed is not repeated.
+fn must_start(deployed: Option<&Service>) -> bool {
+    deployed.is_none_or(|service| {
+        // The state of a stopped service does not show how it had exited.
+        let has_succeeded = match &service.job {
+            Some(job) => job.phase() == JobPhase::Completed,
+            None => service.status.as_ref().is_some_and(|status| status.completed > 0),
+        };
+        let has_completed =
+            state(service) == RunState::Completed || (service.stopped && service.exited && has_succeeded);
+        !(has_completed || is_active(service))
+    })
+}
+
+/// A run belongs to a service, which must therefore exist, but must not start anything.
+fn make_idle(spec: &mut ServiceSpec, yields_ports: bool) {
+    if let Some(schedule) = &mut spec.schedule {
+        schedule.suspend = true;
+        return;
+    }
+    (spec.mode, spec.autoscale) = (ServiceMode::Replicated { replicas: 0 }, None);
+    spec.job = JobPolicy::default();
+    if yields_ports {
+        (spec.ports, spec.routes, spec.balance) = (Vec::new(), Vec::new(), BalancePolicy::default());
+    }
+}
+
+async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<PreparedRun, Failure> {
+    let mut stack = project.read(app, args.keys(), !args.no_deps)?;
+    let deployed = project.deployed(app, &[]).await?;
+    let overridden = args.overrides.read(app, project, &stack, &args.words[0])?;
+    let needed = args.needed(&stack, &deployed);
+    let mut started = stack.clone();
+    started.select(&[&needed, args.keys()].concat(), false);
+    // A dependency may build the image that the service uses.
+    if args.build {
+        started.check_volumes_from(&deployed_specs(&deployed)).map_err(Failure::File)?;
+    } else {
+        stack = started;
+    }
+    let mut settings = DeployArgs {
+        build: args.build,
+        pull: args.pull.clone(),
+        accept_storage_change: args.accept_storage_change,
+        ..DeployArgs::default()
+    };
+    if settings.pull.take_if(|when| when == "always").is_some() {
+        pull::pull(app, &stack, &pull::PullArgs::default()).await?;
+    }
+    Box::pin(deploy::prepare(app, &mut stack, &settings, false)).await?;
+    let mut spec = overrides::spec_in(&stack, &args.words[0])?;
+    if let Some(mut overridden) = overridden {
+        apply::adapt(app, &mut overridden).await?;
+        transfer::files(app, &mut overridden).await?;
+        let (image, labels) = (spec.container.image, spec.labels);
+        spec = ServiceSpec { labels, ..overrides::spec_in(&overridden, &args.words[0])? };
+        spec.container.image = image;
+    }
+    let spec = args.job(&spec);
+    let (mut has_new_secrets, mut attempts) = (false, 1);
+    let (part, options, started) = loop {
+        // A build can take minutes, in which somebody else may have started these services.
+        let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        let mut part = stack.clone();
+        part.select(&args.needed(&stack, &known), false);
+        has_new_secrets |= send_files(app, &mut part, &spec, &known).await?;
+        let mut options = DeploymentOptions { if_unchanged: true, ..settings.options() };
+        for own in part.services.iter_mut().filter(|one| args.keys().contains(&one.key)) {
+            make_idle(&mut own.spec, args.overrides.publishes());
+            // The steps would run even without replicas. Without the steps, the next deployment could fall back to
+            // this version before they have run.
+            if !own.spec.pre_start.is_empty() && capabilities::can_defer_steps(app, &own.spec).await? {
+                options.stopped.push(own.spec.name.clone());
+            }
+        }
+        match Box::pin(deploy::submit(app, &mut part, known, &settings, &options, true)).await {
+            Err(Failure::Refused(why)) if why.reason == STALE_PLAN && attempts < MAX_ATTEMPTS => {
+                attempts += 1;
+            }
+            result => break (part, options, result?),
+        }
+    };
+    if let Some(started) = started {
+        apply::wait(app, &part, &started, &options).await?;
+    }
+    Ok(PreparedRun { spec, external_volumes: part.external_volumes, has_new_secrets })
+}
+
+/// Stores the configs and secrets that the deployment of `stack` does not, and takes from it the secrets that it would
+/// roll out to other services. Returns whether those still have an earlier version.
+async fn send_files(
+    app: &App,
+    stack: &mut Stack,
+    run: &ServiceSpec,
+    known: &[Service],
+) -> Result<bool, Failure> {
+    let specs = || stack.services.iter().map(|service| &service.spec);
+    let others: Vec<_> =
+        known.iter().filter_map(spec_of).filter(|one| specs().all(|own| own.name != one.name)).collect();
+    let is_separate =
+        |secret: &str| stack.services.is_empty() || others.iter().any(|one| one.uses_secret(secret));
+    let mut separate = stack.clone();
+    separate.secrets = stack.secrets.extract_if(.., |secret| is_separate(&secret.spec.name)).collect();
+    separate.secrets.retain(|secret| specs().chain([run]).any(|spec| spec.uses_secret(&secret.spec.name)));
+    separate.configs.retain(|config| {
+        stack.services.is_empty() && run.container.configs.iter().any(|one| one.config == config.spec.name)
+    });
+    files::create_configs(app, &files::missing(app, &separate).await?.configs).await?;
+    Ok(!files::set_secrets(app, &separate).await?.deferred.is_empty())
+}
+
+async fn start(app: &App, prepared: PreparedRun, request: RunOneOffRequest) -> Result<Service, Failure> {
+    let PreparedRun { spec, external_volumes, has_new_secrets } = prepared;
+    let own = RunOneOffRequest { spec: Some((&spec).into()), external_volumes, ..request.clone() };
+    match run::start(app, own).await {
+        Err(Failure::Refused(why))
+            if why.reason == "UPGRADE_INCOMPLETE"
+                || why.fields.iter().any(|(field, _)| field == "service") => {}
+        Err(Failure::Refused(why)) if why.reason == "PORT_TAKEN" => {
+            return Err(Failure::Failed(format!(
+                "{}\nnext: publish another port with -p, or remove that service with skein compose down SERVICE",
+                why.message
+            )));
+        }
+        result => return result,
+    }
+    require_deployed_settings(app, &spec, &request, has_new_secrets).await?;
+    run::start(app, RunOneOffRequest { service: spec.name, ..request }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::service::{ContainerSpec, Schedule};
+    use skein_proto::v1::JobRun;
+
+    use super::*;
+
+    #[test]
+    fn an_entrypoint_is_split_like_a_command_line() {
+        assert_eq!(split("  echo 'a  b' && c").unwrap(), ["echo", "a  b", "&&", "c"]);
+        assert_eq!(split("notify #ops '#a b' -n").unwrap(), ["notify", "#ops", "#a b", "-n"]);
+        assert_eq!(split("").unwrap(), [""]);
+        assert!(split("echo 'a").is_err());
+    }
+
+    #[test]
+    fn a_run_does_not_activate_the_schedule_of_its_service() {
+        let mut spec = ServiceSpec::new("report", ContainerSpec::new("report:1"));
+        spec.schedule = Some(Schedule::new("@daily"));
+        make_idle(&mut spec, false);
+        assert!(spec.schedule.unwrap().suspend);
+    }
+
+    #[test]
+    fn a_stopped_dependency_starts_unless_it_has_completed() {
+        for (phase, starts) in [(JobPhase::Completed, false), (JobPhase::Failed, true)] {
+            let job = Some(JobRun { phase: phase.into(), ..Default::default() });
+            let service = Service { stopped: true, exited: true, job, ..Default::default() };
+            assert_eq!(must_start(Some(&service)), starts);
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! `skein stack`: manages the services of a Compose file as a group, identified by a shared label.
+
+pub(super) mod history;
+mod import;
+mod removal;
+
+use std::path::PathBuf;
+
+use clap_complete::ArgValueCompleter;
+use skein_compose::STACK_LABEL;
+use skein_output::{
+    self as output, OutputFormat,
+    service::{StackSummary, is_run},
+};
+use skein_proto::v1::{Instance, RemoveStackRequest, Service, stream_logs_request::Source};
+
+pub(super) use self::removal::{remove_services, remove_stack};
+use super::apply;
+use crate::{
+    app::App,
+    command::containers::logs,
+    completion, compose_files, docker_compat,
+    failure::Failure,
+    names::NameKind,
+    progress::WaitArgs,
+    watch::live::{self, RefreshTrigger},
+};
+
+/// Deploy a Docker Swarm stack, and manage stacks and their history
+#[derive(Debug, clap::Subcommand)]
+pub enum StackCommand {
+    Deploy(DeployArgs),
+    Config(ConfigArgs),
+    Import(import::ImportArgs),
+    History(history::HistoryArgs),
+    Diff(history::DiffArgs),
+    Export(history::ExportArgs),
+    Rollback(history::RollbackArgs),
+    Logs(StackLogsArgs),
+    Ls(LsArgs),
+    /// List the instances of a stack
+    Ps(StackListingArgs),
+    /// List the services of a stack
+    Services(StackListingArgs),
+    Rm(RmArgs),
+}
+
+/// Create or update a stack from a Compose file
+///
+/// Equivalent to skein apply, but takes the options of `docker stack deploy`. Unlike Docker, skein also reads variables
+/// from a `.env` file in the same directory as the first Compose file; shell variables take precedence.
+#[derive(Debug, clap::Args)]
+#[command(
+    visible_alias = "up",
+    after_help = "\
+Examples:
+  skein stack deploy -c compose.yaml shop
+  skein stack deploy -c compose.yaml --build shop     build the images first; no registry is needed
+  skein stack deploy -c compose.yaml --prune shop     also remove services that are no longer in the file
+  skein stack deploy -c compose.yaml --rollback-on-failure --message \"release 1.4\" shop"
+)]
+pub struct DeployArgs {
+    /// Compose file, or - for standard input; later files override earlier ones
+    #[arg(long, short, value_name = "FILE", required = true)]
+    pub compose_file: Vec<PathBuf>,
+    /// Stack name
+    #[arg(add = ArgValueCompleter::new(completion::stacks))]
+    pub name: String,
+    #[command(flatten)]
+    pub options: apply::DeploymentOptions,
+    #[command(flatten)]
+    pub ignored: docker_compat::IgnoredDockerFlags,
+}
+
+/// Print the final Compose file after merging and variable substitution
+///
+/// This command does not require a cluster. The output is a valid Compose file that you can deploy.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein stack config -c compose.yaml
+  skein stack config -c compose.yaml -c production.yaml > whole.yaml")]
+pub struct ConfigArgs {
+    /// Compose file, or - for standard input; later files override earlier ones
+    #[arg(long, short, value_name = "FILE", required = true)]
+    pub compose_file: Vec<PathBuf>,
+    /// Stack name, if the files do not specify one
+    #[arg(long, value_name = "STACK")]
+    pub name: Option<String>,
+    #[command(flatten)]
+    pub profiles: compose_files::ProfileArgs,
+}
+
+/// List stacks
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "list", after_help = "Example:\n  skein stack ls")]
+pub struct LsArgs {
+    /// Watch for changes and update the list
+    #[arg(long, short)]
+    pub watch: bool,
+}
+
+/// List the services or instances of a stack
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  skein stack services shop\n  skein stack ps shop --watch")]
+pub struct StackListingArgs {
+    /// Stack name
+    #[arg(add = ArgValueCompleter::new(completion::stacks))]
+    pub name: String,
+    /// Watch for changes and update the list
+    #[arg(long, short)]
+    pub watch: bool,
+}
+
+/// Show the container logs of all services of a stack, merged in time order
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  skein stack logs shop --since 10m\n  skein stack logs -f shop\n  skein stack logs shop --grep panic"
+)]
+pub struct StackLogsArgs {
+    /// Stack name
+    #[arg(add = ArgValueCompleter::new(completion::stacks))]
+    pub name: String,
+    #[command(flatten)]
+    pub options: logs::LogOptions,
+}
+
+/// Remove stacks and all their services
+///
+/// Each service stops after those that depend on it. Volumes are kept, but the stack's history is deleted, with the
+/// configs and secrets that its deployments created.
+#[derive(Debug, clap::Args)]
+#[command(visible_aliases = ["remove", "down"], after_help = "Example:\n  skein stack rm shop")]
+pub struct RmArgs {
+    /// Stack names
+    #[arg(required = true, add = ArgValueCompleter::new(completion::stacks))]
+    pub names: Vec<String>,
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: StackCommand) -> Result<(), Failure> {
+    match command {
+        StackCommand::Deploy(args) => {
+            args.ignored.report_ignored(&app.terminal);
+            Box::pin(apply::deploy(app, &args.compose_file, Some(&args.name), &args.options)).await
+        }
+        StackCommand::Config(args) => config(app, &args),
+        StackCommand::Import(args) => import::run(app, &args),
+        StackCommand::History(args) => history::history(app, &args).await,
+        StackCommand::Diff(args) => history::diff(app, &args).await,
+        StackCommand::Export(args) => history::export(app, &args).await,
+        StackCommand::Rollback(args) => history::rollback(app, args.name, args.options, args.dry_run).await,
+        StackCommand::Logs(args) => {
+            let (source, options) = (Source::Stack(args.name.clone()), args.options);
+            match services(app, &args.name).await {
+                Ok(_) => logs::show(app, &options, source, options.previous).await,
+                Err(missing @ Failure::Failed(_)) if options.reads_archives() => {
+                    logs::show_removed(app, options, source, missing).await
+                }
+                Err(failure) => Err(failure),
+            }
+        }
+        StackCommand::Ls(args) => {
+            live::list(app, args.watch, RefreshTrigger::Services, || async {
+                Ok(StackSummary::of(&app.api.services(&[(STACK_LABEL, "")]).await?))
+            })
+            .await
+        }
+        StackCommand::Services(args) => {
+            live::list(app, args.watch, RefreshTrigger::Services, || services(app, &args.name)).await
+        }
+        StackCommand::Ps(args) => {
+            live::list(app, args.watch, RefreshTrigger::Instances, || instances(app, &args.name)).await
+        }
+        StackCommand::Rm(args) => remove(app, &args).await,
+    }
+}
+
+fn config(app: &App, args: &ConfigArgs) -> Result<(), Failure> {
+    let document =
+        compose_files::read(app, &args.compose_file, args.name.as_deref(), &args.profiles)?.document();
+    let text = match app.format {
+        OutputFormat::Json => output::pretty(&document),
+        _ => output::yaml::render(&document),
+    };
+    Ok(app.terminal.print(&text)?)
+}
+
+async fn services(app: &App, stack: &str) -> Result<Vec<Service>, Failure> {
+    let mut found = app.api.services(&[(STACK_LABEL, stack)]).await?;
+    // Runs belong to the job whose schedule created them, and are removed with it.
+    found.retain(|service| !is_run(service));
+    if found.is_empty() {
+        return Err(crate::command::not_found(app, NameKind::Stack, stack).await);
+    }
+    Ok(found)
+}
+
+async fn instances(app: &App, stack: &str) -> Result<Vec<Instance>, Failure> {
+    let mut found = Vec::new();
+    for service in services(app, stack).await? {
+        found.extend(app.api.instances(&service.id, "").await?);
+    }
+    crate::command::workloads::service::sort(&mut found);
+    Ok(found)
+}
+
+async fn remove(app: &App, args: &RmArgs) -> Result<(), Failure> {
+    let mut found = Vec::new();
+    for stack in &args.names {
+        found.push((stack.clone(), services(app, stack).await?));
+    }
+    for (stack, services) in found {
+        remove_stack(app, RemoveStackRequest { stack, ..Default::default() }, &services, &args.wait).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,5 @@
+//! Commands for individual services, jobs and instances.
+
+pub mod instance;
+pub mod job;
+pub mod service;

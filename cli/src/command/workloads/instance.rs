@@ -1,0 +1,137 @@
+//! `skein instance`: shows and restarts individual instances, by ID or by a name such as `web.3`.
+//!
+//! Invariant: a name refers to the latest instance with that name. Replaced instances are kept for their logs.
+
+use clap_complete::ArgValueCompleter;
+use skein_common::InstanceId;
+use skein_proto::v1::Instance;
+
+use crate::{
+    app::App,
+    completion,
+    failure::Failure,
+    names::NameKind,
+    progress::{self, WaitArgs, WaitGoal},
+    watch::live::{self, RefreshTrigger},
+};
+
+/// List, inspect and restart instances, and show their history
+#[derive(Debug, clap::Subcommand)]
+pub enum InstanceCommand {
+    Ls(LsArgs),
+    Inspect(InspectInstanceArgs),
+    Events(EventsArgs),
+    Restart(RestartArgs),
+}
+
+/// List the instances of all services
+#[derive(Debug, clap::Args)]
+#[command(
+    visible_alias = "list",
+    after_help = "Examples:\n  skein instance ls\n  skein instance ls --node n1 --watch"
+)]
+pub struct LsArgs {
+    /// Show only instances on this node
+    #[arg(
+        long,
+        value_name = "NODE",
+        default_value = "",
+        hide_default_value = true,
+        add = ArgValueCompleter::new(completion::nodes)
+    )]
+    pub node: String,
+    /// Show only instances of this service
+    #[arg(
+        long,
+        value_name = "SERVICE",
+        default_value = "",
+        hide_default_value = true,
+        add = ArgValueCompleter::new(completion::services)
+    )]
+    pub service: String,
+    /// Watch for changes and update the list
+    #[arg(long, short)]
+    pub watch: bool,
+}
+
+/// Show detailed information about an instance
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein instance inspect shop_web.3")]
+pub struct InspectInstanceArgs {
+    /// Name (shop_web.3) or ID of an instance
+    #[arg(add = ArgValueCompleter::new(completion::instances))]
+    pub instance: String,
+}
+
+/// Show the phase transitions of an instance and their causes
+///
+/// The cluster keeps the last 16 transitions of each instance.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  skein instance events shop_web.3\n  skein instance events shop_web.3 -o wide"
+)]
+pub struct EventsArgs {
+    /// Name (shop_web.3) or ID of an instance
+    #[arg(add = ArgValueCompleter::new(completion::instances))]
+    pub instance: String,
+}
+
+/// Replace one instance with a new container
+///
+/// The instance stops before its replacement starts, regardless of the update policy and the disruption budget. The
+/// replacement keeps its name and its volumes. To replace all instances, use skein service restart.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein instance restart shop_web.3")]
+pub struct RestartArgs {
+    /// Name (shop_web.3) or ID of an instance
+    #[arg(add = ArgValueCompleter::new(completion::instances))]
+    pub instance: String,
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: InstanceCommand) -> Result<(), Failure> {
+    match command {
+        InstanceCommand::Ls(args) => {
+            live::list(app, args.watch, RefreshTrigger::Instances, || async {
+                let mut found = app.api.instances(&args.service, &args.node).await?;
+                super::service::sort(&mut found);
+                Ok(found)
+            })
+            .await
+        }
+        InstanceCommand::Inspect(args) => app.print_one(&find(app, &args.instance).await?),
+        InstanceCommand::Restart(args) => {
+            let instance = find(app, &args.instance).await?;
+            let service = app.api.restart_instance(&instance).await?;
+            app.print_done(&instance, &format!("{} restarting", instance.name))?;
+            progress::wait(app, vec![WaitGoal::running(&service)], &args.wait).await
+        }
+        InstanceCommand::Events(args) => {
+            let instance = find(app, &args.instance).await?;
+            app.print_list(&app.api.instance_events(&instance.id).await?)
+        }
+    }
+}
+
+async fn find(app: &App, reference: &str) -> Result<Instance, Failure> {
+    if reference.parse::<InstanceId>().is_ok() {
+        match app.api.instance(reference).await {
+            Err(failure) if failure.is_not_found() => {}
+            found => return found,
+        }
+    }
+    if let Some((service, _)) = reference.rsplit_once('.') {
+        let instances = match app.api.instances(service, "").await {
+            Err(failure) if failure.is_not_found() => Vec::new(),
+            instances => instances?,
+        };
+        let named = instances.into_iter().filter(|instance| instance.name == reference);
+        if let Some(newest) = named.max_by_key(|instance| instance.created_revision) {
+            return Ok(newest);
+        }
+    }
+    Err(crate::command::not_found(app, NameKind::Instance, reference).await)
+}

@@ -1,0 +1,231 @@
+//! `skein service`: manages services and their instances.
+
+mod rollout;
+pub mod update;
+
+use clap_complete::ArgValueCompleter;
+use skein_output::{
+    OutputFormat, instance,
+    service::{is_run, name},
+};
+use skein_proto::v1::{Instance, Phase};
+
+use crate::{
+    app::App,
+    command::each,
+    completion,
+    failure::Failure,
+    progress::{self, WaitArgs, WaitGoal},
+    watch::live::{self, RefreshTrigger},
+};
+
+/// List, inspect, scale, update and remove services
+#[derive(Debug, clap::Subcommand)]
+pub enum ServiceCommand {
+    Ls(LsArgs),
+    Ps(PsArgs),
+    Inspect(InspectArgs),
+    Scale(ScaleArgs),
+    Update(Box<update::UpdateArgs>),
+    Restart(update::RestartArgs),
+    Rollback(rollout::RollbackArgs),
+    History(rollout::HistoryArgs),
+    Promote(rollout::PromoteArgs),
+    Pause(rollout::PauseArgs),
+    Resume(rollout::ResumeArgs),
+    Rm(RmArgs),
+}
+
+/// List services
+#[derive(Debug, clap::Args)]
+#[command(
+    visible_alias = "list",
+    after_help = "\
+Examples:
+  skein service ls
+  skein service ls --watch
+  skein service ls -o wide                  also show stack, generation and updated instances
+  skein service ls -o name                  print one name per line, for scripts
+  skein service ls --label skein.stack=shop"
+)]
+pub struct LsArgs {
+    /// Filter by label (KEY or KEY=VALUE); repeat to require multiple labels
+    #[arg(long, value_name = "LABEL")]
+    pub label: Vec<String>,
+    /// Include the runs of scheduled jobs
+    #[arg(long)]
+    pub runs: bool,
+    /// Watch for changes and update the list
+    #[arg(long, short)]
+    pub watch: bool,
+}
+
+/// List the instances of services with their node, phase, endpoints and any reason for not running
+///
+/// Instances that the cluster has stopped are listed only with --all.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein service ps shop_web
+  skein service ps shop_web --watch
+  skein service ps shop_web -o wide         also show image, generation, exit code and container")]
+pub struct PsArgs {
+    /// Names or IDs of services
+    #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+    pub services: Vec<String>,
+    /// Include stopped instances
+    #[arg(long, short)]
+    pub all: bool,
+    /// Watch for changes and update the list
+    #[arg(long, short)]
+    pub watch: bool,
+}
+
+/// Show detailed information about services
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein service inspect shop_web
+  skein service inspect shop_web -o json | jq .spec.container.image")]
+pub struct InspectArgs {
+    /// Names or IDs of services
+    #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+    pub services: Vec<String>,
+}
+
+/// Set the number of instances of one or more services
+///
+/// The change lasts until the Compose file is applied again. For services with an autoscale policy, see skein autoscale
+/// status.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein service scale shop_web=5
+  skein service scale shop_web=5 shop_worker=0 --detach")]
+pub struct ScaleArgs {
+    /// Service and number of instances; 0 stops the service without removing it
+    #[arg(
+        required = true,
+        value_name = "SERVICE=N",
+        value_parser = parse_scale,
+        add = ArgValueCompleter::new(completion::services_to_scale)
+    )]
+    pub services: Vec<(String, u32)>,
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+/// Stop and remove services
+///
+/// Each container is sent its stop signal and given its grace period to exit. Volumes are kept.
+#[derive(Debug, clap::Args)]
+#[command(visible_alias = "remove", after_help = "Example:\n  skein service rm shop_web shop_worker")]
+pub struct RmArgs {
+    /// Names or IDs of services
+    #[arg(required = true, value_name = "SERVICE", add = ArgValueCompleter::new(completion::services))]
+    pub services: Vec<String>,
+    #[command(flatten)]
+    pub wait: WaitArgs,
+}
+
+pub fn parse_scale(text: &str) -> Result<(String, u32), String> {
+    let (name, replicas) = text.rsplit_once('=').ok_or("expected SERVICE=REPLICAS, such as web=5")?;
+    let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a valid replica count"))?;
+    if name.is_empty() {
+        Err("the service name is missing".to_owned())
+    } else {
+        Ok((name.to_owned(), replicas))
+    }
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, command: ServiceCommand) -> Result<(), Failure> {
+    match command {
+        ServiceCommand::Ls(args) => {
+            let labels: Vec<(&str, &str)> =
+                args.label.iter().map(|label| label.split_once('=').unwrap_or((label, ""))).collect();
+            live::list(app, args.watch, RefreshTrigger::Services, || async {
+                let mut services = app.api.services(&labels).await?;
+                services.retain(|service| args.runs || !is_run(service));
+                services.sort_by(|a, b| name(a).cmp(name(b)));
+                Ok(services)
+            })
+            .await
+        }
+        ServiceCommand::Ps(args) => ps(app, &args).await,
+        ServiceCommand::Inspect(args) => {
+            let found =
+                each(app, &args.services, |service| async move { app.api.service(&service).await }).await?;
+            if let (
+                [service],
+                OutputFormat::Table | OutputFormat::Wide | OutputFormat::Yaml | OutputFormat::Json,
+            ) = (found.as_slice(), app.format)
+            {
+                return app.print_one(service);
+            }
+            app.print_list(&found)
+        }
+        ServiceCommand::Scale(args) => scale(app, &args).await,
+        ServiceCommand::Update(args) => update::run(app, &args).await,
+        ServiceCommand::Restart(args) => update::restart(app, &args).await,
+        ServiceCommand::Rollback(args) => rollout::rollback(app, &args).await,
+        ServiceCommand::History(args) => rollout::history(app, &args).await,
+        ServiceCommand::Promote(args) => rollout::promote(app, &args).await,
+        ServiceCommand::Pause(args) => rollout::pause(app, &args).await,
+        ServiceCommand::Resume(args) => rollout::resume(app, &args).await,
+        ServiceCommand::Rm(args) => {
+            let removed = each(app, &args.services, |service| async move {
+                let deleted = app.api.delete_service(&service).await?;
+                app.print_done(&deleted, &format!("{} being removed", name(&deleted)))?;
+                Ok(WaitGoal::Removed { id: deleted.id.clone(), name: name(&deleted).to_owned() })
+            })
+            .await?;
+            progress::wait(app, removed, &args.wait).await
+        }
+    }
+}
+
+async fn ps(app: &App, args: &PsArgs) -> Result<(), Failure> {
+    live::list(app, args.watch, RefreshTrigger::Instances, || async {
+        let mut found = Vec::new();
+        for service in &args.services {
+            // A service that does not exist is an error, but one without instances is not.
+            let service = app.api.service(service).await?;
+            found.extend(app.api.instances(&service.id, "").await?);
+            // The instances of a scheduled job belong to its runs.
+            if service.schedule.is_some() {
+                for run in app.api.runs(&service.id).await? {
+                    found.extend(app.api.instances(&run.id, "").await?);
+                }
+            }
+        }
+        if !args.all && matches!(app.format, OutputFormat::Table | OutputFormat::Wide) {
+            found.retain(|shown| instance::is_wanted(shown) || instance::phase(shown) != Phase::Stopped);
+        }
+        sort(&mut found);
+        Ok(found)
+    })
+    .await
+}
+
+/// Sorts by slot, and within a slot by age, latest first.
+pub fn sort(instances: &mut [Instance]) {
+    instances.sort_by(|a, b| {
+        let key = |instance: &Instance| (instance.service_name.clone(), instance.slot, instance.name.clone());
+        key(a).cmp(&key(b)).then(b.created_revision.cmp(&a.created_revision))
+    });
+}
+
+async fn scale(app: &App, args: &ScaleArgs) -> Result<(), Failure> {
+    let names: Vec<String> = args.services.iter().map(|(name, _)| name.clone()).collect();
+    let scaled = each(app, &names, |wanted| async move {
+        let replicas =
+            args.services.iter().find(|(name, _)| *name == wanted).map_or(1, |(_, replicas)| *replicas);
+        let service = app.api.scale(&wanted, replicas).await?;
+        app.print_done(&service, &format!("{} scaled to {replicas}", name(&service)))?;
+        Ok(WaitGoal::running(&service))
+    })
+    .await?;
+    progress::wait(app, scaled, &args.wait).await
+}
