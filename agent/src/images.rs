@@ -21,7 +21,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::statvfs;
-use skein_agent_core::image_cleanup::PulledImages;
+use skein_agent_core::image::cleanup::PulledImages;
 use skein_common::image::with_tag;
 use skein_os::{
     clock::now,

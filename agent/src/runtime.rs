@@ -23,7 +23,7 @@ use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 pub use skein_agent_core::{
     container::{ContainerHealth, ContainerStatus, RuntimeError},
-    image_cleanup::StoredImage,
+    image::cleanup::StoredImage,
     listening::ContainerPorts,
 };
 use skein_agent_network::NetworkHandle;

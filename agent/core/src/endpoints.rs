@@ -4,6 +4,8 @@
 //! was computed from. The last endpoints stay in use while there is no session, and also for a service for which the
 //! masters send invalid data. Terms are checked by the session (`assignments`).
 
+pub mod ended_instances;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use skein_common::{

@@ -6,6 +6,8 @@
 //! This module does not track which images are present. `create` detects a missing image, so a normal start does not
 //! need an extra engine call.
 
+pub mod cleanup;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

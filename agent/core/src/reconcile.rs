@@ -24,13 +24,13 @@ use crate::{
     early_health::{EarlyCheck, EarlyResult, VolumeUse},
     engine_view::{ContainerCheck, ContainerList, EngineView},
     image::ImagePulls,
-    leftovers::Leftover,
     lifecycle::{self, InstanceGoal, LifecycleInput, LifecycleStep},
     listening,
     memory_shortage::MemoryKill,
     probe::{ProbeResult, ProbeRun},
     record::{AttemptTermination, InstanceRecord},
     shutdown::{DrainNews, Shutdown},
+    storage::leftovers::Leftover,
 };
 
 /// The state that survives a restart of the agent.

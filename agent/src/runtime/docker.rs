@@ -5,16 +5,13 @@
 //!
 //! See `agent/core` and `executor` for retries, backoff and the order of steps.
 
-mod anonymous_volumes;
 mod bind_addresses;
 mod body;
 mod call_error;
-mod cgroup;
 mod connection;
 mod container_stream;
 mod cpu_weight;
 mod creation;
-mod earlier_runs;
 mod events;
 mod exec;
 mod exit_cause;
@@ -23,21 +20,16 @@ mod image;
 mod inspection;
 mod labels;
 mod lifecycle;
-mod log_config;
 mod logs;
 mod network;
 mod pause;
-mod probe_exec;
 mod profile;
-mod requirements;
 mod sidecars;
 mod sockets;
-mod stats;
 mod uninstall;
+mod usage;
 mod view;
-mod volume_watch;
 mod volumes;
-mod written_volumes;
 
 use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
@@ -60,17 +52,19 @@ pub use self::connection::{EngineTimeouts, InvalidHost};
 pub use self::image::login::DockerCredentialStore;
 use self::{
     connection::EngineConnection,
+    creation::log_config::DefaultLogCache,
+    exec::probe_exec,
     exit_cause::ExitCauseCache,
     image::{
         login::PullCredentials,
         pull::{self, LastPullProgress},
     },
-    log_config::DefaultLogCache,
     network::RoutedNetwork,
     pause::PausedContainerIds,
     profile::EngineProfileCache,
     sidecars::Sidecars,
-    volume_watch::VolumeWatch,
+    usage::{cgroup, stats},
+    volumes::volume_watch::VolumeWatch,
 };
 use super::{
     ContainerConfig, ContainerPorts, ContainerResolver, ContainerRuntime, ContainerSample, ContainerStream,

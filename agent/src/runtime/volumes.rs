@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 
 use async_trait::async_trait;
-use skein_agent_core::foreign_writers::ForeignContainer;
+use skein_agent_core::storage::foreign_writers::ForeignContainer;
 use skein_common::Timestamp;
 
 use super::{ContainerIdentity, Owner, RuntimeError};

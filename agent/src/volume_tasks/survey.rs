@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_agent_core::foreign_writers::ForeignContainer;
+use skein_agent_core::storage::foreign_writers::ForeignContainer;
 use skein_project_files::has_written_files;
 use skein_proto::v1;
 use tokio::task;

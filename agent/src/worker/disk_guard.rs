@@ -17,7 +17,7 @@ use std::{
 use parking_lot::Mutex;
 use skein_agent_core::{
     RuntimeError, balance,
-    mount_points::{self, MountVerdict},
+    storage::mount_points::{self, MountVerdict},
 };
 use skein_common::{
     instance::assignment::Assignment,

@@ -20,7 +20,7 @@ use std::{
 use parking_lot::Mutex;
 use skein_agent_core::{
     ActionOutput, Assignments, ContainerCheck, ContainerList, EngineAction, FinishedAction,
-    ObservationSequence, RuntimeError, SeenContainer, host_paths, memory_shortage,
+    ObservationSequence, RuntimeError, SeenContainer, memory_shortage, storage::host_paths,
 };
 use skein_common::{
     InstanceId,

@@ -1,5 +1,8 @@
 //! Creates a container with the engine's defaults, or adopts the one that an earlier attempt created.
 
+pub(super) mod log_config;
+mod requirements;
+
 use std::{net::Ipv4Addr, time::Duration};
 
 use bollard::{
@@ -10,13 +13,14 @@ use skein_common::{routed::InstanceNetwork, service::LoggingConfig};
 use tokio::time;
 
 use super::{
-    DockerRuntime, anonymous_volumes,
+    DockerRuntime,
     bind_addresses::{BindAddresses, is_local_address},
     body,
     call_error::CallError,
-    cpu_weight, exposed, image, log_config,
+    cpu_weight, exposed, image,
     network::{self, resolv_conf},
-    requirements, sidecars, view,
+    sidecars, view,
+    volumes::anonymous_volumes,
 };
 use crate::runtime::{
     ContainerConfig, ContainerResolver, ContainerRuntime as _, ContainerView, Owner, RuntimeError,

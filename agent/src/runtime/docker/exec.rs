@@ -7,6 +7,8 @@
 //! This module handles the upgraded connection itself: if the first byte of a terminal's output is 0, 1 or 2, bollard's
 //! reader mistakes it for a frame header and buffers up to 4 GiB before it continues.
 
+pub(super) mod probe_exec;
+
 use std::{fs, io, time::Duration};
 
 use bollard::{

@@ -8,6 +8,8 @@
 //!
 //! See `agent_core::interruption` for how these facts are interpreted.
 
+mod earlier_runs;
+
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
@@ -21,11 +23,11 @@ use skein_agent_core::{Interruption, interruption::ExitEvidence};
 use skein_common::Timestamp;
 use tokio::time;
 
+use self::earlier_runs::EarlierRuns;
 use super::{
     super::{ContainerRuntime as _, ContainerStatus, ContainerView, RuntimeError},
     DockerRuntime,
     connection::EngineConnection,
-    earlier_runs::{self, EarlierRuns},
 };
 
 /// The engine's default network. It does not exist if the engine is configured to have none.

@@ -13,7 +13,8 @@ use skein_common::{InstanceId, service::DEFAULT_STOP_GRACE};
 use super::{
     DockerRuntime,
     bind_addresses::{address_of, is_local_address},
-    image, labels, network, sidecars, view, volume_watch,
+    image, labels, network, sidecars, view,
+    volumes::volume_watch,
 };
 use crate::runtime::{ContainerHealth, ContainerStatus, ContainerView, Owner, RuntimeError};
 

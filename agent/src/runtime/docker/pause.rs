@@ -14,7 +14,7 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{super::RuntimeError, call_error::CallError, cgroup, connection::EngineConnection};
+use super::{super::RuntimeError, call_error::CallError, connection::EngineConnection, usage::cgroup};
 
 const ATTEMPTS: usize = 3;
 const POLL: Duration = Duration::from_millis(20);

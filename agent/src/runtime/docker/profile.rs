@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 
 use super::{
-    super::EngineProfile, call_error::CallError, cgroup::SLICE, connection::EngineConnection, cpu_weight,
+    super::EngineProfile, call_error::CallError, connection::EngineConnection, cpu_weight,
+    usage::cgroup::SLICE,
 };
 
 const DOCKER_CONFIG: &str = "/etc/docker/daemon.json";

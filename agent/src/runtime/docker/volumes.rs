@@ -1,5 +1,9 @@
 //! Implements [`VolumeRuntime`] for Docker: manages volumes and pauses containers. The trait's invariants apply.
 
+pub(super) mod anonymous_volumes;
+pub(super) mod volume_watch;
+mod written_volumes;
+
 use std::{
     collections::{BTreeSet, HashMap},
     path::PathBuf,
@@ -13,7 +17,7 @@ use bollard::{
     },
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
-use skein_agent_core::foreign_writers::{ForeignContainer, ForeignMount};
+use skein_agent_core::storage::foreign_writers::{ForeignContainer, ForeignMount};
 
 use super::{
     super::{ContainerIdentity, Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},

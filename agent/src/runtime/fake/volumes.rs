@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use skein_agent_core::foreign_writers::{ForeignContainer, ForeignMount};
+use skein_agent_core::storage::foreign_writers::{ForeignContainer, ForeignMount};
 
 use super::{
     super::{Owner, RuntimeError, VolumeRuntime, VolumeUser, VolumeView},

@@ -19,15 +19,11 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{
-    super::{
-        ContainerStatus, ContainerView, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL, RuntimeError, RuntimeEvent,
-        VolumeRuntime,
-    },
-    anonymous_volumes::VolumeLedger,
-    connection::EngineConnection,
-    labels,
-    written_volumes::WrittenVolumes,
+use super::{anonymous_volumes::VolumeLedger, written_volumes::WrittenVolumes};
+use crate::runtime::{
+    ContainerStatus, ContainerView, FILE_VOLUMES, Owner, PROJECT_FILES_LABEL, RuntimeError, RuntimeEvent,
+    VolumeRuntime,
+    docker::{connection::EngineConnection, labels},
 };
 
 const TICK: Duration = Duration::from_secs(1);
@@ -37,7 +33,7 @@ const SWEEP_EVERY: Duration = Duration::from_hours(1);
 
 /// A volume of a container.
 #[derive(Debug, Clone)]
-pub(super) struct MountedVolume {
+pub(crate) struct MountedVolume {
     observed: ObservedVolume,
     /// The content of an anonymous volume, or of project files, in which no data has been found yet.
     unwritten: Option<PathBuf>,
@@ -59,15 +55,15 @@ impl WatchedContainer {
 }
 
 #[derive(Debug)]
-pub(super) struct VolumeWatch {
-    pub written: WrittenVolumes,
+pub(crate) struct VolumeWatch {
+    pub(super) written: WrittenVolumes,
     ledger: VolumeLedger,
     containers: Mutex<HashMap<String, WatchedContainer>>,
     sweep_at: Mutex<Instant>,
 }
 
 /// The volumes that outlive the container.
-pub(super) fn mounted(container: &ContainerInspectResponse) -> Vec<MountedVolume> {
+pub(crate) fn mounted(container: &ContainerInspectResponse) -> Vec<MountedVolume> {
     let label =
         container.config.as_ref().and_then(|config| config.labels.as_ref()?.get(labels::ANONYMOUS_VOLUMES));
     let label = label.map_or("", String::as_str);

@@ -13,16 +13,18 @@ use bollard::{
 use futures_util::StreamExt;
 use skein_common::Timestamp;
 
-use super::{
-    super::{ContainerSample, DiskBytes, MemoryGauges, RuntimeError, Throttling},
-    connection::EngineConnection,
-};
-use crate::host::kernel_stats::{
-    Stalls,
-    network::{DirectionCounters, Traffic},
+use crate::{
+    host::kernel_stats::{
+        Stalls,
+        network::{DirectionCounters, Traffic},
+    },
+    runtime::{
+        ContainerSample, DiskBytes, MemoryGauges, RuntimeError, Throttling,
+        docker::connection::EngineConnection,
+    },
 };
 
-pub(super) async fn sample(connection: &EngineConnection, id: &str) -> Result<ContainerSample, RuntimeError> {
+pub(crate) async fn sample(connection: &EngineConnection, id: &str) -> Result<ContainerSample, RuntimeError> {
     let options = StatsOptions { stream: false, one_shot: true };
     let answer = connection
         .call(connection.limits.read, |docker| async move {

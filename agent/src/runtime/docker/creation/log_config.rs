@@ -18,7 +18,7 @@ use bollard::{
 use skein_common::service::LoggingConfig;
 use tokio::sync::Mutex;
 
-use super::{call_error::CallError, connection::EngineConnection};
+use crate::runtime::docker::{call_error::CallError, connection::EngineConnection};
 
 /// The only driver without a default size limit.
 const UNLIMITED_DRIVER: &str = "json-file";
@@ -30,18 +30,18 @@ const DEFAULT_MAX_FILE: &str = "3";
 
 /// The engine's default logging configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct DefaultLog {
+pub(crate) struct DefaultLog {
     driver: String,
     is_limited: bool,
 }
 
 /// The cached default of the currently running engine. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(super) struct DefaultLogCache(Arc<Mutex<Option<(u64, DefaultLog)>>>);
+pub(crate) struct DefaultLogCache(Arc<Mutex<Option<(u64, DefaultLog)>>>);
 
 impl DefaultLogCache {
     /// `image`: any image that is on the node.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         &self,
         connection: &EngineConnection,
         image: Option<String>,
@@ -74,7 +74,7 @@ impl DefaultLogCache {
 }
 
 /// Returns the setting for the engine; `None` = the engine's default.
-pub(super) fn config(logging: Option<&LoggingConfig>, default: &DefaultLog) -> Option<HostConfigLogConfig> {
+pub(crate) fn config(logging: Option<&LoggingConfig>, default: &DefaultLog) -> Option<HostConfigLogConfig> {
     let driver = logging.map(|logging| logging.driver.as_str()).filter(|driver| !driver.is_empty());
     let mut options: HashMap<String, String> =
         logging.map(|logging| logging.options.clone().into_iter().collect()).unwrap_or_default();

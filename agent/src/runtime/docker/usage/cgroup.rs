@@ -16,12 +16,14 @@ use std::{
 
 use skein_common::Timestamp;
 
-use super::super::{ContainerSample, DiskBytes, MemoryGauges, Throttling};
-use crate::host::kernel_stats::{Stalls, fields, network};
+use crate::{
+    host::kernel_stats::{Stalls, fields, network},
+    runtime::{ContainerSample, DiskBytes, MemoryGauges, Throttling},
+};
 
 /// The containers' parent with the systemd cgroup driver. CPU weights apply among siblings, so in Docker's default,
 /// `system.slice`, any busy system service would starve a container without a reservation.
-pub(super) const SLICE: &str = "skein.slice";
+pub(crate) const SLICE: &str = "skein.slice";
 const ROOT: &str = "/sys/fs/cgroup";
 const CONTAINER_ID_LENGTH: usize = 64;
 
@@ -34,7 +36,7 @@ enum Version {
 }
 
 /// Blocks for about 0.1 ms.
-pub(super) fn sample(id: &str) -> Option<ContainerSample> {
+pub(crate) fn sample(id: &str) -> Option<ContainerSample> {
     sample_below(Path::new(ROOT), Path::new("/proc"), id)
 }
 
@@ -51,7 +53,7 @@ fn groups(id: &str) -> Option<[String; 3]> {
 }
 
 /// The ids of the container's processes. The kernel lists those outside the agent's PID namespace as 0.
-pub(super) fn processes(id: &str) -> Vec<i32> {
+pub(crate) fn processes(id: &str) -> Vec<i32> {
     let groups = groups(id).into_iter().flatten();
     let mut files = groups.flat_map(|group| {
         ["cpuacct", ""].map(|controller| Path::new(ROOT).join(controller).join(&group).join("cgroup.procs"))
@@ -61,7 +63,7 @@ pub(super) fn processes(id: &str) -> Vec<i32> {
 }
 
 /// Freezes or thaws a container without the engine. See `pause` for when that is necessary.
-pub(super) fn set_frozen(id: &str, is_frozen: bool) -> io::Result<()> {
+pub(crate) fn set_frozen(id: &str, is_frozen: bool) -> io::Result<()> {
     let (v1, v2) = if is_frozen { ("FROZEN", "1") } else { ("THAWED", "0") };
     let mut files = groups(id).into_iter().flatten().flat_map(|group| {
         [(format!("{ROOT}/freezer/{group}/freezer.state"), v1), (format!("{ROOT}/{group}/cgroup.freeze"), v2)]

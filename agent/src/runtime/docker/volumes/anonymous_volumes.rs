@@ -17,18 +17,17 @@ use bollard::{
     models::{ContainerCreateBody, Mount, MountType},
     query_parameters::ListContainersOptions,
 };
-use skein_agent_core::anonymous_volumes::{FileTimes, InitialCopy, VolumeScope};
+use skein_agent_core::storage::anonymous_volumes::{FileTimes, InitialCopy, VolumeScope};
 use skein_common::Timestamp;
 
-use super::{
-    super::{ContainerConfig, Owner, RuntimeError, VolumeView},
-    connection::EngineConnection,
-    labels,
+use crate::runtime::{
+    ContainerConfig, Owner, RuntimeError, VolumeView,
+    docker::{connection::EngineConnection, labels},
 };
 
 /// Names the volumes that have no name in the request, and those at `image_paths` that no mount covers.
 /// Returns the names.
-pub(super) async fn name(
+pub(crate) async fn name(
     connection: &EngineConnection,
     owner: Owner,
     config: &ContainerConfig,
@@ -109,7 +108,7 @@ async fn earlier_volumes(
 /// A directory with a file for each anonymous volume. The file is empty until the volume is known to be worth keeping,
 /// and dates from the creation of its first container. All methods block.
 #[derive(Debug, Clone)]
-pub(super) struct VolumeLedger(pub PathBuf);
+pub(crate) struct VolumeLedger(pub PathBuf);
 
 /// The content of an entry whose volume has data, or was mounted by name. Version 0.4 also wrote times.
 const ADOPTED: &str = "adopted";

@@ -12,10 +12,7 @@ use bollard::{
 };
 use futures_util::TryStreamExt;
 
-use super::{
-    super::{ExecCompletion, HealthCommand, RuntimeError},
-    connection::EngineConnection,
-};
+use crate::runtime::{ExecCompletion, HealthCommand, RuntimeError, docker::connection::EngineConnection};
 
 /// The maximum number of output bytes to keep.
 const KEPT_BYTES: usize = 1024;
@@ -26,7 +23,7 @@ const DEFAULT_CHECK_TIME: Duration = Duration::from_secs(30);
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The engine has merged the image's check into `config`.
-pub(super) fn slow_health_check(config: ContainerConfig) -> Option<HealthCommand> {
+pub(crate) fn slow_health_check(config: ContainerConfig) -> Option<HealthCommand> {
     let check = config.healthcheck?;
     let time =
         |nanos: Option<i64>| u64::try_from(nanos?).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos);
@@ -44,7 +41,7 @@ pub(super) fn slow_health_check(config: ContainerConfig) -> Option<HealthCommand
     Some(HealthCommand { words, timeout: time(check.timeout).unwrap_or(DEFAULT_CHECK_TIME) })
 }
 
-pub(super) async fn prepare(
+pub(crate) async fn prepare(
     connection: &EngineConnection,
     id: &str,
     words: &[String],
@@ -60,7 +57,7 @@ pub(super) async fn prepare(
     answer.map(|made| made.id).map_err(|error| error.on_change(id))
 }
 
-pub(super) async fn run(connection: &EngineConnection, exec: &str) -> Result<ExecCompletion, RuntimeError> {
+pub(crate) async fn run(connection: &EngineConnection, exec: &str) -> Result<ExecCompletion, RuntimeError> {
     let options = StartExecOptions::default();
     let limit = connection.limits.change;
     let started =
@@ -81,7 +78,7 @@ pub(super) async fn run(connection: &EngineConnection, exec: &str) -> Result<Exe
     }
 }
 
-pub(super) async fn runs(connection: &EngineConnection, exec: &str) -> Result<bool, RuntimeError> {
+pub(crate) async fn runs(connection: &EngineConnection, exec: &str) -> Result<bool, RuntimeError> {
     match inspect(connection, exec).await {
         Ok(state) => Ok(state.running.unwrap_or_default()),
         // The engine forgets a command soon after it exits, when its container is removed, and when it restarts.
