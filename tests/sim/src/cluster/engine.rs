@@ -12,7 +12,7 @@ use std::{
 
 use skein_agent_core::{
     ActionOutput, ContainerHealth, ContainerStatus, EngineAction, Interruption, RuntimeError, SeenContainer,
-    anonymous_volumes::VolumeScope,
+    storage::anonymous_volumes::VolumeScope,
 };
 use skein_common::{
     InstanceId, NodeId, Timestamp,
