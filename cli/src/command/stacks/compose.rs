@@ -1,0 +1,221 @@
+//! `skein compose`: runs a project on the cluster with the commands and meaning of `docker compose`.
+//!
+//! Invariant: a project is a stack, so every other command works on it too.
+
+mod activity;
+mod build;
+mod config;
+mod containers;
+mod deploy;
+mod events;
+mod format;
+mod inspect;
+mod lifecycle;
+mod logs;
+mod one_off;
+mod ps;
+mod pull;
+mod up;
+mod version;
+mod wait;
+
+use std::slice;
+
+use clap::Args as _;
+
+use self::up::UpArgs;
+use super::stack::history;
+use crate::{
+    app::App,
+    failure::Failure,
+    legacy::earlier_name::{self, CommandEffect},
+    project::{Project, ProjectArgs},
+};
+
+/// Deploy and manage a Docker Compose project
+///
+/// Files, variables and commands mean what they mean to `docker compose`. The files and directories that services
+/// mount are sent to the cluster. The project becomes a stack of the same name.
+#[derive(Debug, clap::Args)]
+#[command(
+    args_override_self = true,
+    after_help = "\
+Examples:
+  skein compose up -d                     build, send and start everything
+  skein compose -f prod.yaml -p shop ps
+  skein compose exec web sh
+  skein compose down"
+)]
+pub struct ComposeArgs {
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Show what the command would do, without changing anything
+    #[arg(long, global = true)]
+    dry_run: bool,
+    #[arg(long, short, hide = true)]
+    version: bool,
+    /// Build at most this many images concurrently [default: 4]
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    parallel: Option<i32>,
+    #[command(flatten)]
+    _cosmetic: CosmeticArgs,
+    #[command(subcommand)]
+    pub command: Option<ComposeCommand>,
+}
+
+// Options of Docker Compose that change nothing in a cluster.
+#[derive(Debug, clap::Args)]
+struct CosmeticArgs {
+    #[arg(long, hide = true, value_parser = ["auto", "always", "never"])]
+    ansi: Option<String>,
+    #[arg(long, hide = true, value_parser = ["auto", "tty", "plain", "quiet"])]
+    progress: Option<String>,
+    #[arg(long, hide = true, aliases = ["all-resources", "no-ansi"])]
+    compatibility: bool,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum ComposeCommand {
+    Up(UpArgs),
+    /// Deploy services without starting them
+    #[command(after_help = "Example:\n  skein compose create")]
+    Create(deploy::DeployArgs),
+    Scale(up::ScaleArgs),
+    /// Return the project to an earlier deployment, with its images and files
+    #[command(after_help = "Example:\n  skein compose rollback --to 3")]
+    Rollback(history::RollbackOptions),
+    Down(lifecycle::DownArgs),
+    Restart(lifecycle::RestartArgs),
+    Stop(lifecycle::StopArgs),
+    Start(lifecycle::StartArgs),
+    Kill(lifecycle::KillArgs),
+    Rm(lifecycle::RmArgs),
+    Run(Box<one_off::OneOffArgs>),
+    Exec(containers::ExecArgs),
+    Attach(containers::AttachArgs),
+    Cp(containers::CpArgs),
+    Build(build::BuildArgs),
+    Pull(pull::PullArgs),
+    Ps(ps::PsArgs),
+    Logs(logs::LogsArgs),
+    Top(containers::TopArgs),
+    Events(events::EventsArgs),
+    Wait(wait::WaitForExitArgs),
+    Images(inspect::ImagesArgs),
+    Port(inspect::PortArgs),
+    Ls(inspect::ProjectListArgs),
+    Config(config::ConfigArgs),
+    Version(version::InterfaceVersionArgs),
+}
+
+impl ComposeCommand {
+    /// The action and the services that a dry run reports instead of running the command. `None` = the command only
+    /// reads, or has a dry run of its own.
+    fn skipped_by_dry_run(&self) -> Option<(&'static str, &[String])> {
+        Some(match self {
+            Self::Down(args) if args.volumes => ("delete the named volumes, and remove", &args.names),
+            Self::Down(args) => ("remove", &args.names),
+            Self::Restart(args) => ("restart", &args.names),
+            Self::Stop(args) => ("stop", &args.names),
+            Self::Start(args) => ("start", &args.names),
+            Self::Kill(args) => ("kill", &args.names),
+            Self::Rm(args) if args.stop => ("remove", &args.names),
+            Self::Rm(args) => ("remove what has stopped of", &args.names),
+            Self::Run(args) => ("run a new container of", args.keys()),
+            Self::Exec(args) => ("run a command in", slice::from_ref(&args.replica.service)),
+            Self::Attach(args) => ("attach to", slice::from_ref(&args.replica.service)),
+            Self::Cp(_) => ("copy files to or from", &[]),
+            Self::Pull(args) => ("pull the images of", &args.names),
+            Self::Wait(args) if args.down_project => ("wait, and then remove", &[]),
+            Self::Up(_)
+            | Self::Create(_)
+            | Self::Scale(_)
+            | Self::Rollback(_)
+            | Self::Build(_)
+            | Self::Ps(_)
+            | Self::Logs(_)
+            | Self::Top(_)
+            | Self::Events(_)
+            | Self::Wait(_)
+            | Self::Images(_)
+            | Self::Port(_)
+            | Self::Ls(_)
+            | Self::Config(_)
+            | Self::Version(_) => return None,
+        })
+    }
+
+    const fn effect(&self) -> CommandEffect {
+        match self {
+            Self::Up(_) | Self::Create(_) | Self::Scale(_) | Self::Run(_) => CommandEffect::Deploys,
+            Self::Down(args) if args.volumes => CommandEffect::DeletesVolumes,
+            _ => CommandEffect::Reversible,
+        }
+    }
+}
+
+/// # Errors
+/// When the command fails.
+pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
+    let ComposeArgs { project: selection, command, dry_run, version, parallel, .. } = args;
+    app.parallel_builds.set(parallel);
+    let command = match command {
+        None if version => ComposeCommand::Version(version::InterfaceVersionArgs::default()),
+        None => {
+            return Ok(app.terminal.print(
+                &ComposeArgs::augment_args(clap::Command::new("skein compose")).render_help().to_string(),
+            )?);
+        }
+        Some(_) if version => {
+            return Err(Failure::Usage(
+                "-v before a command means --version: put it after the command".to_owned(),
+            ));
+        }
+        Some(command) => command,
+    };
+    let effect = command.effect();
+    let project = async || Box::pin(earlier_name::settle(app, Project::find(app, &selection)?, effect)).await;
+    if let Some((action, keys)) = command.skipped_by_dry_run().filter(|_| dry_run) {
+        let project = project().await?;
+        project.existing(app, keys).await?;
+        let services = if keys.is_empty() { String::new() } else { format!("{} in ", keys.join(", ")) };
+        return app.report(&format!("would {action} {services}project {}\n", project.stack));
+    }
+    let up = async |args| Box::pin(up::run(app, &project().await?, &args, dry_run)).await;
+    match command {
+        ComposeCommand::Up(args) => up(args).await,
+        ComposeCommand::Create(args) => up(UpArgs::for_create(args)).await,
+        ComposeCommand::Scale(args) => up(UpArgs::for_scale(args)).await,
+        ComposeCommand::Rollback(args) => {
+            Box::pin(history::rollback(app, project().await?.stack, args, dry_run)).await
+        }
+        ComposeCommand::Down(args) => Box::pin(lifecycle::down(app, &project().await?, &args)).await,
+        ComposeCommand::Restart(args) => Box::pin(lifecycle::restart(app, &project().await?, &args)).await,
+        ComposeCommand::Stop(args) => {
+            Box::pin(lifecycle::stop(app, &project().await?, &args.names, args.timeout)).await
+        }
+        ComposeCommand::Start(args) => Box::pin(lifecycle::start(app, &project().await?, &args)).await,
+        ComposeCommand::Kill(args) => Box::pin(lifecycle::kill(app, &project().await?, &args)).await,
+        ComposeCommand::Rm(args) => Box::pin(lifecycle::rm(app, &project().await?, &args)).await,
+        ComposeCommand::Run(args) => Box::pin(one_off::run(app, project().await?, *args)).await,
+        ComposeCommand::Exec(args) => Box::pin(containers::exec(app, &project().await?, args)).await,
+        ComposeCommand::Attach(args) => Box::pin(containers::attach(app, &project().await?, &args)).await,
+        ComposeCommand::Cp(args) => Box::pin(containers::cp(app, &project().await?, &args)).await,
+        ComposeCommand::Build(args) => Box::pin(build::run(app, &project().await?, &args, dry_run)).await,
+        ComposeCommand::Pull(args) => {
+            pull::pull(app, &project().await?.read(app, &args.names, args.include_deps)?, &args).await
+        }
+        ComposeCommand::Ps(args) => ps::run(app, &project().await?, &args).await,
+        ComposeCommand::Logs(args) => Box::pin(logs::run(app, &project().await?, args)).await,
+        ComposeCommand::Top(args) => Box::pin(containers::top(app, &project().await?, &args)).await,
+        ComposeCommand::Events(args) => {
+            app.until_stdout_closes(Box::pin(events::run(app, &project().await?, &args))).await
+        }
+        ComposeCommand::Wait(args) => Box::pin(wait::run(app, &project().await?, &args)).await,
+        ComposeCommand::Images(args) => inspect::images(app, &project().await?, &args).await,
+        ComposeCommand::Port(args) => inspect::port(app, &project().await?, &args).await,
+        ComposeCommand::Ls(args) => inspect::ls(app, &args).await,
+        ComposeCommand::Config(args) => config::run(app, &Project::find(app, &selection)?, &args),
+        ComposeCommand::Version(args) => version::run(app, &args),
+    }
+}

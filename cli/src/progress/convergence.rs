@@ -1,0 +1,243 @@
+//! Turns what the masters report about a service or a node into a line of progress, and into the next command if only a
+//! user can help.
+//!
+//! Invariant: the code is pure, and does not decide whether a service is ready.
+
+use std::time::Duration;
+
+use skein_output::{
+    instance::has_terminated,
+    service::{is_run, stack},
+    text::{printable, shorten},
+};
+use skein_proto::v1::{ComposeDialect, Deployment, Instance, LocalVolume, ReadinessState, Service};
+
+use crate::{
+    failure::{UnmetGoal, UnmetGoalReason},
+    images::spec_of,
+    legacy::readiness::readiness,
+};
+
+/// The progress of one goal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GoalStatus {
+    pub text: String,
+    pub reached: bool,
+    /// Set when the service is ready, and only its rollout's monitoring remains.
+    pub startup_period: Option<Duration>,
+    /// Set when the goal cannot be reached without action by the user.
+    pub stuck: Option<UnmetGoal>,
+}
+
+impl GoalStatus {
+    const fn new(text: String, reached: bool) -> Self {
+        Self { text, reached, startup_period: None, stuck: None }
+    }
+}
+
+/// One line of progress.
+pub fn line(name: &str, summary: &str) -> String {
+    const LONGEST: usize = 400;
+    shorten(&printable(&format!("{name} {summary}")), LONGEST)
+}
+
+/// What has failed. It selects the commands that a hint names.
+#[derive(Debug, Clone, Copy)]
+pub enum HintScope<'a> {
+    /// A service outside a Compose project, or a run of a job.
+    Service,
+    /// A change to one service of this project, which a rollback of the project would not undo.
+    ProjectService(&'a str),
+    /// A deployment of this project.
+    ProjectDeployment(&'a str),
+}
+
+impl<'a> HintScope<'a> {
+    pub fn of_deployment(deployment: &'a Deployment) -> Self {
+        if deployment.dialect() == ComposeDialect::Project {
+            Self::ProjectDeployment(&deployment.stack)
+        } else {
+            Self::Service
+        }
+    }
+
+    fn of_service(service: &'a Service) -> Self {
+        let is_in_project = !is_run(service) && spec_of(service).is_some_and(|spec| spec.is_in_project());
+        stack(service).filter(|_| is_in_project).map_or(Self::Service, Self::ProjectService)
+    }
+
+    /// The commands that list the instances of a service, show its logs, and undo the change.
+    fn commands(self, name: &str) -> [String; 3] {
+        let rollback = format!("skein service rollback {name}");
+        let (Self::ProjectService(project) | Self::ProjectDeployment(project)) = self else {
+            return [format!("skein service ps {name}"), format!("skein logs {name}"), rollback];
+        };
+        let key = name.strip_prefix(project).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
+        // With -p, the commands work in any directory.
+        let compose = format!("skein compose -p {project}");
+        let rollback =
+            if matches!(self, Self::ProjectDeployment(_)) { format!("{compose} rollback") } else { rollback };
+        [format!("{compose} ps -a {key}"), format!("{compose} logs {key}"), rollback]
+    }
+}
+
+/// Describes a reason of the API that requires action by the user.
+pub fn unmet_goal(name: &str, reason: &str, message: &str, scope: HintScope<'_>) -> UnmetGoal {
+    use UnmetGoalReason as Unmet;
+    let [ps, logs, rollback] = scope.commands(name);
+    let (obstacle, next) = match reason {
+        "AwaitingPromotion" => {
+            (Unmet::AwaitingPromotion, format!("skein service promote {name}, or {rollback}"))
+        }
+        "RolloutPaused" => {
+            (Unmet::RolloutPaused, format!("{ps}, then skein service resume {name} or {rollback}"))
+        }
+        "RolledBack" => (Unmet::RolledBack, format!("skein events --subject {name}")),
+        "PreStartFailed" => {
+            (Unmet::PreStartFailed, "fix the cause and deploy again, which retries the step".to_owned())
+        }
+        "DependencyFailed" => (Unmet::DependencyFailed, "fix the dependency, then deploy again".to_owned()),
+        "JobFailed" => (Unmet::JobFailed, format!("{ps}, then {logs}")),
+        "RecoveryOpen" => (Unmet::RecoveryOpen, "skein recovery ls, then skein recovery finish".to_owned()),
+        "Superseded" => (Unmet::Superseded, format!("skein service history {name}")),
+        _ => (Unmet::InstancesFailed, format!("{ps}, then {logs}")),
+    };
+    UnmetGoal { name: name.to_owned(), obstacle, message: printable(&format!("{name}: {message}")), next }
+}
+
+/// Returns the progress of a service that must run the spec of `generation`.
+pub fn of_running(name: &str, generation: u64, service: &Service) -> GoalStatus {
+    let readiness = readiness(service);
+    let is_settled = service.status.as_ref().is_none_or(|status| status.stopping == 0);
+    let mut status = GoalStatus::new(line(name, &readiness.summary), false);
+    match readiness.state() {
+        // This rollback preceded the command.
+        ReadinessState::Failed if readiness.reason == "RolledBack" && service.generation == generation => {
+            status.reached = is_settled;
+        }
+        ReadinessState::Healthy => status.reached = is_settled,
+        ReadinessState::Failed | ReadinessState::AwaitingPromotion => {
+            let scope = HintScope::of_service(service);
+            status.stuck = Some(unmet_goal(name, &readiness.reason, &readiness.message, scope));
+        }
+        ReadinessState::Converging | ReadinessState::Unspecified => {
+            status.startup_period = readiness.remaining_startup();
+        }
+    }
+    status
+}
+
+/// Returns the progress of a service that is being removed.
+pub fn of_removed(name: &str, service: Option<&Service>, instances: &[&Instance]) -> GoalStatus {
+    let left = instances.iter().filter(|instance| !has_terminated(instance) && !instance.lost).count();
+    match (service, left) {
+        (None, _) => GoalStatus::new(format!("{name} removed"), true),
+        (Some(service), _) if readiness(service).reason == "RecoveryOpen" => of_running(name, 0, service),
+        (Some(_), 0) => GoalStatus::new(format!("{name} stopped; removing its record"), false),
+        (Some(_), left) => GoalStatus::new(format!("{name} stopping ({left} left)"), false),
+    }
+}
+
+/// Returns the progress of a node that is being drained.
+pub fn of_drained(name: &str, instances: &[&Instance], volumes: &[LocalVolume]) -> GoalStatus {
+    let left: Vec<&str> = instances
+        .iter()
+        .filter(|instance| !has_terminated(instance))
+        .map(|instance| instance.name.as_str())
+        .collect();
+    if left.is_empty() {
+        let waiting = volumes.iter().filter(|volume| volume.is_awaited);
+        let waiting: Vec<_> =
+            waiting.map(|one| format!("{} (volume {})", one.instance_name, one.name)).collect();
+        if waiting.is_empty() {
+            return GoalStatus::new(format!("{name} drained"), true);
+        }
+        // The instance waits for its data, which exists only on this node.
+        let text = format!(
+            "{name} drained; these instances stay down until the node is reactivated: {}",
+            waiting.join(", ")
+        );
+        let stuck = UnmetGoal {
+            name: name.to_owned(),
+            obstacle: UnmetGoalReason::VolumesOnNode,
+            message: text.clone(),
+            next: format!("skein node activate {name}"),
+        };
+        return GoalStatus { stuck: Some(stuck), ..GoalStatus::new(text, false) };
+    }
+    let shown = left.iter().take(5).copied().collect::<Vec<_>>().join(", ");
+    let more = if left.len() > 5 { ", ..." } else { "" };
+    GoalStatus::new(format!("{name} draining ({} left: {shown}{more})", left.len()), false)
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_proto::v1::{Desired, Observed, Phase, Readiness, ServiceStatus};
+
+    use super::*;
+
+    fn instance(desired: Desired, phase: Phase) -> Instance {
+        let observed = Some(Observed { attempt: 1, phase: phase.into(), ..Default::default() });
+        Instance { desired: desired.into(), observed, ..Default::default() }
+    }
+
+    #[test]
+    fn the_masters_readiness_decides() {
+        use ReadinessState::{Converging, Failed, Healthy};
+        for (state, reason, stopping, generation, expected) in [
+            (Healthy, "", 0, 2, "reached"),
+            (Healthy, "", 1, 2, "waits"),
+            (Converging, "RollingOut", 0, 2, "waits"),
+            (Failed, "RolledBack", 0, 3, "rolled-back"),
+            (Failed, "RolledBack", 0, 2, "reached"),
+            (Failed, "DependencyFailed", 0, 2, "dependency-failed"),
+            (Failed, "OfALaterVersion", 0, 2, "instances-failed"),
+        ] {
+            let readiness =
+                Some(Readiness { state: state.into(), reason: reason.to_owned(), ..Default::default() });
+            let status = Some(ServiceStatus { readiness, stopping, ..Default::default() });
+            let found = of_running("web", 2, &Service { generation, status, ..Default::default() });
+            let waiting = if found.reached { "reached" } else { "waits" };
+            assert_eq!(found.stuck.map_or(waiting, |stuck| stuck.obstacle.name()), expected, "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_hint_names_the_commands_that_fit_the_stack() {
+        let next = |reason, scope| unmet_goal("shop_web", reason, "", scope).next;
+        let [project, swarm] = [ComposeDialect::Project, ComposeDialect::Swarm].map(|dialect| Deployment {
+            stack: "shop".to_owned(),
+            dialect: dialect.into(),
+            ..Default::default()
+        });
+        let (project, swarm) = (HintScope::of_deployment(&project), HintScope::of_deployment(&swarm));
+        assert_eq!(next("JobFailed", swarm), "skein service ps shop_web, then skein logs shop_web");
+        assert_eq!(
+            next("JobFailed", project),
+            "skein compose -p shop ps -a web, then skein compose -p shop logs web"
+        );
+        assert!(next("RolloutPaused", project).ends_with("or skein compose -p shop rollback"));
+        let one_service = HintScope::ProjectService("shop");
+        assert!(next("RolloutPaused", one_service).ends_with("or skein service rollback shop_web"));
+    }
+
+    #[test]
+    fn reports_removal_and_drain_progress() {
+        let service = Service::default();
+        let stopping = instance(Desired::Remove, Phase::Stopping);
+        assert_eq!(of_removed("web", Some(&service), &[&stopping]).text, "web stopping (1 left)");
+        assert!(of_removed("web", None, &[]).reached);
+        assert!(!of_drained("n1", &[&stopping], &[]).reached);
+        let stopped = instance(Desired::Stop, Phase::Stopped);
+        let (name, instance_name) = ("pgdata".to_owned(), "db.1".to_owned());
+        let mut volume = LocalVolume { name, instance_name, is_awaited: false };
+        assert!(of_drained("n1", &[&stopped], std::slice::from_ref(&volume)).reached);
+        volume.is_awaited = true;
+        let status = of_drained("n1", &[&stopped], &[volume]);
+        assert_eq!(
+            status.text,
+            "n1 drained; these instances stay down until the node is reactivated: db.1 (volume pgdata)"
+        );
+        assert!(!status.reached && status.stuck.is_some());
+    }
+}
