@@ -17,7 +17,9 @@ use skein_common::{NodeId, VolumeTaskId, node::Liveness};
 use skein_master_consensus::store::Store;
 use skein_master_leader::volumes::VolumeLoop;
 use skein_master_planner::volume_tasks::{change, removal::replica_needing};
-use skein_master_state::{state::DataKind, volume_backups::VolumeChange, volume_tasks::VolumeEffect};
+use skein_master_state::{
+    AgentCapability, state::DataKind, volume_backups::VolumeChange, volume_tasks::VolumeEffect,
+};
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::{
     sync::{Notify, mpsc},
@@ -65,7 +67,10 @@ impl LeaderVolumes {
     /// Whether the node is connected and supports the tasks of version 0.3.
     #[must_use]
     pub fn is_current(&self, node: NodeId) -> bool {
-        self.streams.sessions.of(node).is_some_and(|session| session.extended_volume_tasks)
+        self.streams
+            .sessions
+            .of(node)
+            .is_some_and(|session| session.capabilities.supports(AgentCapability::ExtendedVolumeTasks))
     }
 
     /// Returns the first of the nodes that accepts tasks. Waits while one of them may still be looking for this leader.

@@ -20,7 +20,7 @@ use skein_common::{
     service::{Generation, PortPublishing, ServiceSpec, sources_overlap},
 };
 use skein_master_state::{
-    ClusterState,
+    Capability, ClusterState,
     state::{DataKind, DataRecord, Service, backup_gaps::is_dispensable},
 };
 
@@ -124,7 +124,7 @@ impl<'a> Replica<'a> {
         };
         node.liveness == Liveness::Down
             && (node.availability != Availability::Drained || node.is_drained_for_reboot())
-            && state.guards_data()
+            && state.supports(Capability::LostDataHolds)
             && spec.is_in_project()
             && spec.replicas() == Some(1)
             && spec.autoscale.is_none()

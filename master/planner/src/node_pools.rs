@@ -38,6 +38,7 @@ use skein_common::{
     },
 };
 use skein_master_state::{
+    Capability,
     command::{CommandKind, PoolChange, PoolStep},
     state::ClusterState,
 };
@@ -198,7 +199,7 @@ impl PoolController {
         let growth = GrowthPlan::plan(state, listings, now);
         self.notes.clone_from(&growth.notes);
         let mut steps = self.growth_steps(&growth, now, bits);
-        if steps.is_empty() && state.maintains_pools() && now >= self.trusted_from {
+        if steps.is_empty() && state.supports(Capability::PoolUpkeep) && now >= self.trusted_from {
             steps = self.upkeep(state, listings, &growth, now, bits);
         }
         if steps.is_empty() && self.wanting_since.is_none() && growth.suspects.is_empty() {

@@ -21,7 +21,7 @@ use skein_common::{
     service::{FOREIGN_WRITERS_LABEL, Mount, MountKind, ServiceSpec},
 };
 use skein_master_state::{
-    ClusterState, CommandKind, Rejection,
+    Capability, ClusterState, CommandKind, Rejection,
     authorization::resulting_spec,
     command::Precondition,
     data_locations::FoundData,
@@ -84,7 +84,7 @@ pub struct StorageAdmission<'a> {
 #[must_use]
 pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<String> {
     let specs = match command {
-        _ if !state.guards_data() => Vec::new(),
+        _ if !state.supports(Capability::StorageAdmission) => Vec::new(),
         CommandKind::ScaleService { replicas: 0, .. } => Vec::new(),
         CommandKind::ControlStack(command) => {
             state.started_by(command).into_iter().map(|(_, spec)| spec).collect()

@@ -12,6 +12,7 @@ use futures_util::{
 };
 use skein_common::NodeId;
 use skein_master_consensus::store::Store;
+use skein_master_state::AgentCapability;
 use skein_os::log_merge::MergeDelay;
 use skein_proto::v1::{self, start_logs::Task};
 use tokio::{
@@ -87,7 +88,7 @@ impl LogReads {
     pub async fn open(&self, node: NodeId, follow: bool) -> Result<NodeLogStream, LogTaskError> {
         let sessions = self.calls.sessions.clone();
         let mailbox = sessions.of(node).ok_or(StreamOpenError::NotConnected)?;
-        if mailbox.serves_logs {
+        if mailbox.capabilities.supports(AgentCapability::MultiplexedLogs) {
             // It outlives the session: reopening all logs would add load to an agent that is missing heartbeats.
             return Ok(self.request_call(node, follow).await?);
         }

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     blocking,
     current_call::{self, forwarded_request},
+    legacy,
     status::CallError,
 };
 
@@ -133,14 +134,8 @@ impl ClusterService for Api {
         let mut request = request.into_inner();
         let replaces_all = request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty());
         if let Some(config) = request.config.as_mut().filter(|_| replaces_all) {
-            // Clients of version 0.2 drop these sections, which would silently stop all renewals.
-            let current =
-                v1::ClusterConfig::from(self.linearizable_state().await?.settings().config.as_ref());
-            config.api = config.api.take().or(current.api);
-            config.acme = config.acme.take().or(current.acme);
-            config.console = config.console.take().or(current.console);
-            // Nor may an older client lift the cost limit.
-            config.pools = config.pools.take().or(current.pools);
+            let state = self.linearizable_state().await?;
+            legacy::keep_omitted_sections(config, &state);
         }
         let (change, expected, write) = decode::update_cluster_config(request).map_err(CallError::from)?;
         let written = self.change_settings(change, expected, &write).await?;

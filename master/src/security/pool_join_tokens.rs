@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_master_consensus::store::Store;
 use skein_master_state::{
-    Command, CommandKind,
+    Capability, Command, CommandKind,
     access::{AccessCommand, JoinRules, Token, TokenKind},
     command::Actor,
 };
@@ -32,7 +32,7 @@ impl PoolJoinTokens {
     /// Whether [`Self::for_node`] fails only because of a fault, such as an election.
     #[must_use]
     pub fn are_supported(&self) -> bool {
-        self.security.cluster_key().is_some() && self.store.snapshot().maintains_pools()
+        self.security.cluster_key().is_some() && self.store.snapshot().supports(Capability::PoolUpkeep)
     }
 
     /// Creates a single-use token for the node with this name. Returns `None` if the cluster has no cluster key, or if

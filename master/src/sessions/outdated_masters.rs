@@ -7,7 +7,7 @@
 use skein_common::{NodeId, Revision};
 use skein_master_planner::liveness::rejection::AgentRejection;
 use skein_master_state::{
-    Command, CommandKind,
+    Capability, Command, CommandKind,
     command::{Actor, RecoveryCommand},
 };
 use skein_proto::convert::Hello;
@@ -44,7 +44,9 @@ pub(super) async fn check(context: &SessionContext, hello: &Hello, seen: Revisio
 /// A later leader could not tell, because the masters also reuse the lost terms.
 async fn remember(context: &SessionContext, node: NodeId, common: Option<Revision>) -> Result<(), CallError> {
     let state = context.store.snapshot();
-    if state.guards_data() && state.settings().nodes_ahead.get(&node).copied() != common {
+    if state.supports(Capability::SnapshotDetection)
+        && state.settings().nodes_ahead.get(&node).copied() != common
+    {
         let kind = CommandKind::Recovery(RecoveryCommand::MarkAhead { node, common });
         context.store.propose(Command::by(Actor::Agent(node), kind)).await?.outcome?;
     }

@@ -12,6 +12,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{NodeId, SessionId};
 use skein_master_leader::{dispatch::SessionNews, session::PendingNews};
+use skein_master_state::{AgentCapabilities, AgentCapability};
 use skein_proto::v1::{StartExec, StartImageTasks, StartLogs, StartVolumeTask};
 use tokio::sync::Notify;
 
@@ -31,16 +32,7 @@ pub struct Mailbox {
     pub session: SessionId,
     pub node: NodeId,
     pub incarnation: u64,
-    /// The agent supports image tasks.
-    pub runs_image_tasks: bool,
-    /// The agent supports volume task requests. An earlier version would close its session on receiving one.
-    pub runs_volume_tasks: bool,
-    /// The agent supports the volume tasks and fields of version 0.3. An earlier version would ignore the fields.
-    pub extended_volume_tasks: bool,
-    /// The agent reports on storage before its first use.
-    pub surveys_storage: bool,
-    /// The agent reads many logs over one stream.
-    pub serves_logs: bool,
+    pub capabilities: AgentCapabilities,
     inbox: Mutex<Inbox>,
     wake: Notify,
 }
@@ -63,18 +55,7 @@ impl Mailbox {
     #[must_use]
     pub fn new(session: SessionId, node: NodeId, incarnation: u64) -> Self {
         let (inbox, wake) = (Mutex::default(), Notify::new());
-        Self {
-            session,
-            node,
-            incarnation,
-            runs_image_tasks: false,
-            runs_volume_tasks: false,
-            extended_volume_tasks: false,
-            surveys_storage: false,
-            serves_logs: false,
-            inbox,
-            wake,
-        }
+        Self { session, node, incarnation, capabilities: AgentCapabilities::default(), inbox, wake }
     }
 
     fn put(&self, write: impl FnOnce(&mut Inbox)) {
@@ -106,7 +87,8 @@ impl Mailbox {
     /// Also returns `false` if the agent is too old.
     #[must_use]
     pub fn ask_image_tasks(&self, start: StartImageTasks) -> bool {
-        self.runs_image_tasks && self.request(|inbox| &mut inbox.image_tasks, MAX_REQUESTS, start)
+        self.capabilities.supports(AgentCapability::ImageTasks)
+            && self.request(|inbox| &mut inbox.image_tasks, MAX_REQUESTS, start)
     }
 
     #[must_use]

@@ -29,7 +29,7 @@ use skein_master_leader::{
     session::{SessionSync, SessionUpdates},
 };
 use skein_master_metrics::backfill;
-use skein_master_state::command::AgentInstanceReport;
+use skein_master_state::{AgentCapabilities, AgentCapability, Capability, command::AgentInstanceReport};
 use skein_proto::{
     InvalidMessage, MAX_MESSAGE_BYTES, ProtocolRange,
     convert::{Hello, InParts, Joiner, PART_BYTES, cut, duration_to_wire},
@@ -145,11 +145,12 @@ impl<'a> Session<'a> {
     ) -> Result<Self, SessionError> {
         let session = SessionId::from_random(rand::random());
         let mut mailbox = Mailbox::new(session, hello.node_id, hello.incarnation);
-        mailbox.runs_image_tasks = hello.runs_image_tasks;
-        mailbox.surveys_storage = hello.surveys_storage;
-        mailbox.serves_logs = hello.serves_logs;
-        mailbox.runs_volume_tasks = hello.runs_volume_tasks;
-        mailbox.extended_volume_tasks = hello.extended_volume_tasks;
+        mailbox.capabilities = AgentCapabilities::of_version(&hello.description.agent_version)
+            .with(AgentCapability::ImageTasks, hello.runs_image_tasks)
+            .with(AgentCapability::VolumeTasks, hello.runs_volume_tasks)
+            .with(AgentCapability::ExtendedVolumeTasks, hello.extended_volume_tasks)
+            .with(AgentCapability::StorageSurveys, hello.surveys_storage)
+            .with(AgentCapability::MultiplexedLogs, hello.serves_logs);
         let mailbox = Arc::new(mailbox);
         context.dispatch.registry.enter(mailbox.clone())?;
         let agents = context.store.snapshot().node_count().max(context.dispatch.registry.len());
@@ -349,7 +350,7 @@ impl<'a> Session<'a> {
     }
 
     async fn handle_heartbeat(&mut self, wire: v1::Heartbeat) -> Result<(), SessionCloseReason> {
-        if !self.early_reports.is_empty() && self.context.store.snapshot().tracks_data() {
+        if !self.early_reports.is_empty() && self.context.store.snapshot().supports(Capability::DataRecords) {
             let reports = std::mem::take(&mut self.early_reports);
             self.report(reports.into_values());
         }
@@ -416,7 +417,7 @@ impl<'a> Session<'a> {
     }
 
     fn report(&mut self, reports: impl IntoIterator<Item = InstanceReport>) {
-        let is_early = !self.context.store.snapshot().tracks_data();
+        let is_early = !self.context.store.snapshot().supports(Capability::DataRecords);
         let reports = reports.into_iter().inspect(|report| {
             self.early_reports.remove(&report.instance);
             if is_early && report.news.has_volumes() {

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_common::NodeId;
+use skein_master_state::AgentCapability;
 use skein_proto::v1;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -55,7 +56,11 @@ impl VolumeStreams {
     /// # Errors
     /// Why the node cannot accept a task.
     pub fn check(&self, node: NodeId, name: &str) -> Result<(), VolumeError> {
-        match self.sessions.of(node).map(|session| session.runs_volume_tasks) {
+        match self
+            .sessions
+            .of(node)
+            .map(|session| session.capabilities.supports(AgentCapability::VolumeTasks))
+        {
             Some(true) => Ok(()),
             Some(false) => Err(VolumeError::OldAgent { node: name.to_owned() }),
             None => {

@@ -8,9 +8,9 @@ use skein_common::{NodeId, VolumeTaskId};
 use skein_master_leader::volumes::TICK;
 use skein_master_planner::volume_tasks::{Transition, VolumePlanner};
 use skein_master_state::{
-    Command, CommandKind, FeatureLevel,
+    Capability, Command, CommandKind,
     command::Actor,
-    volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
+    volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
 };
 use skein_proto::v1;
 use tokio::{
@@ -20,6 +20,7 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{LeaderVolumes, VolumeError, step};
+use crate::legacy;
 
 type CallResult = Result<v1::VolumeTaskResult, VolumeError>;
 
@@ -118,21 +119,19 @@ impl LeaderVolumes {
         Ok(true)
     }
 
-    /// Masters of version 0.2 apply only the effects on replicas. If this leader fails, the next one finds the stopped
-    /// replicas without a task, and adopts them.
     async fn commit(&self, update: VolumeUpdate) -> Result<(), VolumeError> {
         let (task, level) = (update.task.clone(), self.store.snapshot().level());
-        if level >= FeatureLevel::THIRD {
+        if level.supports(Capability::VolumeTasks) {
             self.propose(CommandKind::VolumeTask(update)).await?;
         } else {
-            for effect in update.effects {
-                if let VolumeEffect::Replica(command) = effect {
-                    self.propose(CommandKind::Volumes(command)).await?;
-                }
+            for command in legacy::replica_commands(update) {
+                self.propose(command).await?;
             }
         }
         let own = &mut self.tasks.lock().unreplicated;
-        if let Some(task) = task.filter(|task| level < FeatureLevel::THIRD || own.get(task.id).is_some()) {
+        if let Some(task) =
+            task.filter(|task| !level.supports(Capability::VolumeTasks) || own.get(task.id).is_some())
+        {
             own.put(task);
         }
         Ok(())

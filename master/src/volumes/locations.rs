@@ -7,7 +7,7 @@ use std::{error::Error, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
 use skein_master_state::{
-    CommandKind,
+    AgentCapability, CommandKind,
     data_locations::{DataCommand, VolumeMove},
     volume_tasks::{CopyWork, VolumeEffect, VolumeWork},
 };
@@ -29,7 +29,8 @@ impl LeaderVolumes {
         let query = |node_id: String| async move {
             let node = node_id.parse().ok()?;
             let _not_connected = self.reach(&[node]).await;
-            let unsupported = !self.streams.sessions.of(node)?.surveys_storage;
+            let unsupported =
+                !self.streams.sessions.of(node)?.capabilities.supports(AgentCapability::StorageSurveys);
             let found =
                 if unsupported { Vec::new() } else { self.query(node, task.clone()).await.ok()?.storage };
             Some(v1::NodeStorage { node_id, found, unsupported })

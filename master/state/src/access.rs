@@ -18,7 +18,7 @@ use skein_common::{
 };
 
 pub use self::tokens::TokenTable;
-use crate::feature_level::FeatureLevel;
+use crate::{capability::Capability, feature_level::FeatureLevel};
 
 /// Maximum size of a secret. Swarm has the same limit.
 pub const MAX_SECRET_BYTES: usize = 500 * 1024;
@@ -102,7 +102,7 @@ impl JoinRules {
     /// The rules for a new token. Below the third level, every node may change its name.
     #[must_use]
     pub fn new(allow_rename: bool, level: FeatureLevel) -> Self {
-        Self { allow_rename: allow_rename && level >= FeatureLevel::THIRD, ..Self::default() }
+        Self { allow_rename: allow_rename && level.supports(Capability::NodeKeyRules), ..Self::default() }
     }
 
     pub(crate) fn is_default(&self) -> bool {

@@ -65,6 +65,7 @@ use skein_common::{
 
 pub use self::observe::progress;
 use crate::{
+    capability::Capability,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
     visibility::STACK_CHANGED,
@@ -194,7 +195,7 @@ impl ApplyContext<'_> {
         }
         let moved =
             self.state.service(service.id).filter(|before| before.spec.stack() != service.spec.stack());
-        if let Some(before) = moved.filter(|_| self.state.guards_data()).cloned() {
+        if let Some(before) = moved.filter(|_| self.state.supports(Capability::EventDetails)).cloned() {
             for (one, direction) in [(&*before, "to"), (&service, "from")] {
                 let message = format!("service {} moved {direction} another stack", one.spec.name);
                 self.service_event(EventSeverity::Info, STACK_CHANGED, one, message);
@@ -207,7 +208,7 @@ impl ApplyContext<'_> {
         access::owners::record(self.state, &service);
         images::forget_superseded_pulls(self.state, &service);
         let mounts = self.state.service(service.id).map(|before| &before.spec.container.mounts);
-        if self.state.tracks_volumes()
+        if self.state.supports(Capability::VolumeIdentity)
             && service.spec.has_local_volumes()
             && service.purpose.is_none()
             && mounts != Some(&service.spec.container.mounts)
@@ -324,14 +325,14 @@ impl ApplyContext<'_> {
         message: String,
     ) {
         let instance = match &subject {
-            EventSubject::Instance { id, .. } if self.state.level >= crate::FeatureLevel::FIFTH => {
+            EventSubject::Instance { id, .. } if self.state.supports(Capability::EventDetails) => {
                 self.state.instance(*id)
             }
             _ => None,
         };
         let event = Arc::new(Event {
             cause: instance.map(|one| one.observed.known_cause()).filter(|one| *one != InstanceCause::Other),
-            stack: if self.state.level >= crate::FeatureLevel::FOURTH {
+            stack: if self.state.supports(Capability::StackEvents) {
                 stack.to_owned()
             } else {
                 String::new()

@@ -2,8 +2,8 @@
 //!
 //! Invariant: level numbers are persisted, so their meaning never changes.
 //!
-//! See `command::compatibility` for the level that each command requires, and `skein-master` for when the level is
-//! raised.
+//! See `capability` for what each level enables, `command::compatibility` for the level that each command requires,
+//! and `skein-master` for when the level is raised.
 
 use std::fmt;
 
@@ -27,6 +27,8 @@ impl FeatureLevel {
     pub const FIFTH: Self = Self(5);
     /// The highest level that this build supports.
     pub const NEWEST: Self = Self::FIFTH;
+    /// The level from which a cluster is upgraded to [`Self::NEWEST`].
+    pub const PREVIOUS: Self = Self(Self::NEWEST.0 - 1);
 
     #[must_use]
     pub const fn number(self) -> u32 {

@@ -89,7 +89,7 @@ pub struct ClusterState {
     pub(crate) revision: Revision,
     /// The latest time in an applied command. Only a reset decreases it.
     pub(crate) time: Timestamp,
-    /// Empty below [`FeatureLevel::FIFTH`].
+    /// Empty without `Capability::ClockReset`.
     pub(crate) time_gaps: Vec<time_reset::TimeGap>,
     /// The first and last due time that each schedule had already handled when cluster time was reset.
     pub(crate) early_runs: OrdMap<ServiceId, (Timestamp, Timestamp)>,
@@ -98,7 +98,7 @@ pub struct ClusterState {
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
     /// The current specs of services, and those that instances still run.
     pub(crate) specs: OrdMap<(ServiceId, Generation), Arc<ServiceSpec>>,
-    /// The history of each stack, oldest first. Empty below [`FeatureLevel::FOURTH`], like `handovers`.
+    /// The history of each stack, oldest first. Empty without `Capability::Deployments`, like `handovers`.
     pub(crate) deployments: OrdMap<String, Vec<Arc<Deployment>>>,
     pub(crate) handovers: OrdMap<Frontend, Handover>,
     /// By stack.
@@ -126,19 +126,19 @@ pub struct ClusterState {
     pub(crate) backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
     /// The volumes of deleted services, and volumes that were restored for a service that does not exist yet.
     pub(crate) retained_volumes: OrdSet<VolumeRecord>,
-    /// Where replicas have stored data. Empty below [`FeatureLevel::FOURTH`].
+    /// Where replicas have stored data. Empty without `Capability::DataRecords`.
     pub(crate) data: OrdMap<node_data::DataOwner, Vec<DataRecord>>,
-    /// When each anonymous volume was released. Empty below [`FeatureLevel::FIFTH`], like `removed_mounts`.
+    /// When each anonymous volume was released. Empty without `Capability::VolumeRelease`, like `removed_mounts`.
     pub(crate) released_volumes: OrdMap<(NodeId, String), data_release::VolumeRelease>,
     /// By the name of the service.
     pub(crate) removed_mounts: OrdMap<String, Vec<Mount>>,
     pub(crate) volume_tasks: VolumeTasks,
-    /// The result of the last pull, by stack and tagged name. Empty below [`FeatureLevel::FIFTH`].
+    /// The result of the last pull, by stack and tagged name. Empty without `Capability::ImageRetention`.
     pub(crate) pulled_images: OrdMap<(String, String), String>,
     /// The past demand of services. It is also recorded for services without an autoscaling policy, because one may be
     /// added later.
     pub(crate) demand: OrdMap<(ServiceId, AutoscaleMetric), Arc<DemandHistory>>,
-    /// Empty below [`FeatureLevel::FOURTH`], like `pressures`.
+    /// Empty without `Capability::Sizing`, like `pressures`.
     pub(crate) sizes: OrdMap<ServiceId, Arc<ServiceSizing>>,
     pub(crate) pressures: OrdMap<NodeId, NodePressure>,
     /// The last revision that the agent of each node with data is known to have on its disk.
@@ -147,7 +147,7 @@ pub struct ClusterState {
     pub(crate) acme: AcmeState,
     pub(crate) alerts: Arc<AlertingState>,
     pub(crate) access: Arc<AccessState>,
-    /// Owners that outlive objects, or that an operator has set. Empty below [`FeatureLevel::THIRD`].
+    /// Owners that outlive objects, or that an operator has set. Empty without `Capability::NameOwners`.
     pub(crate) retained_owners: OwnerTable,
     /// All masters support it.
     pub(crate) level: FeatureLevel,

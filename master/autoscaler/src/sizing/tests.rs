@@ -9,7 +9,7 @@ use skein_master_planner::{
     disruption::relief_blockers,
     testing::{Cluster, GIB, Planning as _, node, replicated, reserving, with_image},
 };
-use skein_master_state::{CommandKind, command::AgentInstanceReport, invariant};
+use skein_master_state::{CommandKind, FeatureLevel, command::AgentInstanceReport, invariant};
 
 use super::*;
 

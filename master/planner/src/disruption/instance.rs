@@ -10,6 +10,7 @@ use skein_common::{
     },
 };
 use skein_master_state::{
+    Capability,
     command_runs::RunPurpose,
     state::{ClusterState, Service, completions::may_be_one_shot},
 };
@@ -167,7 +168,7 @@ pub(crate) fn waits_for_lost_node(state: &ClusterState, instance: &Instance) -> 
         return false;
     };
     let node = instance.node.and_then(|node| state.node(node));
-    state.tracks_data()
+    state.supports(Capability::RunOnce)
         && instance.desired == DesiredState::Run
         && runs_once(service, own)
         && !matches!(service.purpose, Some(RunPurpose::PreStart { .. }))

@@ -17,6 +17,7 @@ use skein_common::{
     pool::{PROVIDER_ID_LABEL, Pool, PoolNode, PoolPace, PoolPhase, Retirement},
 };
 use skein_master_state::{
+    Capability,
     command::{PoolChange, PoolStep},
     state::ClusterState,
 };
@@ -251,7 +252,7 @@ fn next(
             let (change, reason) = arrival(state, pool, &returning, listing, false, now)?;
             // The provider has not failed, so the replacement needs no backoff.
             let is_over = change == PoolChange::GiveUp
-                && state.maintains_pools()
+                && state.supports(Capability::PoolUpkeep)
                 && is_permitted(state, pool, record, &change, now);
             Some(if is_over { (PoolChange::Discard, REMOVED.to_owned()) } else { (change, reason) })
         }

@@ -15,6 +15,7 @@ use skein_common::{
     service::Generation,
 };
 use skein_master_state::{
+    Capability,
     command::{
         DependencyRelease, DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, RolloutStep,
         ScheduleStep,
@@ -205,7 +206,7 @@ impl<'a> PlanDraft<'a> {
         if !instance.lost && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);
             self.lost.insert(instance.id);
-            let may_return = self.state.tracks_data()
+            let may_return = self.state.supports(Capability::ReturningInstances)
                 && instance.is_live()
                 && self
                     .state

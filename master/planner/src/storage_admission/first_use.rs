@@ -154,7 +154,7 @@ pub(super) fn may_be_taken_over(
     one: &StorageUse<'_>,
     survey: &StorageSurvey,
 ) -> bool {
-    let may_be_trial = one.mount.kind == MountKind::Volume && !admission.after.predates_guards(one.service);
+    let may_be_trial = one.mount.kind == MountKind::Volume && !admission.after.is_legacy_service(one.service);
     let mut reports = survey.values().filter_map(|all| all.get(&one.source));
     one.service.spec.exclusive_mounts().any(|mount| mount == one.mount)
         && (may_be_trial || reports.any(|report| !report.foreign_writers.is_empty()))

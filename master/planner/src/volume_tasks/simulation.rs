@@ -14,7 +14,7 @@ use std::{
 
 use skein_common::{ClusterId, NodeId, VolumeTaskId, random::SplitMix64, service::ServiceSpec};
 use skein_master_state::{
-    CommandKind, FeatureLevel,
+    Capability, CommandKind, FeatureLevel,
     volume_backups::VolumeChange,
     volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
 };
@@ -156,7 +156,7 @@ impl Simulation {
     }
 
     fn replicates(&self) -> bool {
-        self.cluster.state.level() >= FeatureLevel::THIRD
+        self.cluster.state.supports(Capability::VolumeTasks)
     }
 
     fn tasks(&self) -> &VolumeTasks {

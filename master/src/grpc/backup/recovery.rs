@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use skein_master_state::{
-    ClusterState, Command, CommandKind, FeatureLevel, Rejection,
+    Capability, ClusterState, Command, CommandKind, Rejection,
     command::{Actor, Precondition},
     recovery::{RecoveryAction, RecoveryComparison, RecoveryDifference, late_nodes, skipped_runs},
 };
@@ -74,7 +74,7 @@ impl Api {
 
     /// During a recovery from an earlier version's backup, raises the feature level without the usual delay.
     pub(in crate::grpc) async fn enable_recovery_safeguards(&self) -> Result<(), CallError> {
-        let (state, level) = (self.store.snapshot(), FeatureLevel::FIFTH);
+        let (state, level) = (self.store.snapshot(), Capability::RecoverySafeguards.level());
         if state.recovery().is_some()
             && state.level() < level
             && common_level(&self.store.versions().await) >= level

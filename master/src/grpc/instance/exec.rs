@@ -22,7 +22,7 @@ use skein_common::{
     instance::{DesiredState, Instance, InstancePhase},
 };
 use skein_master_consensus::store::Store;
-use skein_master_state::{ClusterState, authorization};
+use skein_master_state::{AgentCapability, ClusterState, authorization};
 use skein_proto::{
     STDIN_PIECE, STDIN_WINDOW,
     v1::{
@@ -48,6 +48,7 @@ use crate::{
         forward_to_leader::{Forwarder, ServedBy},
         read,
     },
+    legacy,
     sessions::registry::{Mailbox, SessionRegistry},
     status::{CallError, ExecError},
     term_task_group::TermTaskGroup,
@@ -362,7 +363,7 @@ async fn start_command(
         && instance
             .node
             .and_then(|id| state.node(id))
-            .is_some_and(|one| one.description.agent_version.starts_with("0.4."))
+            .is_some_and(|one| legacy::agent_lacks(one, AgentCapability::ProcessControl))
     {
         let why = format!("the agent on {node} cannot list or detach processes: upgrade it to 0.5");
         return Err(ExecError::Refused(why).into());

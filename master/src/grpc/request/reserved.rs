@@ -7,7 +7,6 @@ use std::path::{Component, Path, PathBuf};
 
 use skein_common::{
     access::{Caller, Role},
-    node::NodeDescription,
     placeholder,
     placement::constraint::{MANAGER, ROLE_LABEL},
     routed::TUNNEL_PORT,
@@ -21,7 +20,7 @@ use skein_master_state::{
     owners::published_ports,
 };
 
-use crate::status::CallError;
+use crate::{legacy, status::CallError};
 
 /// The packaged settings use these. They are reserved even if unused, because any node can become a master.
 const STANDARD_PORTS: [(u16, &str); 4] = [
@@ -48,7 +47,7 @@ pub(crate) fn check(
     let Some(spec) = resulting_spec(state, kind) else { return Ok(()) };
     let current = state.service_by_name(&spec.name).map(|service| &*service.spec);
     if !current.is_some_and(ServiceSpec::has_project_settings) {
-        check_agents(state, &spec)?;
+        legacy::check_agents(state, &spec)?;
     }
     for port in
         tcp_ports(&spec).filter(|port| !current.into_iter().flat_map(tcp_ports).any(|old| old == *port))
@@ -83,19 +82,6 @@ pub(crate) fn check(
         }
     }
     Ok(())
-}
-
-/// Agents before 0.4 would ignore these settings, and open a port that is meant to be closed.
-fn check_agents(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Rejection> {
-    let is_old = |version: &str| ["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(old));
-    let mut nodes = spec.has_project_settings().then(|| state.nodes()).into_iter().flatten();
-    let Some(node) = nodes.find(|node| is_old(&node.description.agent_version)) else { return Ok(()) };
-    let NodeDescription { name, agent_version, .. } = &node.description;
-    let message = format!(
-        "service {} has settings that require version 0.4 on all nodes; {name} runs {agent_version}: upgrade or remove it",
-        spec.name
-    );
-    Err(Rejection::FailedPrecondition { message, precondition: Precondition::WrongMode })
 }
 
 /// Warns about mounts that expose a master's data directory, unless constraints keep the service off masters.

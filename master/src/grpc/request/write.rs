@@ -19,14 +19,14 @@ use skein_common::{
 };
 use skein_master_consensus::{raft::fnv1a, store::Store};
 use skein_master_state::{
-    ClusterState, Command, CommandKind, CommandOutcome, Rejection, authorization,
+    Capability, ClusterState, Command, CommandKind, CommandOutcome, Rejection, authorization,
     command::{Actor, Precondition, RequestKey},
     state::RecordedRequest,
 };
 use skein_proto::v1;
 
 use super::{audit_details, etag, read, reserved};
-use crate::{current_call, grpc::response::view::parse_etag, status::CallError};
+use crate::{current_call, grpc::response::view::parse_etag, legacy, status::CallError};
 
 /// Maximum encoded size of a service spec.
 pub const MAX_SPEC_BYTES: usize = 2 * 1024 * 1024;
@@ -136,7 +136,7 @@ impl RequestValidator {
 /// Gives each user separate request IDs. A master of version 0.4 does not, and may have received the first attempt.
 fn key_of_user(state: &ClusterState, user: &str, key: RequestKey) -> RequestKey {
     let is_retry = state.request(&key.id).is_some_and(|recorded| recorded.fingerprint == key.fingerprint);
-    if is_retry || !state.guards_data() {
+    if is_retry || !state.supports(Capability::RequestScopes) {
         return key;
     }
     RequestKey { id: format!("{}\u{1f}@{user}", key.id), ..key }
@@ -152,8 +152,7 @@ pub fn drop_host_access(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
 /// Removes what the cluster does not allow or use from a spec. `state` must be current.
 pub fn adapt_to_cluster(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
     drop_host_access(state, spec);
-    // A file that deployed with version 0.4 must also deploy during the upgrade.
-    if spec.container.has_tmpfs_flags() && !state.guards_data() {
+    if legacy::ignores_tmpfs_flags(state, spec) {
         Arc::make_mut(spec).container.clear_tmpfs_flags();
     }
     // Files that were accepted with host ports then need no new permission, and the switch to routed networks activates

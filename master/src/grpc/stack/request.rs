@@ -14,7 +14,7 @@ use skein_common::{
 use skein_compose::{Diagnostic, Severity, Stack, StackFile, stack::stored_file};
 use skein_master_consensus::store::ProposeError;
 use skein_master_state::{
-    ClusterState, Rejection,
+    Capability, ClusterState, Rejection,
     access::AccessCommand,
     deployments::{DeployStack, DeploymentInfo, add_under},
 };
@@ -30,6 +30,7 @@ use crate::{
         console::compose,
         request::write::{RequestValidator, WriteOptions, adapt_to_cluster},
     },
+    legacy,
     status::CallError,
 };
 
@@ -91,7 +92,7 @@ impl Api {
         };
         let mut checks = RequestValidator::default();
         checks.extend(found);
-        if changes_dialect(state, &deploy) {
+        if legacy::changes_dialect(state, &deploy) {
             checks.add("stack", compose::wrong_dialect(&deploy.stack));
         }
         let key = self.security.key_of(state.access());
@@ -103,7 +104,7 @@ impl Api {
         let (request_id, validate_only) = (request.request_id, request.validate_only);
         // The specs of an upload depend on the state and on registries, so they can differ in a retry. During an
         // upgrade, the fingerprint must be the one that earlier versions compute.
-        let write = if let Some(upload) = upload.filter(|_| state.guards_data()) {
+        let write = if let Some(upload) = upload.filter(|_| state.supports(Capability::RequestScopes)) {
             let files =
                 key.as_ref().map_or(upload, |key| sealing::fingerprint(key, &deploy.stack, &upload.0));
             let DeployStack { stack, prune, keep, stopped, stop_timeout, info, .. } = &deploy;
@@ -197,15 +198,6 @@ pub(super) fn upload_digest(upload: &v1::ReadComposeRequest) -> Digest {
     digest(&rmp_serde::to_vec(&(files, compose_files, stack, variables, dialect)).unwrap_or_default())
 }
 
-/// Whether a client, such as `skein apply` of 0.4, has read the files of a project as Swarm does.
-fn changes_dialect(state: &ClusterState, deploy: &DeployStack) -> bool {
-    let mut others = deploy.services.iter().filter(|spec| !spec.is_in_project());
-    others.any(|spec| {
-        let known = state.service_by_name(&spec.name).filter(|known| !known.deleting);
-        known.is_some_and(|known| known.spec.is_in_project() && known.spec.stack() == deploy.stack)
-    })
-}
-
 /// Applies what depends on the state, and so must not enter the request's fingerprint. Returns warnings.
 fn adapt_to_stack(state: &ClusterState, deploy: &mut DeployStack, spare_bytes: usize) -> Vec<String> {
     let (changed, mut warnings) = (state.changed_by_hand(&deploy.stack), Vec::new());
@@ -214,7 +206,7 @@ fn adapt_to_stack(state: &ClusterState, deploy: &mut DeployStack, spare_bytes: u
         if changed.contains(spec.name.as_str()) {
             warn(position, &format!("this replaces what was changed in {} with other commands", spec.name));
         }
-        if spec.container.has_tmpfs_flags() && !state.guards_data() {
+        if legacy::ignores_tmpfs_flags(state, spec) {
             warn(
                 position,
                 "tmpfs options such as exec are ignored until the upgrade of the masters is complete",

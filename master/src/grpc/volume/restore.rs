@@ -14,7 +14,7 @@ use skein_master_planner::{
     },
 };
 use skein_master_state::{
-    ClusterState, FeatureLevel,
+    Capability, ClusterState,
     authorization::AuthorizationDenied,
     volume_tasks::{TaskStep, VolumeWork},
 };
@@ -210,7 +210,7 @@ async fn extract(
 
 /// A master or agent of version 0.2 would restore whole volumes under their original names.
 fn check_upgraded(leader: &LeaderServices, state: &ClusterState, node: &Node) -> Result<(), VolumeError> {
-    if state.level() < FeatureLevel::THIRD {
+    if !state.supports(Capability::VolumeTasks) {
         let why = "restoring a path or into another volume requires all masters to run 0.3; see skein cluster status";
         return Err(VolumeError::Rejected(why.to_owned()));
     }

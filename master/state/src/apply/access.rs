@@ -21,8 +21,8 @@ use super::{ApplyCommandResult, ApplyContext, precondition, service};
 use crate::{
     access::{AccessCommand, AccessState, SealedVersion, Secret, SecretVersion, Token, TokenKind},
     authorization::{self, stack_of},
+    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection},
-    feature_level::FeatureLevel,
 };
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &AccessCommand) -> ApplyCommandResult {
@@ -92,7 +92,7 @@ fn set_user(step: &mut ApplyContext<'_>, user: &Arc<User>) -> ApplyCommandResult
     }
     change(step, |access| drop(access.users.insert(user.name.clone(), user.clone())));
     let mut message = format!("user {} is {:?}", user.name, user.role).to_lowercase();
-    if has_third_level(step) {
+    if step.state.supports(Capability::PermissionEvents) {
         let stacks: Vec<_> = user.stacks.iter().map(String::as_str).collect();
         let privileges: Vec<_> = user.privileges.iter().map(|one| authorization::flag(*one)).collect();
         for (prefix, granted) in [(" for ", stacks), ("; may use ", privileges)] {
@@ -105,11 +105,6 @@ fn set_user(step: &mut ApplyContext<'_>, user: &Arc<User>) -> ApplyCommandResult
         message.push_str("; restricted");
     }
     announce(step, "UserSet", message)
-}
-
-/// Below this level, commands must have the same effect as on masters of version 0.2.
-fn has_third_level(step: &ApplyContext<'_>) -> bool {
-    step.state.level >= FeatureLevel::THIRD
 }
 
 fn delete_user(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
@@ -276,12 +271,15 @@ fn delete_secret(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult 
     };
     let mut users: Vec<_> =
         secret.versions.iter().flat_map(|version| step.state.config_users(version.id)).collect();
-    if has_third_level(step) {
+    if step.state.supports(Capability::CredentialSecrets) {
         users.extend(step.state.credential_users(name));
     }
     let backups = &step.state.settings().config.volume_backups;
     // The backups cannot be decrypted without it.
-    if step.state.guards_data() && backups.location.is_some() && backups.password_secret() == name {
+    if step.state.supports(Capability::BackupPasswordInUse)
+        && backups.location.is_some()
+        && backups.password_secret() == name
+    {
         users.push("the volume backups in volume_backups.location".to_owned());
     }
     users.sort_unstable();
@@ -366,7 +364,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        CommandKind,
+        CommandKind, FeatureLevel,
         access::{JoinRules, NODE_KEY_LIFE},
         state::AppliedCommand,
         testing::{Cluster, replicated},

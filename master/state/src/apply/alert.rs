@@ -16,6 +16,7 @@ use crate::{
     alerts::{
         AlertChange, AlertPass, AlertStep, AlertingState, MAX_ALERTS, MAX_SILENCES, NotificationLogEntry,
     },
+    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
 };
 
@@ -134,7 +135,7 @@ fn apply_alert_step(step: &mut ApplyContext<'_>, AlertStep { labels, change }: &
             ..Alert::clone(&before)
         },
         (AlertChange::Fire { annotations, value }, Some(before), Some(AlertPhase::Firing))
-            if step.state.guards_data() =>
+            if step.state.supports(Capability::AlertUpdates) =>
         {
             Alert { annotations: annotations.clone(), value: value.clone(), ..Alert::clone(&before) }
         }

@@ -17,8 +17,8 @@ use skein_common::{
 
 use super::{ApplyCommandResult, ApplyContext, precondition};
 use crate::{
+    capability::Capability,
     command::{AutoscaleStep, CommandOutcome, DemandBucket, Precondition, Rejection},
-    feature_level::FeatureLevel,
     state::{AutoscaleState, DemandHistory, ManualFloor, Service, has_active_policy},
 };
 
@@ -48,7 +48,8 @@ pub(super) fn updated_spec(
     let said_before = known.map_or(present, |state| state.given);
     let decided =
         has_active_policy(&service.spec) && has_active_policy(spec) && !service.is_stopped_by_hand();
-    let would_never_wake = present == 0 && !has_active_policy(spec) && step.state.guards_data();
+    let would_never_wake =
+        present == 0 && !has_active_policy(spec) && step.state.supports(Capability::WakeWithoutPolicy);
     let stays = decided || (given == said_before && !service.is_stopped_by_hand() && !would_never_wake);
     let number = match &spec.autoscale {
         // This also applies when the policy was removed or disabled: the count that it set is kept.
@@ -72,7 +73,7 @@ pub(super) fn updated_spec(
 pub(super) fn wake_for_rollout(step: &ApplyContext<'_>, service: Service) -> Service {
     let sleeps =
         service.spec.replicas() == Some(0) && service.is_autoscaled() && !service.is_stopped_by_hand();
-    if !sleeps || !service.is_trying_new_version() || step.state.level < FeatureLevel::FOURTH {
+    if !sleeps || !service.is_trying_new_version() || !step.state.supports(Capability::WakeForRollout) {
         return service;
     }
     let mut state =

@@ -10,8 +10,9 @@ use skein_common::{
     event::{EventSeverity, EventSubject},
 };
 
-use super::{ApplyCommandResult, ApplyContext, access::owners, check_etag};
+use super::{ApplyCommandResult, ApplyContext, access::owners, check_etag, completions, node_data};
 use crate::{
+    capability::Capability,
     command::{CommandOutcome, ObjectKind},
     feature_level::FeatureLevel,
     state::{ClusterSettings, Service},
@@ -29,12 +30,12 @@ pub(super) fn form(
     }
     step.state.cluster_id = Some(id);
     step.state.level = step.state.level.max(level);
-    if level >= FeatureLevel::FOURTH {
+    if level.supports(Capability::Sizing) {
         let mut settings = ClusterSettings::clone(&step.state.settings);
         Arc::make_mut(&mut settings.config).sizing.enabled.get_or_insert(true);
         step.put_settings(settings);
     }
-    if routed && level >= FeatureLevel::THIRD {
+    if routed && level.supports(Capability::RoutedNetworks) {
         let before = Arc::clone(&step.state.settings);
         let mut settings = ClusterSettings::clone(&before);
         Arc::make_mut(&mut settings.config).networking.mode = Some(NetworkMode::Routed);
@@ -45,26 +46,41 @@ pub(super) fn form(
     Ok(CommandOutcome::Cluster(id))
 }
 
+/// Sets a higher level, and derives the records of the capabilities that it adds.
+fn upgrade(step: &mut ApplyContext<'_>, level: FeatureLevel) {
+    let before = step.state.level;
+    let gains = |capability| level.supports(capability) && !before.supports(capability);
+    if gains(Capability::VolumeRelease) {
+        // The agents have deleted these volumes.
+        step.state.forget_expired_data();
+    }
+    step.state.level = level;
+    if gains(Capability::DataRecords) {
+        step.state.record_existing_volumes();
+        for instance in step.state.clone().instances().filter(|instance| instance.is_live()) {
+            node_data::record(step, instance);
+        }
+    }
+    step.state.mark_legacy_services(before);
+    if gains(Capability::VolumeRelease) {
+        step.state.release_orphaned_volumes();
+    }
+    if gains(Capability::DeployedFiles) {
+        step.state.mark_deployed_configs();
+    }
+    if gains(Capability::Completions) {
+        completions::record_all(step);
+        for (spec, has_completed) in step.state.replaced_one_shots() {
+            completions::set_version(step.state, &spec, has_completed);
+        }
+    }
+    owners::derive(step.state);
+}
+
 /// The level never decreases.
 pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> ApplyCommandResult {
     if level > step.state.level {
-        let (tracked_data, guarded_data) = (step.state.tracks_data(), step.state.guards_data());
-        if level >= FeatureLevel::FIFTH {
-            // The agents have deleted these volumes.
-            step.state.forget_expired_data();
-        }
-        step.state.level = level;
-        if step.state.tracks_data() && !tracked_data {
-            super::node_data::record_existing(step);
-        }
-        if step.state.guards_data() && !guarded_data {
-            step.state.guarded_since = Some(step.state.revision);
-            step.state.release_orphaned_volumes();
-            super::deployment::files::mark_deployed_configs(step.state);
-            super::completions::record_all(step);
-            super::completions::recall_versions(step.state);
-        }
-        owners::derive(step.state);
+        upgrade(step, level);
         let message =
             format!("all masters run version {} or later: its features are enabled", level.version());
         step.event(EventSeverity::Info, "UpgradeCompleted", EventSubject::Cluster, message);

@@ -13,6 +13,7 @@ use skein_common::{
 
 use super::ApplyContext;
 use crate::{
+    capability::Capability,
     deployments::DeployedService,
     lifecycle::Lifecycle,
     state::{
@@ -29,7 +30,7 @@ pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
         && instance.observed.progress.phase.is_terminal()
         && instance.observed.exit_code.is_some()
         && !instance.lost;
-    if !has_ended || !state.guards_data() || state.recovery().is_some() {
+    if !has_ended || !state.supports(Capability::Completions) || state.recovery().is_some() {
         return;
     }
     let Some(service) = state.service(instance.service).filter(|one| may_be_one_shot(&one.spec)) else {
@@ -54,21 +55,6 @@ pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
 /// Catches up after an upgrade or a recovery.
 pub(super) fn record_all(step: &mut ApplyContext<'_>) {
     step.state.instances.clone().values().for_each(|instance| record(step, instance));
-}
-
-/// Derives the versions that completed before the upgrade from the replaced instances that are still on record.
-pub(super) fn recall_versions(state: &mut ClusterState) {
-    let mut replaced: Vec<_> = state.instances().filter(|one| !state.is_current(one)).cloned().collect();
-    replaced.sort_by_key(|one| one.created_revision);
-    for instance in replaced {
-        let has_completed = instance
-            .history
-            .iter()
-            .any(|one| one.progress.phase == InstancePhase::Stopped && one.desired == DesiredState::Run);
-        if let Some(spec) = state.spec_of(&instance).filter(|spec| may_be_one_shot(spec)).cloned() {
-            set_version(state, &spec, has_completed);
-        }
-    }
 }
 
 /// Lets the slot run again.
@@ -103,7 +89,10 @@ pub(super) fn inherited(
 /// Call this before a service is stored. It drops the results of slots that no longer exist, and remembers for a rollback
 /// whether a version that is being replaced or pruned has completed.
 pub(super) fn follow_change(state: &mut ClusterState, after: &mut Service) {
-    let Some(before) = state.service(after.id).filter(|_| state.guards_data()).cloned() else { return };
+    let Some(before) = state.service(after.id).filter(|_| state.supports(Capability::Completions)).cloned()
+    else {
+        return;
+    };
     let is_gone = |slot| matches!(slot, Slot::Node(node) if state.node(node).is_none());
     after.lifecycle.forget_results(|slot| is_gone(slot) || is_surplus(&after.spec, slot));
     let is_replaced = before.generation != after.generation || after.pruned;
@@ -120,7 +109,7 @@ pub(super) fn follow_change(state: &mut ClusterState, after: &mut Service) {
 pub(super) fn record_expiry(state: &mut ClusterState, job: &Service) {
     let is_deployed =
         job.owner.is_none() && !job.spec.is_in_project() && is_rollback_target(state, &job.spec);
-    if is_deployed && state.guards_data() {
+    if is_deployed && state.supports(Capability::Completions) {
         let has_completed = state.has_completed(job);
         set_version(state, &job.spec, has_completed);
     }
@@ -151,7 +140,7 @@ pub(super) fn restore_expired(
     if before.service_by_name(name).is_none()
         && expired.iter().any(is_same)
         && rest().next().is_some()
-        && !rest().any(|one| before.predates_guards(one))
+        && !rest().any(|one| before.is_legacy_service(one))
     {
         let (at, reason) = (step.state.time, "it completed earlier, and has not changed".to_owned());
         let run = JobRun {
@@ -174,7 +163,7 @@ fn is_surplus(spec: &ServiceSpec, slot: Slot) -> bool {
     matches!((slot, spec.replicas()), (Slot::Number(number), Some(replicas)) if number > replicas)
 }
 
-fn set_version(state: &mut ClusterState, spec: &Arc<ServiceSpec>, has_completed: bool) {
+pub(super) fn set_version(state: &mut ClusterState, spec: &Arc<ServiceSpec>, has_completed: bool) {
     let mut versions = state.completed_versions.remove(&spec.name).unwrap_or_default();
     versions.retain(|known| !is_same_work(known, spec) && is_rollback_target(state, known));
     versions.extend(has_completed.then(|| spec.clone()));

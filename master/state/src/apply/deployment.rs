@@ -23,6 +23,7 @@ use super::{
     service, stops,
 };
 use crate::{
+    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection, validation},
     deployments::{DeployStack, DeployedService, DeploymentVerdict, ServiceChange, add_under},
     rollout_readiness,
@@ -86,7 +87,7 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
         start_or_stop(step, before, deploy, service);
     }
     files::roll_out_secrets(step, deploy, &changed_files);
-    if deploy.is_rollback() && step.state.guards_data() {
+    if deploy.is_rollback() && step.state.supports(Capability::DependencyFallback) {
         rollback_order::hold_dependents(step, before, &services);
     }
     handover::begin(step, before, &services);
@@ -216,7 +217,10 @@ fn store_service(
 /// A pruned service cannot continue in another mode, so it is deleted now if its containers have exited. Their agents
 /// remove containers that are no longer assigned.
 fn release_name(step: &mut ApplyContext<'_>, spec: &ServiceSpec) -> Result<(), Rejection> {
-    let pruned = step.state.service_by_name(&spec.name).filter(|one| one.pruned && step.state.guards_data());
+    let pruned = step
+        .state
+        .service_by_name(&spec.name)
+        .filter(|one| one.pruned && step.state.supports(Capability::ModeChanges));
     let other_mode = pruned.filter(|one| service::check_same_identity(&one.spec, spec).is_err());
     let Some(id) = other_mode.map(|one| one.id) else { return Ok(()) };
     let remains: Vec<_> = step.state.instances_of(id).filter(|one| !one.lost).cloned().collect();

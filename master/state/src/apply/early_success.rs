@@ -10,8 +10,8 @@ use skein_common::{ServiceId, instance::DesiredState};
 
 use super::{ApplyContext, history};
 use crate::{
+    capability::Capability,
     deployments::{Deployment, DeploymentOutcome, DeploymentResult},
-    feature_level::FeatureLevel,
     rollout_readiness::is_only_monitored,
     state::{ClusterState, Service},
 };
@@ -45,7 +45,7 @@ fn unmonitored_deployments<'a>(
     service: &'a Service,
 ) -> impl Iterator<Item = &'a Arc<Deployment>> {
     state.deployments(service.spec.stack()).iter().filter(move |deployment| {
-        state.level >= FeatureLevel::FIFTH
+        state.supports(Capability::EarlyReadiness)
             && deployment.info.monitor == Some(Duration::ZERO)
             && deployment.info.restores.is_none()
             && deployment.declared().any(|one| (one.id, one.generation) == (service.id, service.generation))

@@ -11,9 +11,9 @@ use skein_common::{
 
 use super::{ApplyContext, completions, config};
 use crate::{
+    capability::Capability,
     command_runs::PendingSteps,
     deployments::is_same_definition,
-    feature_level::FeatureLevel,
     rollout_readiness::is_only_monitored,
     state::{ClusterState, GenerationOrigin, Service},
 };
@@ -46,8 +46,10 @@ pub(super) fn begin(
     kept.retain(|old| !stale.contains(old));
     let mut failed = service.failed.clone();
     failed.extend(
-        (step.state.level >= FeatureLevel::FOURTH && !is_accepted && service.has_failed(step.state))
-            .then_some(service.generation),
+        (step.state.supports(Capability::GenerationHistory)
+            && !is_accepted
+            && service.has_failed(step.state))
+        .then_some(service.generation),
     );
     failed.retain(|old| kept.contains(old));
     // A job needs no rollout, because it has no instances to keep Ready. It starts a new run.
@@ -62,7 +64,7 @@ pub(super) fn begin(
     // A rollback must not wait for dependencies.
     let waits = !spec.depends_on.is_empty() && spec.schedule.is_none() && !is_rollback;
     // Only a version that was meant to be running is a fallback, and none that must not start twice.
-    let falls_back = step.state.guards_data()
+    let falls_back = step.state.supports(Capability::DependencyFallback)
         && !(is_job || spec.depends_on.is_empty() || service.is_stopped() || service.is_scaled_to_zero())
         && (!service.waits || service.held_generation().is_some())
         && step
@@ -70,12 +72,12 @@ pub(super) fn begin(
             .spec(service.id, from)
             .is_some_and(|old| old.restart.condition != RestartCondition::None);
     // If no generation has passed its steps, this is still a first deployment. A rollout could fall back to one of them.
-    let is_first = step.state.level >= FeatureLevel::FOURTH
+    let is_first = step.state.supports(Capability::RollbackPrerequisites)
         && !is_rollback
         && service.pending_steps.is_some_and(|steps| steps.fallback.is_none())
         && step.state.instances_of(service.id).all(|one| one.node.is_none());
     // The instances that were never replaced would pass for canaries, and keep the abandoned ones running.
-    let is_revert = step.state.guards_data()
+    let is_revert = step.state.supports(Capability::RolloutContinuity)
         && !is_rollback
         && unfinished.is_some()
         && step.state.spec(service.id, from).is_some_and(|old| old.can_reuse_instances(&spec));
@@ -105,7 +107,7 @@ pub(super) fn begin(
 pub(super) fn record_origin(step: &ApplyContext<'_>, service: &mut Service) {
     let generation = service.generation;
     let is_new = step.state.service(service.id).is_none_or(|before| before.generation != generation);
-    if is_new && service.owner.is_none() && step.state.level >= FeatureLevel::FOURTH {
+    if is_new && service.owner.is_none() && step.state.supports(Capability::GenerationHistory) {
         service.origins.retain(|origin| service.kept.contains(&origin.generation));
         let (at, actor) = (step.state.time, step.actor_name());
         service.origins.push(GenerationOrigin { generation, at, actor, amended: false });
@@ -123,7 +125,9 @@ pub(super) fn amended_origins(
     let mut old = ServiceSpec { mode: spec.mode, ..ServiceSpec::clone(&old) };
     old.update.clone_from(&spec.update);
     old.rollback.clone_from(&spec.rollback);
-    let is_amended = state.guards_data() && service.job.is_none() && !is_same_definition(&old, spec);
+    let is_amended = state.supports(Capability::SelectiveRollbacks)
+        && service.job.is_none()
+        && !is_same_definition(&old, spec);
     let mut origins = service.origins.clone();
     for origin in origins.iter_mut().filter(|origin| origin.generation == service.generation) {
         origin.amended |= is_amended;

@@ -14,6 +14,7 @@ use skein_common::{
 
 use crate::{
     apply::ApplyContext,
+    capability::Capability,
     deployments::{
         DeployStack, DeployedService, Deployment, DeploymentInfo, DeploymentOutcome, DeploymentResult,
         KEPT_DEPLOYMENTS, ServiceChange,
@@ -48,7 +49,7 @@ pub(super) fn adopt(step: &mut ApplyContext<'_>, deploy: &DeployStack) {
 
 /// Whether the stack works although its latest deployment has not succeeded, because a user has changed it since.
 fn was_repaired(state: &ClusterState, latest: &Deployment) -> bool {
-    state.guards_data()
+    state.supports(Capability::SelectiveRollbacks)
         && matches!(latest.result.outcome, DeploymentOutcome::Failed | DeploymentOutcome::Superseded)
         && !state.changed_by_hand(&latest.stack).is_empty()
         && state
@@ -152,7 +153,8 @@ pub(super) fn finish(step: &mut ApplyContext<'_>, stack: &str, number: u64, resu
     let message = format!("deployment {number} of stack {stack} {what}{because}");
     step.stack_event(stack, severity, reason, EventSubject::Cluster, message);
     let now = step.state.time;
-    let revises = step.state.guards_data() && result.outcome != DeploymentOutcome::Superseded;
+    let revises = step.state.supports(Capability::SelectiveRollbacks)
+        && result.outcome != DeploymentOutcome::Superseded;
     change(step.state, stack, number, |one| (one.result, one.finished_at) = (result, Some(now)));
     if let Some(finished) = step.state.deployment(stack, number).filter(|_| revises).cloned() {
         revise_omitted(step.state, &finished);

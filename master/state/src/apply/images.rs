@@ -8,6 +8,7 @@ use skein_common::{
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
 use crate::{
+    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     images::{ImageCommand, ImageSpec, MAX_IMAGES_PER_STACK, PushedImage},
     state::{ClusterState, Service},
@@ -105,7 +106,8 @@ fn has_too_many(state: &ClusterState, stack: &str) -> bool {
     if own().count() < MAX_IMAGES_PER_STACK {
         return false;
     }
-    let needed = if state.guards_data() { state.needed_images() } else { BTreeSet::new() };
+    let needed =
+        if state.supports(Capability::ImageRetention) { state.needed_images() } else { BTreeSet::new() };
     own().filter(|one| !needed.contains(one.spec.reference.as_str())).count() >= MAX_IMAGES_PER_STACK
 }
 
@@ -150,7 +152,7 @@ fn delete(state: &mut ClusterState, reference: &str, expected: Option<Revision>)
             ),
         ));
     }
-    if state.guards_data() && state.needed_images().contains(reference) {
+    if state.supports(Capability::ImageRetention) && state.needed_images().contains(reference) {
         let message = format!("a stack can roll back to image {reference}: see skein stack history");
         return Err(precondition(Precondition::InUse, message));
     }

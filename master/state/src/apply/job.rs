@@ -11,7 +11,7 @@ use skein_common::{
 
 use super::ApplyContext;
 use crate::{
-    FeatureLevel,
+    capability::Capability,
     command::{JobStep, JobVerdict},
     state::Service,
 };
@@ -47,7 +47,7 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &JobStep) {
 
 /// Users know a scheduled job by its own name, and its runs are deleted after a while.
 fn record_on_schedule(step: &mut ApplyContext<'_>, run: &Service, conclusion: &JobStep) {
-    if step.state.level < FeatureLevel::FOURTH || run.purpose.is_some() {
+    if !step.state.supports(Capability::ScheduleResults) || run.purpose.is_some() {
         return;
     }
     let Some(owner) = run.owner.and_then(|id| step.state.service(id)).cloned() else { return };

@@ -13,13 +13,14 @@ use skein_common::{
 
 use super::{ApplyContext, generation::SpecOrigin};
 use crate::{
+    capability::Capability,
     deployments::{DeploymentOutcome, ServiceChange},
     state::{ClusterState, Service, completions::keeps_results},
 };
 
 /// The spec with which a run in progress continues; `None` = the job starts over. It keeps its versions of the secrets.
 pub(super) fn continued(state: &ClusterState, job: &Service, spec: &ServiceSpec) -> Option<Arc<ServiceSpec>> {
-    if !(state.guards_data() && job.runs_now()) || spec.schedule.is_some() {
+    if !(state.supports(Capability::JobContinuity) && job.runs_now()) || spec.schedule.is_some() {
         return None;
     }
     // A job that has not started, or keeps failing, may need the new secret.
@@ -35,7 +36,10 @@ pub(super) fn continued(state: &ClusterState, job: &Service, spec: &ServiceSpec)
 
 /// The completed run that also counts for the new spec.
 pub(super) fn kept_result(state: &ClusterState, job: &Service, spec: &ServiceSpec) -> Option<JobRun> {
-    let run = job.job.as_ref().filter(|run| run.phase == JobPhase::Completed && state.guards_data())?;
+    let run = job
+        .job
+        .as_ref()
+        .filter(|run| run.phase == JobPhase::Completed && state.supports(Capability::JobContinuity))?;
     // After a rollback, the spec is older than the data.
     let has_run =
         !run.done.is_empty() || state.instances_of(job.id).any(|one| one.generation == run.generation);
@@ -52,7 +56,9 @@ pub(super) fn discards_failure(
     spec: &ServiceSpec,
     origin: SpecOrigin,
 ) -> bool {
-    if !state.guards_data() || job.job.as_ref().is_none_or(|run| run.phase != JobPhase::Failed) {
+    if !state.supports(Capability::JobContinuity)
+        || job.job.as_ref().is_none_or(|run| run.phase != JobPhase::Failed)
+    {
         return false;
     }
     match origin {
@@ -75,7 +81,10 @@ pub(super) fn discards_failure(
 /// Gives the owner's new spec to the runs that still wait for their dependencies. Otherwise, the runs of a release whose
 /// migration has failed would start once another release, or a rollback, has completed that job.
 pub(super) fn update_waiting_runs(step: &mut ApplyContext<'_>, owner: &Service) {
-    let waiting = step.state.active_runs(owner.id).filter(|run| run.waits && step.state.guards_data());
+    let waiting = step
+        .state
+        .active_runs(owner.id)
+        .filter(|run| run.waits && step.state.supports(Capability::JobContinuity));
     let unplaced = waiting.filter(|run| step.state.instances_of(run.id).all(|one| one.node.is_none()));
     for run in unplaced.cloned().collect::<Vec<_>>() {
         let spec = spec_of_run(step.state, owner, run.spec.name.clone());
@@ -115,7 +124,7 @@ fn without_tuning(before: &ServiceSpec, mut after: ServiceSpec) -> ServiceSpec {
 /// A job from version 0.4 may rely on getting new volumes for each run.
 pub(super) fn spec_of_run(state: &ClusterState, owner: &Service, name: String) -> Arc<ServiceSpec> {
     let mut spec = ServiceSpec::clone(&owner.spec);
-    if state.guards_data() && !state.predates_guards(owner) {
+    if state.supports(Capability::JobContinuity) && !state.is_legacy_service(owner) {
         placeholder::fill_volume_names(&mut spec, owner.id);
     }
     Arc::new(ServiceSpec { name, schedule: None, ..spec })

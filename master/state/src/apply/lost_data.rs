@@ -15,6 +15,7 @@ use skein_common::{
 
 use super::{ApplyContext, volume_backups::put};
 use crate::{
+    capability::Capability,
     state::{ClusterSettings, ClusterState, DataRecord, Recovery, Service},
     volume_backups::{ReplicaBackups, StopCause},
 };
@@ -90,7 +91,7 @@ fn hold(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId
 
 /// A recovery also holds replicas without a recorded backup, because the restored state may be older than their first.
 pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node) {
-    if !step.state.guards_data() {
+    if !step.state.supports(Capability::LostDataHolds) {
         return;
     }
     let (name, is_recovery) = (&lost.description.name, step.state.recovery().is_some());
@@ -148,7 +149,7 @@ pub(super) fn on_node_joined(step: &mut ApplyContext<'_>, node: &Node) {
 /// A service that was deployed again during a recovery may have had data of which the restored state knows nothing.
 pub(super) fn await_unknown_data(step: &mut ApplyContext<'_>) {
     let state = step.state.clone();
-    let Some(open) = state.recovery().filter(|_| state.guards_data()) else { return };
+    let Some(open) = state.recovery().filter(|_| state.supports(Capability::LostDataHolds)) else { return };
     for service in state.services().filter(|one| one.user_revision > open.since) {
         let has_policy = service.spec.backup.is_some() && !service.spec.mode.is_job();
         for slot in (1..=service.spec.replicas().filter(|_| has_policy).unwrap_or(0)).map(Slot::Number) {
@@ -181,7 +182,7 @@ pub(super) fn stop_awaiting(step: &mut ApplyContext<'_>, adopted: &Instance) {
     let known = step.state.backups_of(adopted.service, adopted.slot);
     if let Some(StopCause::Restore { backup, node, .. }) = &known.stopped_for
         && backup.is_empty()
-        && step.state.guards_data()
+        && step.state.supports(Capability::LostDataHolds)
         && (step.state.node(*node).is_none() || matches!(adopted.slot, Slot::Node(_)))
     {
         let known = ReplicaBackups { stopped_for: None, incomplete: false, ..known };

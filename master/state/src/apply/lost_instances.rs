@@ -12,7 +12,7 @@ use skein_common::{
 };
 
 use super::ApplyContext;
-use crate::ClusterState;
+use crate::{ClusterState, capability::Capability};
 
 /// Oldest first.
 fn undecided<'a>(instances: impl Iterator<Item = &'a Arc<Instance>>) -> Vec<Instance> {
@@ -24,7 +24,7 @@ fn undecided<'a>(instances: impl Iterator<Item = &'a Arc<Instance>>) -> Vec<Inst
 
 /// Gives up the lost predecessors of an instance that has been placed.
 pub(super) fn replace(step: &mut ApplyContext<'_>, successor: &Instance) {
-    if step.state.tracks_data() {
+    if step.state.supports(Capability::ReturningInstances) {
         for lost in undecided(step.state.instances_in(successor.service, successor.slot)) {
             step.put_instance(Instance { desired: DesiredState::Remove, ..lost });
         }
@@ -33,7 +33,7 @@ pub(super) fn replace(step: &mut ApplyContext<'_>, successor: &Instance) {
 
 /// A returning node keeps each instance whose replacement is still pending.
 pub(super) fn on_node_return(step: &mut ApplyContext<'_>, node: NodeId) {
-    if !step.state.tracks_data() {
+    if !step.state.supports(Capability::ReturningInstances) {
         return;
     }
     for lost in undecided(step.state.instances_on(node)) {

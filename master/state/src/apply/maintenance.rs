@@ -16,7 +16,7 @@ use skein_common::{
 
 use super::{ApplyCommandResult, ApplyContext, node_available};
 use crate::{
-    FeatureLevel,
+    capability::Capability,
     command::CommandOutcome,
     maintenance::{MaintenanceCommand, RebootProgress},
 };
@@ -71,7 +71,7 @@ fn report(step: &mut ApplyContext<'_>, node: &mut Node, status: &MachineStatus) 
 
 pub(super) fn leave_traffic(step: &mut ApplyContext<'_>, id: NodeId) {
     change(step, id, |step, node| {
-        if step.state.tracks_machines() && node.maintenance.leaving_since.is_none() {
+        if step.state.supports(Capability::NodeMaintenance) && node.maintenance.leaving_since.is_none() {
             node.maintenance.leaving_since = Some(step.state.time);
             let message = format!("node {} is leaving traffic: its /ready fails", node.description.name);
             step.node_event(Info, "NodeLeaving", node, message);
@@ -81,7 +81,8 @@ pub(super) fn leave_traffic(step: &mut ApplyContext<'_>, id: NodeId) {
 
 /// Records who has just set the node's availability, if that drains it.
 fn attribute(step: &ApplyContext<'_>, node: &mut Node, by: DrainedBy) {
-    let is_recorded = node.availability == Availability::Drained && step.state.level() >= FeatureLevel::FIFTH;
+    let is_recorded =
+        node.availability == Availability::Drained && step.state.supports(Capability::DrainAttribution);
     node.maintenance.drained_by = is_recorded.then_some(by);
 }
 

@@ -3,20 +3,24 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
-    Revision,
     event::EventSeverity,
     instance::{Instance, Slot},
     service::{ANONYMOUS_RETENTION, ServiceSpec, sources_overlap},
 };
 
 use super::ApplyContext;
-use crate::state::{ClusterState, DataKind, DataRecord};
+use crate::{
+    capability::Capability,
+    state::{ClusterState, DataKind, DataRecord},
+};
 
 /// Records the data of an instance whose container may have run.
 pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
     pin_volumes(step, instance);
     let observed = &instance.observed;
-    if !step.state.tracks_data() || !(observed.progress.phase.is_running() || observed.exit_code.is_some()) {
+    if !step.state.supports(Capability::DataRecords)
+        || !(observed.progress.phase.is_running() || observed.exit_code.is_some())
+    {
         return;
     }
     step.state.update_releases(instance);
@@ -54,7 +58,7 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
                 && instance.observed.volumes.iter().any(|one| one.name == mount.source)
         });
     // A short job can finish before it is reported as running.
-    let has_completed = step.state.tracks_data()
+    let has_completed = step.state.supports(Capability::DataRecords)
         && (instance.observed.exit_code == Some(0) || has_written_files)
         && !step.state.homes.contains_key(&key);
     let runs = (instance.observed.progress.phase.is_running() || has_completed) && !instance.lost;
@@ -63,7 +67,8 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
     }
     if step.state.has_volume_data(instance) {
         // A recovery can adopt an instance that was restored on another node after the state was saved.
-        let former = step.state.homes.insert(key, node).filter(|_| step.state.tracks_volumes());
+        let former =
+            step.state.homes.insert(key, node).filter(|_| step.state.supports(Capability::VolumeIdentity));
         if let Some((former, known)) = former.zip(step.state.backups.get_mut(&key)) {
             let copies = &mut Arc::make_mut(known).former_copies;
             copies.insert(former);
@@ -109,7 +114,7 @@ fn detect_deletion(step: &mut ApplyContext<'_>, instance: &Instance, new: &mut D
     new.recreated_at = Some(step.state.time);
     let renew = |old| Some(DataRecord { origin: new.origin.clone(), recreated_at: new.recreated_at, ..old });
     step.state.change_data(|_, old| is_same(old, new), renew);
-    if step.state.guards_data() {
+    if step.state.supports(Capability::BackupLineage) {
         step.state.diverge_volumes(new.node, |volume| *volume == new.source);
     }
     for user in step.state.volume_users(new.node).remove(&new.source).unwrap_or_default() {
@@ -122,30 +127,6 @@ fn detect_deletion(step: &mut ApplyContext<'_>, instance: &Instance, new: &mut D
         new.source
     );
     step.instance_event(EventSeverity::Warning, "VolumeRecreated", instance, message);
-}
-
-/// Records the data that exists when the cluster reaches the fourth feature level.
-pub(super) fn record_existing(step: &mut ApplyContext<'_>) {
-    let state = step.state.clone();
-    for ((id, slot), node) in &state.homes {
-        let Some(service) = state.service(*id).filter(|service| service.owner.is_none()) else { continue };
-        let volumes = state.volume_names(service, *slot).into_iter().zip(service.spec.local_volumes());
-        for (source, mount) in volumes {
-            step.state.data.entry(state.data_owner(service, *slot)).or_default().push(DataRecord {
-                node: *node,
-                kind: DataKind::Volume,
-                source,
-                target: mount.target.clone(),
-                generation: service.generation,
-                instance: Revision::default(),
-                used_at: state.time,
-                origin: None,
-                recreated_at: None,
-                stack: None,
-            });
-        }
-    }
-    state.instances().filter(|instance| instance.is_live()).for_each(|instance| record(step, instance));
 }
 
 /// Follows a change of the mounts that are marked as shared or disposable.
@@ -185,7 +166,7 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
                     && service.owner.is_none()
                     && !step.state.has_expired(record, step.state.time) =>
             {
-                let expires = !step.state.guards_data()
+                let expires = !step.state.supports(Capability::VolumeRelease)
                     || step.state.released_volumes.contains_key(&(record.node, source.clone()));
                 if expires {
                     format!(" for {} days", ANONYMOUS_RETENTION.as_secs() / 86_400)
@@ -207,14 +188,14 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
     });
     let keeps_data = messages.is_empty() || keeps_host_path || service.spec.has_local_volumes();
     // Its backups are then dumps of what it has left. A restore that has moved it loads one.
-    if !keeps_data && step.state.guards_data() {
+    if !keeps_data && step.state.supports(Capability::BackupLineage) {
         let known = step.state.backups.get_mut(&(instance.service, instance.slot));
         known
             .into_iter()
             .filter(|known| !known.lacks_data())
             .for_each(|known| Arc::make_mut(known).diverge());
     }
-    if messages.is_empty() && step.state.guards_data() {
+    if messages.is_empty() && step.state.supports(Capability::SharedHostPaths) {
         messages.extend(shared_paths_left_behind(step.state, instance));
     }
     for message in messages {

@@ -15,7 +15,10 @@ use skein_common::{
 
 use self::progress::{ProgressEvent, ProgressOutcome};
 use super::{ApplyCommandResult, ApplyContext, completions, node_data};
-use crate::command::{AgentInstanceReport, CommandOutcome};
+use crate::{
+    capability::Capability,
+    command::{AgentInstanceReport, CommandOutcome},
+};
 
 const LOST_BY_NODE: &str = "the node no longer knows this instance";
 
@@ -26,7 +29,8 @@ pub(super) fn observe(step: &mut ApplyContext<'_>, reports: &[AgentInstanceRepor
             continue;
         }
         // This report may be the last one, and have no container. The retention of anonymous volumes counts from it.
-        let is_last = step.state.guards_data() && matches!(report.news, ReportedStatus::Gone);
+        let is_last =
+            step.state.supports(Capability::VolumeRelease) && matches!(report.news, ReportedStatus::Gone);
         if instance.occupies().is_some()
             && (is_last || instance.observed.volumes.iter().any(|volume| volume.anonymous))
         {

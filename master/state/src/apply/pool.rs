@@ -22,7 +22,10 @@ use skein_common::{
 };
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, node, pool_verification, precondition};
-use crate::command::{CommandOutcome, ObjectKind, PoolChange, PoolStep, Precondition, Rejection};
+use crate::{
+    capability::Capability,
+    command::{CommandOutcome, ObjectKind, PoolChange, PoolStep, Precondition, Rejection},
+};
 
 pub(super) fn create(step: &mut ApplyContext<'_>, id: PoolId, spec: &Arc<PoolSpec>) -> ApplyCommandResult {
     if step.state.pool_by_name(&spec.name).is_some() || step.state.pool(id).is_some() {
@@ -80,7 +83,7 @@ pub(super) fn update(
             ),
         ));
     }
-    if step.state.maintains_pools() {
+    if step.state.supports(Capability::PoolUpkeep) {
         upkeep::on_new_spec(step, &mut pool, spec);
     }
     // After a settings change, the provider is retried immediately, so that the user sees whether the change helped.
@@ -195,7 +198,7 @@ fn advance(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Opti
 }
 
 fn new_record(step: &ApplyContext<'_>, pool: &Pool, one: &PoolStep) -> PoolNode {
-    let cost = pool.price().filter(|_| step.state.maintains_pools());
+    let cost = pool.price().filter(|_| step.state.supports(Capability::PoolUpkeep));
     PoolNode { cost, ..PoolNode::asked(one.node.clone(), step.state.time, one.reason.clone()) }
 }
 
@@ -263,7 +266,10 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
         return None;
     }
     // It started paused, because the provider may already have accepted the deletion.
-    if is_late && step.state.guards_data() && step.state.node(id)?.availability == Availability::Paused {
+    if is_late
+        && step.state.supports(Capability::PoolVerification)
+        && step.state.node(id)?.availability == Availability::Paused
+    {
         record.node = Some(id);
         return Some(());
     }
@@ -285,7 +291,7 @@ fn join(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, id: NodeId
     let tenths = took.as_millis() / 100;
     let reason = format!("{}.{} s after it was asked for", tenths / 10, tenths % 10);
     note(step, pool, Kind::Joined, &one.node, &reason);
-    if step.state.maintains_pools() {
+    if step.state.supports(Capability::PoolUpkeep) {
         upkeep::on_join(step, pool, &one.node, id)?;
     }
     Some(())

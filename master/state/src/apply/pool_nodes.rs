@@ -9,6 +9,7 @@ use skein_common::{
 use crate::{
     ClusterState,
     apply::{ApplyContext, precondition},
+    capability::Capability,
     command::{Precondition, Rejection},
 };
 
@@ -17,7 +18,7 @@ use crate::{
 pub(super) fn initial_availability(state: &ClusterState, node: &NodeDescription) -> Availability {
     let provider_id = node.labels.get(PROVIDER_ID_LABEL).map(String::as_str);
     let mut records = state.pools().flat_map(|pool| pool.nodes.values());
-    let is_temporary = state.guards_data()
+    let is_temporary = state.supports(Capability::PoolVerification)
         && records.any(|one| {
             let is_abandoned = one.phase == PoolPhase::Deleting && one.node.is_none() && !one.unverified;
             (is_abandoned || one.retirement == Some(Retirement::Check))
@@ -28,7 +29,9 @@ pub(super) fn initial_availability(state: &ClusterState, node: &NodeDescription)
 
 /// A deletion cannot be canceled, because the provider may already have received the call.
 pub(super) fn check_activation(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
-    if !state.guards_data() || state.pool_record(node).is_none_or(|one| one.phase != PoolPhase::Deleting) {
+    if !state.supports(Capability::PoolVerification)
+        || state.pool_record(node).is_none_or(|one| one.phase != PoolPhase::Deleting)
+    {
         return Ok(());
     }
     let name = state.node_name(node);
@@ -41,7 +44,10 @@ pub(super) fn check_activation(state: &ClusterState, node: NodeId) -> Result<(),
 /// Starts the time that a machine gets to join again. That of a dead node is needed for its replacement.
 pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) -> Option<()> {
     let record = step.state.pool_record(node.id)?;
-    if !step.state.guards_data() || node.liveness == Liveness::Down || record.phase != PoolPhase::Joined {
+    if !step.state.supports(Capability::PoolVerification)
+        || node.liveness == Liveness::Down
+        || record.phase != PoolPhase::Joined
+    {
         return None;
     }
     let has_node = |pool: &Pool| pool.nodes.values().any(|one| one.node == Some(node.id));

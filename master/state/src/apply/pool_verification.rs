@@ -9,21 +9,22 @@ use skein_common::{
     pool::{PROVIDER_ID_LABEL, Pool, PoolAction, PoolActionKind, ProviderSpec, VERIFIED_LABEL},
 };
 
-use crate::{ClusterState, FeatureLevel, apply::ApplyContext};
+use crate::{ClusterState, apply::ApplyContext, capability::Capability};
 
 /// A machine can appear after its request has failed. If it never joined, it is still known to be empty. One that was
 /// requested before a restore may have joined after the backup.
 pub(super) fn is_needed_for_adopted(state: &ClusterState, pool: &Pool, name: &str) -> bool {
     let since_restore = || pool.history.iter().rev().take_while(|past| past.kind != PoolActionKind::Restored);
     let was = |kind| since_restore().any(|past| past.kind == kind && past.node == name);
-    state.level() >= FeatureLevel::FIFTH && (!was(PoolActionKind::Asked) || was(PoolActionKind::Joined))
+    state.supports(Capability::PoolVerification)
+        && (!was(PoolActionKind::Asked) || was(PoolActionKind::Joined))
 }
 
 /// A node that may be this machine, which seems not to have joined: it joined after the request, and matches no record.
 pub(super) fn possible_node<'a>(state: &'a ClusterState, pool: &Pool, name: &str) -> Option<&'a str> {
     let takes_names = pool.spec.provider.takes_names();
     let record = pool.nodes.get(name).filter(|one| takes_names || one.provider_id.is_some())?;
-    if !state.guards_data() || !record.phase.is_provisioning() {
+    if !state.supports(Capability::PoolVerification) || !record.phase.is_provisioning() {
         return None;
     }
     // A record is newer than its request if the machine was adopted again.
@@ -45,7 +46,7 @@ pub(super) fn possible_node<'a>(state: &'a ClusterState, pool: &Pool, name: &str
 
 /// Any machine may have received data after the backup, and a recovery finds only that of running instances.
 pub(super) fn on_restore(step: &mut ApplyContext<'_>) {
-    if step.state.level() < FeatureLevel::FIFTH {
+    if !step.state.supports(Capability::PoolVerification) {
         return;
     }
     for mut pool in Vec::from_iter(step.state.pools().map(|pool| Pool::clone(pool))) {
@@ -80,7 +81,7 @@ pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) {
 }
 
 fn set_unverified(step: &mut ApplyContext<'_>, node: NodeId, unverified: bool) -> Option<()> {
-    if step.state.level() < FeatureLevel::FIFTH {
+    if !step.state.supports(Capability::PoolVerification) {
         return None;
     }
     let (pool, name) = step.state.pools().find_map(|pool| {

@@ -23,8 +23,8 @@ use super::{
     networks, node_data, pool_verification, stops, volume_tasks,
 };
 use crate::{
+    capability::Capability,
     command::{AdoptedInstance, CommandOutcome, ObjectKind, RecoveryCommand, Rejection, UNKNOWN_VERSION},
-    feature_level::FeatureLevel,
     recovery::unaccounted_runs,
     state::{AutoscaleState, ClusterSettings, Recovery, Service},
 };
@@ -37,7 +37,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
     match command {
         RecoveryCommand::Open { backup_created_at } => {
             // Masters that do not support recovery cannot be added.
-            step.state.level = step.state.level.max(FeatureLevel::SECOND);
+            step.state.level = step.state.level.max(Capability::Recovery.level());
             volume_tasks::cancel_all(step);
             maintenance::cancel_all(step);
             // The stacks may have been deployed again since the backup.
@@ -104,7 +104,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
 
 /// The agent registers next, so a reset that is skipped without an error would let the rollback pass for a reboot.
 fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revision) -> Result<(), Rejection> {
-    let is_guarded = step.state.guards_data();
+    let is_guarded = step.state.supports(Capability::SnapshotDetection);
     let Some(known) = step.state.node(id).filter(|node| is_guarded || node.modified_revision == drawn_from)
     else {
         return Ok(());
@@ -174,7 +174,7 @@ fn adopt(
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),
         // An instance that is older than a volume backup proves that its data descends from it.
-        created_at: if state.guards_data() { at.min(new.observed.at) } else { at },
+        created_at: if state.supports(Capability::RecoverySafeguards) { at.min(new.observed.at) } else { at },
         created_revision: state.revision,
         modified_revision: state.revision,
     };

@@ -23,9 +23,9 @@ use super::{
     service::{changeable, check_no_run, check_republished, job_run, retry_failed_step},
 };
 use crate::{
+    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
     command_runs::PendingSteps,
-    feature_level::FeatureLevel,
     state::{ClusterState, Service, completions::is_same_work},
 };
 
@@ -138,7 +138,7 @@ fn roll_back_to(
     if step.state.network_mode() != NetworkMode::Shared {
         spec.networking.routed = step.state.routes_new_specs();
     }
-    if step.state.guards_data() {
+    if step.state.supports(Capability::SelectiveRollbacks) {
         if let Some((schedule, current)) = spec.schedule.as_mut().zip(service.spec.schedule.as_ref()) {
             schedule.suspend = current.suspend;
         }
@@ -155,7 +155,7 @@ fn roll_back_to(
     let mut back =
         generation::with_schedule(service, generation::begin(step, service, spec, true), step.state.time);
     // An old migration can damage a newer schema. A run that has failed must not pass for completed, though.
-    if step.state.guards_data() && !back.failed.contains(&to) {
+    if step.state.supports(Capability::JobContinuity) && !back.failed.contains(&to) {
         back.job = back.job.map(|run| job_run(run.generation, run.started_at, SpecOrigin::Rollback));
     }
     if let Some(rollout) = &mut back.rollout {
@@ -164,7 +164,7 @@ fn roll_back_to(
     let reason = failure.unwrap_or("requested by a user");
     let mut message =
         format!("service {name} is rolling back from generation {} to {to}: {reason}", service.generation);
-    if step.state.level >= FeatureLevel::FOURTH {
+    if step.state.supports(Capability::RollbackPrerequisites) {
         message =
             [vec![message], lost_access_rules(&service.spec.routes, &back.spec.routes)].concat().join("; ");
         repeat_steps(&mut back, to);
@@ -222,7 +222,7 @@ fn repeat_steps(back: &mut Service, to: Generation) {
 
 /// Keeps the services that wait for the abandoned generation from starting with the earlier one.
 fn block_dependents(step: &mut ApplyContext<'_>, abandoned: &Service) {
-    let is_interrupted = step.state.guards_data() && abandoned.runs_now();
+    let is_interrupted = step.state.supports(Capability::DependencyFallback) && abandoned.runs_now();
     if !is_interrupted && !abandoned.has_failed(step.state) {
         return;
     }
@@ -242,7 +242,8 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &RolloutStep) {
     let Some(rollout) = service.rollout.clone() else { return };
     let stale = service.generation != conclusion.generation || service.deleting || !rollout.is_in_progress();
     // Masters of version 0.2 apply such a conclusion, and all masters must hold the same state.
-    let overruled = rollout.phase == RolloutPhase::Paused && step.state.level >= FeatureLevel::THIRD;
+    let overruled =
+        rollout.phase == RolloutPhase::Paused && step.state.supports(Capability::RolloutPausePrecedence);
     if stale || overruled {
         return;
     }

@@ -26,6 +26,7 @@ use super::{
     stops,
 };
 use crate::{
+    capability::Capability,
     command::{
         CommandOutcome, DependencyRelease, MOST_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
     },
@@ -214,7 +215,9 @@ fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResu
         ));
     }
     // A secret may have changed during the previous run.
-    let latest = config::resolve(step.state, &service.spec).ok().filter(|_| step.state.guards_data());
+    let latest = config::resolve(step.state, &service.spec)
+        .ok()
+        .filter(|_| step.state.supports(Capability::JobContinuity));
     let again = generation::begin(step, service, latest.unwrap_or_else(|| service.spec.clone()), false);
     let message = format!("job {name} restarted by a user");
     step.put_service(again.clone());

@@ -22,6 +22,7 @@ use super::{
     job_updates, networks, precondition, sizing, stops,
 };
 use crate::{
+    capability::Capability,
     command::{Actor, CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     command_runs::PendingSteps,
     state::{ClusterState, Service, completions::is_same_work},
@@ -156,7 +157,7 @@ pub(super) fn replace(
         (Service { spec: spec.clone(), waits, origins, updated_at: at, ..service.clone() }, message)
     } else {
         let mut next = generation::begin(step, &service, spec.clone(), origin == SpecOrigin::Rollback);
-        if step.state.guards_data() && origin == SpecOrigin::User {
+        if step.state.supports(Capability::RolloutContinuity) && origin == SpecOrigin::User {
             keep_pause(&service, &mut next);
         }
         let generation = next.generation;
@@ -169,7 +170,7 @@ pub(super) fn replace(
     };
     let had_schedule = service.schedule.is_some();
     let mut service = generation::with_schedule(&service, updated, at);
-    if had_schedule && step.state.guards_data() {
+    if had_schedule && step.state.supports(Capability::JobContinuity) {
         service.job = service.job.map(|run| job_run(run.generation, at, origin));
     }
     step.put_service(service.clone());
@@ -362,7 +363,7 @@ pub(super) fn check_republished(
     service: &Service,
     spec: &ServiceSpec,
 ) -> Result<(), Rejection> {
-    let may_differ = step.state.guards_data()
+    let may_differ = step.state.supports(Capability::ProxyFromChanges)
         && !service.pruned
         && (matches!(step.actor, Actor::User | Actor::Person(_))
             || service.spec.balance.proxy_from == spec.balance.proxy_from);

@@ -8,6 +8,7 @@ use skein_common::{NodeId, ServiceId, event::EventSeverity, instance::Instance, 
 
 use super::{ApplyCommandResult, ApplyContext};
 use crate::{
+    capability::Capability,
     command::CommandOutcome,
     sizing::{NodePressure, RaisedLimit, SizingChange, UsageHistory},
     state::{Service, StateChange},
@@ -63,7 +64,7 @@ fn raise_limit(step: &mut ApplyContext<'_>, id: ServiceId, limit: RaisedLimit) {
 pub(super) fn reset_raised_limit(step: &mut ApplyContext<'_>, service: &Service, spec: &ServiceSpec) {
     let (state, declared) = (&*step.state, spec.resources.limit.memory_bytes);
     let has_limit = |spec: &ServiceSpec| spec.resources.limit.memory_bytes == declared;
-    if state.guards_data()
+    if state.supports(Capability::SizingMemory)
         && state.memory_limit(service.id, declared) != declared
         && !has_limit(&service.spec)
         && !state

@@ -14,6 +14,7 @@ use skein_common::{
 
 use super::{ApplyCommandResult, ApplyContext, job, plan, precondition};
 use crate::{
+    capability::Capability,
     command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
     command_runs::RunPurpose,
     state::Service,
@@ -202,10 +203,14 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
     let running =
         step.state.instances_in(service.id, slot).filter(|instance| instance.desired == DesiredState::Run);
     // Stopping an instance that has completed would make it run again.
-    let has_completed =
-        |one: &Instance| step.state.tracks_data() && one.observed.progress.phase == InstancePhase::Stopped;
+    let has_completed = |one: &Instance| {
+        step.state.supports(Capability::RunOnce) && one.observed.progress.phase == InstancePhase::Stopped
+    };
     let running: Vec<_> = running.filter(|one| !has_completed(one)).map(|instance| instance.id).collect();
-    if step.state.tracks_data() && service.purpose == Some(RunPurpose::OneOff) && !running.is_empty() {
+    if step.state.supports(Capability::RunOnce)
+        && service.purpose == Some(RunPurpose::OneOff)
+        && !running.is_empty()
+    {
         let (verdict, reason) = (JobVerdict::Fail, format!("canceled, because {why}"));
         job::conclude(
             step,

@@ -12,6 +12,7 @@ use skein_common::{
 
 use super::{ApplyCommandResult, ApplyContext, precondition, volume_backups};
 use crate::{
+    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
     state::{ClusterSettings, DataRecord, VolumeRecord},
     volume_backups::ReplicaBackups,
@@ -50,7 +51,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         }
         VolumeEffect::RestoreDismissed { service, slot } => {
             let mut known = step.state.backups_of(*service, *slot);
-            if known.lacks_data() && step.state.guards_data() {
+            if known.lacks_data() && step.state.supports(Capability::BackupLineage) {
                 known.diverge();
             }
             let last = known.last.filter(|_| !known.lacks_data());
@@ -79,11 +80,14 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
         (
             VolumeWork::Restore(RestoreWork { backup: Some(backup), volumes, path, .. }),
             TaskStep::Succeeded,
-        ) if step.state.guards_data() && path.is_empty() && !backup.volumes.is_empty() => {
+        ) if step.state.supports(Capability::BackupLineage)
+            && path.is_empty()
+            && !backup.volumes.is_empty() =>
+        {
             step.state.forget_origins(task.node, volumes);
         }
         (VolumeWork::Restore(RestoreWork { volumes, .. }), TaskStep::Writing)
-            if !step.state.guards_data() =>
+            if !step.state.supports(Capability::BackupLineage) =>
         {
             step.state.forget_origins(task.node, volumes);
         }
@@ -126,7 +130,9 @@ fn accept_volumes(step: &mut ApplyContext<'_>, node: NodeId, service: ServiceId,
         step.put_settings(ClusterSettings { may_share_backups: false, ..settings });
     }
     let state = &*step.state;
-    let Some(service) = state.service(service).filter(|_| state.guards_data()) else { return };
+    let Some(service) = state.service(service).filter(|_| state.supports(Capability::BackupLineage)) else {
+        return;
+    };
     let (replica, volumes) = (state.data_owner(service, slot), state.saved_volumes(service, slot, node));
     // The origin that a running container reports is current.
     let running = state.instances_on(node).filter(|one| one.observed.progress.phase.is_running());

@@ -13,6 +13,7 @@ use skein_common::{
 
 use super::{HeldInstance, RecoveryAction, RecoveryComparison, RecoveryDifference};
 use crate::{
+    capability::Capability,
     command::{JobStep, JobVerdict},
     command_runs::RunPurpose,
     state::{ClusterState, Service},
@@ -28,7 +29,7 @@ pub(super) fn is_single_attempt(state: &ClusterState, service: &Service) -> bool
             && service.created_revision <= open.since
     });
     is_in_backup
-        && state.guards_data()
+        && state.supports(Capability::RecoverySafeguards)
         && service.spec.job.backoff_limit == 0
         && !service.is_stopped()
         && !matches!(service.purpose, Some(RunPurpose::PreStart { .. }))

@@ -10,6 +10,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, DataKind, DataRecord, Service};
+use crate::capability::Capability;
 
 /// Whether the path is for logs, caches or temporary files.
 #[must_use]
@@ -42,11 +43,11 @@ impl ClusterState {
     pub fn missing_from_backups(&self, service: &Service, slot: Slot) -> Vec<&DataRecord> {
         let policy = service.spec.backup.as_deref();
         let is_dump = policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. }));
-        if is_dump || !(self.guards_data() && service.spec.has_local_volumes()) {
+        if is_dump || !(self.supports(Capability::BackupCoverage) && service.spec.has_local_volumes()) {
             return Vec::new();
         }
         let expects_all =
-            policy.is_none_or(|policy| policy.volumes.is_empty()) && !self.predates_guards(service);
+            policy.is_none_or(|policy| policy.volumes.is_empty()) && !self.is_legacy_service(service);
         let mut data = self.data_in_use(service, slot);
         data.retain(|one| {
             one.kind != DataKind::Volume
@@ -66,6 +67,8 @@ impl ClusterState {
                 && (open.has_lost_nodes || self.nodes().any(|node| is_new(node)))
         });
         self.settings.may_share_backups
-            || (is_rebuild && self.guards_data() && self.settings.config.volume_backups.location.is_some())
+            || (is_rebuild
+                && self.supports(Capability::BackupLineage)
+                && self.settings.config.volume_backups.location.is_some())
     }
 }

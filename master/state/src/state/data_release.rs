@@ -11,7 +11,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, DataKind, DataRecord, Service};
-use crate::feature_level::FeatureLevel;
+use crate::capability::Capability;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VolumeRelease {
@@ -21,18 +21,6 @@ pub(crate) struct VolumeRelease {
 }
 
 impl ClusterState {
-    /// Masters of version 0.4 must arrive at the same state, and they leave the expiry of volumes to the agents.
-    #[must_use]
-    pub fn guards_data(&self) -> bool {
-        self.level >= FeatureLevel::FIFTH
-    }
-
-    /// Whether the service was created before the cluster began to guard data.
-    #[must_use]
-    pub fn predates_guards(&self, service: &Service) -> bool {
-        self.guarded_since.is_some_and(|since| service.created_revision < since)
-    }
-
     /// The volumes that the leader should delete.
     #[must_use]
     pub fn expired_volumes(&self, now: Timestamp) -> Vec<(NodeId, String)> {
@@ -56,7 +44,8 @@ impl ClusterState {
 
     /// Follows a report of an instance that has run.
     pub(crate) fn update_releases(&mut self, instance: &Instance) {
-        let service = self.service(instance.service).filter(|_| self.guards_data()).cloned();
+        let service =
+            self.service(instance.service).filter(|_| self.supports(Capability::VolumeRelease)).cloned();
         let Some((node, service)) = instance.node.zip(service) else { return };
         for volume in &instance.observed.volumes {
             if volume.anonymous && !service.spec.protects(&volume.target) {
@@ -86,7 +75,10 @@ impl ClusterState {
             }
         }
         for record in before.data_by_name(&spec.name).flat_map(|(_, records)| records) {
-            if self.guards_data() && before.is_anonymous(record) && !spec.protects(&record.target) {
+            if self.supports(Capability::VolumeRelease)
+                && before.is_anonymous(record)
+                && !spec.protects(&record.target)
+            {
                 self.release_marked(record.node, &record.source, spec, &record.target);
             }
         }
@@ -100,7 +92,7 @@ impl ClusterState {
 
     /// Follows the removal of a service.
     pub(super) fn release_data_of(&mut self, service: &Service) {
-        if !self.guards_data() || service.owner.is_some() {
+        if !self.supports(Capability::VolumeRelease) || service.owner.is_some() {
             return;
         }
         let name = &service.spec.name;

@@ -9,6 +9,7 @@ use skein_common::{
 
 use super::{ClusterState, Service};
 use crate::{
+    capability::Capability,
     deployments::{DeployStack, DeployedService, Deployment, DeploymentOutcome, is_same_definition},
     handovers::{Frontend, Handover},
     lifecycle::StopPhase,
@@ -100,7 +101,8 @@ impl ClusterState {
     pub(crate) fn shares_data(&self, one: &ServiceSpec, other: &ServiceSpec) -> bool {
         let overlaps = |source: &str| other.data_mounts().any(|mount| sources_overlap(source, &mount.source));
         one.shares_volume_with(other)
-            || (self.guards_data() && one.data_mounts().any(|own| overlaps(&own.source)))
+            || (self.supports(Capability::SharedHostPaths)
+                && one.data_mounts().any(|own| overlaps(&own.source)))
     }
 
     /// The pruned services whose containers still use the data of this spec. A renamed database must not run twice.

@@ -13,18 +13,11 @@ use skein_common::{
 };
 
 use super::ClusterState;
-use crate::FeatureLevel;
 
 /// Allows for the heartbeats that carry the order to leave and its confirmation.
 const CONFIRMATION_SLACK: Duration = Duration::from_secs(30);
 
 impl ClusterState {
-    /// Whether all masters store the maintenance records of nodes.
-    #[must_use]
-    pub fn tracks_machines(&self) -> bool {
-        self.level() >= FeatureLevel::FOURTH
-    }
-
     /// `None` = the node is not drained.
     #[must_use]
     pub fn drained_by(&self, node: &Node) -> Option<DrainedBy> {

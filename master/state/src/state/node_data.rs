@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     NodeId, Revision, Timestamp,
     instance::{Instance, Slot},
-    service::{ANONYMOUS_RETENTION, Generation, Mount, MountKind, ServiceSpec},
+    service::{Generation, Mount, MountKind, ServiceSpec},
 };
 
 use super::{ClusterState, Service};
-use crate::{data_locations::DataKind, feature_level::FeatureLevel, owners::has_prefix};
+use crate::{capability::Capability, data_locations::DataKind, owners::has_prefix};
 
 /// A service's name and a replica's number, which is 0 for a global service. Unlike IDs, it survives a redeployment.
 pub(crate) type DataOwner = (String, u32);
@@ -73,16 +73,10 @@ fn holds_data(instance: &Instance, mount: &Mount) -> bool {
 }
 
 impl ClusterState {
-    /// Masters of version 0.3 must arrive at the same state, and they have no records.
-    #[must_use]
-    pub fn tracks_data(&self) -> bool {
-        self.level >= FeatureLevel::FOURTH
-    }
-
     /// Whether to record that the node's agent has saved this revision. An agent can be ahead of restored masters.
     #[must_use]
     pub fn needs_saved_revision(&self, node: NodeId, saved: Revision) -> bool {
-        self.guards_data()
+        self.supports(Capability::SnapshotDetection)
             && saved <= self.revision
             && saved > self.saved_revisions.get(&node).copied().unwrap_or_default()
             && self.data.values().flatten().any(|record| record.node == node)
@@ -194,7 +188,7 @@ impl ClusterState {
             instance: if service.purpose.is_some() { Revision::default() } else { instance.created_revision },
             used_at: self.time,
             recreated_at: None,
-            stack: (kind == DataKind::BindMount && self.guards_data())
+            stack: (kind == DataKind::BindMount && self.supports(Capability::SharedHostPaths))
                 .then(|| service.spec.stack().to_owned()),
         };
         mounts.chain(anonymous).filter(|(.., target)| service.spec.protects(target)).map(record).collect()
@@ -282,21 +276,6 @@ impl ClusterState {
             _ if record.kind == DataKind::AnonymousVolume => DataNeed::LeftBehind,
             _ => DataNeed::Removed,
         }
-    }
-
-    /// Whether an agent of version 0.4 may have deleted the data.
-    pub(crate) fn has_expired(&self, record: &DataRecord, now: Timestamp) -> bool {
-        let mounts = |one: &Instance| one.observed.volumes.iter().any(|volume| volume.name == record.source);
-        !self.guards_data()
-            && record.kind == DataKind::AnonymousVolume
-            && record.used_at + ANONYMOUS_RETENTION < now
-            && !self.instances_on(record.node).any(|one| one.occupies().is_some() && mounts(one))
-    }
-
-    pub(crate) fn forget_expired_data(&mut self) {
-        let expired: Vec<_> =
-            self.data.values().flatten().filter(|one| self.has_expired(one, self.time)).cloned().collect();
-        self.change_data(|_, record| expired.contains(record), |_| None);
     }
 
     /// Replaces or deletes the records that match.

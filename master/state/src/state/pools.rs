@@ -9,15 +9,9 @@ use skein_common::{
 };
 
 use super::ClusterState;
-use crate::FeatureLevel;
+use crate::capability::Capability;
 
 impl ClusterState {
-    /// Whether all masters support repair, costs and measured machines.
-    #[must_use]
-    pub fn maintains_pools(&self) -> bool {
-        self.level >= FeatureLevel::FOURTH
-    }
-
     /// How many nodes the pool's maximum size, resource limits and hourly budget allow it to add.
     #[must_use]
     pub fn room_to_grow(&self, pool: &Pool, now: Timestamp) -> u32 {
@@ -28,7 +22,7 @@ impl ClusterState {
             let is_refused = matches!(FailedCall::read(&past.reason), Some((FailedCall::Create, _)));
             match past.kind {
                 PoolActionKind::Asked => _ = added.insert((&past.node, past.at)),
-                PoolActionKind::GivenUp if is_refused && self.guards_data() => {
+                PoolActionKind::GivenUp if is_refused && self.supports(Capability::PoolFailureIsolation) => {
                     added.retain(|(node, _)| **node != past.node);
                 }
                 _ => {}
@@ -40,7 +34,7 @@ impl ClusterState {
     /// Whether the pool's recorded failure concerns new machines. One that cannot be deleted must not stop its growth.
     #[must_use]
     pub fn fails_to_grow(&self, pool: &Pool) -> bool {
-        pool.failed_call() != Some(FailedCall::Delete) || !self.guards_data()
+        pool.failed_call() != Some(FailedCall::Delete) || !self.supports(Capability::PoolFailureIsolation)
     }
 
     /// Whether the pool requests no machines, because its provider has just failed.

@@ -20,8 +20,8 @@ use skein_common::{
 use super::{
     ClusterSettings, ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Recovery, Service,
 };
-use crate::command_runs::RunPurpose;
 use crate::{alerts::AlertingState, feature_level::FeatureLevel};
+use crate::{capability::Capability, command_runs::RunPurpose};
 
 impl ClusterState {
     /// The past demand of a service, as measured by one metric.
@@ -40,6 +40,12 @@ impl ClusterState {
     #[must_use]
     pub const fn level(&self) -> FeatureLevel {
         self.level
+    }
+
+    /// Whether all masters have this capability.
+    #[must_use]
+    pub const fn supports(&self, capability: Capability) -> bool {
+        self.level.supports(capability)
     }
 
     /// Index of the last applied log entry.

@@ -3,7 +3,7 @@
 use skein_common::{image::with_tag, service::ServiceSpec};
 
 use super::{ClusterState, Service, images::has_no_replicas};
-use crate::lifecycle::RemovedImage;
+use crate::{capability::Capability, lifecycle::RemovedImage};
 
 /// Bounds the state of a cluster that keeps deploying projects under new names. The oldest entry is dropped first.
 const MAX_REMOVED_IMAGES: usize = 4_096;
@@ -22,7 +22,9 @@ impl ClusterState {
     }
 
     pub(super) fn remember_image(&mut self, removed: &Service) {
-        let applies = self.guards_data() && removed.owner.is_none() && removed.spec.is_in_project();
+        let applies = self.supports(Capability::ImageRetention)
+            && removed.owner.is_none()
+            && removed.spec.is_in_project();
         let Some(key) = self.image_key(&removed.spec).filter(|_| applies) else { return };
         let reference = removed.spec.container.image.clone();
         // A service that exists only for `run` may have missed an upgrade.

@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use skein_common::service::{Generation, ServiceSpec};
 
 use super::{ClusterState, Service};
-use crate::deployments::{DeployedService, Deployment, ServiceChange, is_same_definition};
+use crate::{
+    capability::Capability,
+    deployments::{DeployedService, Deployment, ServiceChange, is_same_definition},
+};
 
 impl ClusterState {
     /// The generation that an unfinished rollout replaces, or else the last good one before the latest restarts.
@@ -20,7 +23,9 @@ impl ClusterState {
         let is_good = |old: &Generation| !service.failed.contains(old);
         // A failed generation ends the skipping: after its automatic rollback, a manual one must not go further back.
         let was_restarted = |old: &Generation| {
-            self.guards_data() && is_good(old) && self.spec(service.id, *old).is_some_and(is_same)
+            self.supports(Capability::SelectiveRollbacks)
+                && is_good(old)
+                && self.spec(service.id, *old).is_some_and(is_same)
         };
         let earlier = service.kept.iter().copied().rev().skip_while(was_restarted).find(is_good);
         service.rolls_out_from().or(earlier).or_else(|| service.last_good_generation())
@@ -35,7 +40,8 @@ impl ClusterState {
         }
         // A user whose release has begun to fail often deploys it again before rolling it back.
         let mut later = self.deployments(stack).iter().filter(|one| one.number > good.number);
-        let is_repeated = self.guards_data() && later.all(|one| self.is_same_release(one, good));
+        let is_repeated =
+            self.supports(Capability::SelectiveRollbacks) && later.all(|one| self.is_same_release(one, good));
         self.good_deployment_before(good).filter(|_| is_repeated).or(Some(good))
     }
 
@@ -46,7 +52,7 @@ impl ClusterState {
         let good: Vec<_> = history.filter(|one| one.number < current.number && one.is_good()).collect();
         let origin = current.info.restores.filter(|origin| good.iter().all(|one| one.number <= *origin));
         let is_left_failing = |service: &&Arc<Service>| {
-            self.guards_data()
+            self.supports(Capability::SelectiveRollbacks)
                 && !service.is_stopped()
                 && service.has_failed(self)
                 && service.user_revision < current.revision
@@ -86,8 +92,8 @@ impl ClusterState {
             let specs: BTreeMap<_, _> =
                 self.release_of(second).into_iter().map(|one| (&one.spec.name, &one.spec)).collect();
             let release = self.release_of(first);
-            let is_partial =
-                self.guards_data() && release.iter().any(|one| one.change == ServiceChange::Omitted);
+            let is_partial = self.supports(Capability::SelectiveRollbacks)
+                && release.iter().any(|one| one.change == ServiceChange::Omitted);
             release.iter().all(|own| match specs.get(&own.spec.name) {
                 Some(spec) => is_same_definition(&own.spec, spec),
                 None => is_partial && own.spec.is_in_project() && is_idle(&own.spec),

@@ -10,7 +10,10 @@ use skein_common::{
 };
 
 use super::ClusterState;
-use crate::sizing::{NodePressure, ServiceSizing};
+use crate::{
+    capability::Capability,
+    sizing::{NodePressure, ServiceSizing},
+};
 
 /// Placement expects this share of the measured load. A node that it fills is thus well short of being overloaded,
 /// which keeps instances from moving back and forth.
@@ -53,8 +56,8 @@ impl ClusterState {
 
     /// Zero unless the service has a sizing policy.
     pub(crate) fn steady_memory(&self, service: ServiceId) -> u64 {
-        let applies =
-            self.guards_data() && self.service(service).is_some_and(|one| one.spec.sizing.is_some());
+        let applies = self.supports(Capability::SizingMemory)
+            && self.service(service).is_some_and(|one| one.spec.sizing.is_some());
         self.sizing(service).filter(|_| applies).map_or(0, |sizing| sizing.history.steady_memory())
     }
 
@@ -105,7 +108,11 @@ impl ClusterState {
         let id = instance.service;
         let replicas = self.service(id).and_then(|one| one.spec.replicas());
         let known = self.established_replicas(id);
-        if self.guards_data() && instance.is_live() && self.sizing(id).is_some() && known < replicas {
+        if self.supports(Capability::SizingMemory)
+            && instance.is_live()
+            && self.sizing(id).is_some()
+            && known < replicas
+        {
             let placed = self.instances_of(id).filter(|one| one.is_live() && one.node.is_some());
             let slots: BTreeSet<_> = placed.map(|one| one.slot).collect();
             let established = u32::try_from(slots.len()).ok().min(replicas).max(known);

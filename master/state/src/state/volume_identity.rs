@@ -2,7 +2,7 @@
 //! mounted it, and pass to each service that mounts it later.
 //!
 //! Invariant: a volume is identified by its name and its slot, because each replica has its own. Nothing is recorded
-//! below [`FeatureLevel::THIRD`], where masters of version 0.2 must arrive at the same state.
+//! without `Capability::VolumeIdentity`, where masters of version 0.2 must arrive at the same state.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,7 +11,7 @@ use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
 
 use super::{ClusterState, DataRecord, Service};
 use crate::{
-    feature_level::FeatureLevel,
+    capability::Capability,
     volume_backups::{ReplicaBackups, StopCause},
     volume_tasks::TaskStep,
 };
@@ -54,10 +54,6 @@ impl VolumeRecord {
 }
 
 impl ClusterState {
-    pub(crate) fn tracks_volumes(&self) -> bool {
-        self.level >= FeatureLevel::THIRD
-    }
-
     /// The volumes with current data on this node whose services do not exist.
     pub fn retained_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &VolumeRecord> {
         self.retained_volumes.iter().filter(move |record| record.home == Some(node))
@@ -137,7 +133,10 @@ impl ClusterState {
 
     /// Keeps the records of a service that is being deleted. The runs of a schedule are too numerous for that.
     pub(super) fn retain_volumes(&mut self, service: &Service) {
-        if self.tracks_volumes() && service.owner.is_none() && service.spec.has_local_volumes() {
+        if self.supports(Capability::VolumeIdentity)
+            && service.owner.is_none()
+            && service.spec.has_local_volumes()
+        {
             for slot in self.known_slots(service.id) {
                 self.volume_records(service, slot).into_iter().for_each(|record| self.retain(record));
             }
@@ -278,10 +277,10 @@ impl ClusterState {
     /// The node is removed, or is replaced by a `successor` whose disk may be empty. The volumes that its slots use
     /// from now on are not known to descend from their backups.
     pub(super) fn lose_volumes(&mut self, node: NodeId, successor: Option<NodeId>) {
-        if !self.tracks_volumes() {
+        if !self.supports(Capability::VolumeIdentity) {
             return;
         }
-        if self.guards_data() && successor.is_some() {
+        if self.supports(Capability::BackupLineage) && successor.is_some() {
             self.diverge_volumes(node, |_| true);
         }
         self.change_data(

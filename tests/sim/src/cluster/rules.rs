@@ -15,7 +15,7 @@ use skein_common::{
         ServiceMode, ServiceSpec, rollout::RolloutPhase,
     },
 };
-use skein_master_state::{ClusterState, command::Plan, command_runs::RunPurpose, state::Service};
+use skein_master_state::{Capability, ClusterState, command::Plan, command_runs::RunPurpose, state::Service};
 
 /// Returns the first invariant that this commit violates.
 pub fn broken(
@@ -161,7 +161,7 @@ pub fn node_of_lost_run(
     generation: Generation,
 ) -> Option<&Node> {
     let is_step = matches!(state.service(id)?.purpose, Some(RunPurpose::PreStart { .. }));
-    state.instances_in(id, slot).filter(|_| state.tracks_data() && !is_step).find_map(|old| {
+    state.instances_in(id, slot).filter(|_| state.supports(Capability::RunOnce) && !is_step).find_map(|old| {
         let spec = state.spec_of(old).filter(|spec| runs_once(spec))?;
         let is_same = old.generation == generation || !spec.mode.is_job() && state.is_current(old);
         let node = state.node(old.occupies()?)?;

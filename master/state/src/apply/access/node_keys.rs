@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use skein_common::{NodeId, access::Digest, node::Node};
 
-use super::{announce, change, has_third_level, missing, valid};
+use super::{announce, change, missing, valid};
 use crate::{
     access::{NODE_KEY_LIFE, NodeKey, Token, TokenKind},
     apply::{ApplyCommandResult, ApplyContext, precondition},
+    capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection},
 };
 
@@ -47,7 +48,8 @@ pub(super) fn join_node(
         );
         return Err(precondition(Precondition::InvalidToken, message));
     }
-    let is_bound = has_third_level(step) && !only.is_empty() && !token.join.allow_rename;
+    let is_bound =
+        step.state.supports(Capability::NodeKeyRules) && !only.is_empty() && !token.join.allow_rename;
     let uses_left = uses_left.map(|left| left.saturating_sub(1));
     let kind = TokenKind::Node { uses_left, name: only.clone() };
     let used = Arc::new(Token { kind, ..Token::clone(&token) });
@@ -94,7 +96,7 @@ pub(super) fn confirm_key(step: &mut ApplyContext<'_>, node: NodeId, used: Diges
 /// Revokes the key of a removed node, and bars the node from the join tokens that it may still have.
 pub(in crate::apply) fn revoke_removed(step: &mut ApplyContext<'_>, node: &Node) {
     revoke_key(step, node.id);
-    if !has_third_level(step) {
+    if !step.state.supports(Capability::NodeKeyRules) {
         return;
     }
     let name = &node.description.name;
@@ -112,7 +114,7 @@ pub(in crate::apply) fn revoke_removed(step: &mut ApplyContext<'_>, node: &Node)
 
 /// Revokes the key of a node whose machine has rejoined with a new ID.
 pub(in crate::apply) fn revoke_replaced(step: &mut ApplyContext<'_>, node: NodeId) {
-    if has_third_level(step) {
+    if step.state.supports(Capability::NodeKeyRules) {
         revoke_key(step, node);
     }
 }

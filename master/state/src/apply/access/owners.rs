@@ -1,6 +1,6 @@
 //! Records the owners of names, and rejects commands whose authorization is outdated.
 //!
-//! Invariant: nothing is recorded below [`FeatureLevel::THIRD`], so masters of version 0.2 hold the same state.
+//! Invariant: nothing is recorded without `Capability::NameOwners`, so masters of version 0.2 hold the same state.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,8 +12,8 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition},
+    capability::Capability,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
-    feature_level::FeatureLevel,
     owners::{NameKind, Owner, claims},
     state::{ClusterState, Service},
 };
@@ -21,7 +21,7 @@ use crate::{
 /// Records the names of a service that is about to be stored. If it moves to another stack, its names move with it.
 pub(crate) fn record(state: &mut ClusterState, service: &Service) {
     // A scheduled run uses the names of its job.
-    if state.level < FeatureLevel::THIRD || service.owner.is_some() {
+    if !state.supports(Capability::NameOwners) || service.owner.is_some() {
         return;
     }
     let before = state.services.get(&service.id).filter(|before| before.spec.stack() != service.spec.stack());
@@ -40,7 +40,7 @@ pub(crate) fn record(state: &mut ClusterState, service: &Service) {
 
 /// Records the names of all services that have no recorded owner.
 pub(crate) fn derive(state: &mut ClusterState) {
-    if state.level < FeatureLevel::THIRD {
+    if !state.supports(Capability::NameOwners) {
         return;
     }
     let mut table = state.retained_owners.clone();

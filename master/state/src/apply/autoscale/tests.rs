@@ -9,7 +9,7 @@ use skein_common::{
 
 use super::*;
 use crate::{
-    CommandKind,
+    CommandKind, FeatureLevel,
     scaling_decision::{DecisionRecord, ScalingReason},
     state::{BUCKET, MAX_BUCKETS, NOT_MEASURED},
     testing::{Cluster, EPOCH, publishing, replicated},

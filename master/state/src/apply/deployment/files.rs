@@ -10,7 +10,7 @@ use std::{
 
 use skein_common::{
     ConfigId, Violations,
-    config::{Config, DEPLOYED_LABEL},
+    config::DEPLOYED_LABEL,
     random::SplitMix64,
     service::{Route, STACK_LABEL, ServiceSpec},
 };
@@ -18,9 +18,9 @@ use skein_common::{
 use crate::{
     access::{AccessCommand, Secret, SecretVersion},
     apply::{ApplyContext, access, config, service},
+    capability::Capability,
     command::{Rejection, validation},
     deployments::{DeployStack, FileChange},
-    state::ClusterState,
 };
 
 /// The names of the configs and secrets that a spec uses, each with the version that it was resolved to.
@@ -50,7 +50,11 @@ pub(super) fn store(
             Some(known) if known.spec.content == spec.content => {}
             Some(_) => found.add(format!("configs[{position}].content"), spec.conflict()),
             None => {
-                let spec = if step.state.guards_data() { Arc::new(spec.deployed()) } else { spec.clone() };
+                let spec = if step.state.supports(Capability::DeployedFiles) {
+                    Arc::new(spec.deployed())
+                } else {
+                    spec.clone()
+                };
                 config::create(step, ConfigId::from_random(ids.next_u64()), &spec)?;
                 changes.push(FileChange { name: spec.name.clone(), is_secret: false, version: Some(1) });
             }
@@ -95,7 +99,7 @@ fn restore_secret(step: &mut ApplyContext<'_>, stack: &str, name: &str, id: Conf
     let by_user = secret.versions.iter().rposition(|version| !version.deployed);
     let wanted = earlier.max(by_user.unwrap_or_default());
     let number = secret.newest().filter(|_| wanted + 1 < secret.versions.len())?.number + 1;
-    let (set_at, remembers) = (step.state.time, step.state.guards_data());
+    let (set_at, remembers) = (step.state.time, step.state.supports(Capability::DeployedFiles));
     change_secret(step, name, |secret| {
         let version = secret.versions.remove(wanted);
         secret.has_user_content |= remembers && !version.deployed;
@@ -134,7 +138,9 @@ pub(super) fn prune(step: &mut ApplyContext<'_>, deploy: &DeployStack) -> Vec<Fi
         .chain(needed)
         .collect();
     let is_surplus = |name, labels, is_deployed: bool| {
-        is_in(&deploy.stack, labels) && !kept.contains(name) && (is_deployed || !state.guards_data())
+        is_in(&deploy.stack, labels)
+            && !kept.contains(name)
+            && (is_deployed || !state.supports(Capability::DeployedFiles))
     };
     let mut changes = Vec::new();
     for config in state.configs().filter(|one| {
@@ -152,17 +158,4 @@ pub(super) fn prune(step: &mut ApplyContext<'_>, deploy: &DeployStack) -> Vec<Fi
         }
     }
     changes
-}
-
-/// Labels the configs that deployments of earlier versions have created, as far as the histories show them.
-pub(in crate::apply) fn mark_deployed_configs(state: &mut ClusterState) {
-    for deployment in state.deployments.clone().values().flatten() {
-        for file in deployment.files.iter().filter(|file| !file.is_secret) {
-            let created =
-                state.config_by_name(&file.name).filter(|one| one.created_revision == deployment.revision);
-            if let Some(config) = created.cloned() {
-                state.put_config(Arc::new(Config { spec: config.spec.deployed(), ..Config::clone(&config) }));
-            }
-        }
-    }
 }

@@ -13,6 +13,7 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyContext, precondition, service},
+    capability::Capability,
     command::{Precondition, Rejection},
     deployments::DeployedService,
     handovers::{self, Frontend, Handover, HandoverStep, HeldVersion},
@@ -40,7 +41,9 @@ fn server(state: &ClusterState, frontend: &Frontend) -> Option<(ServiceId, u16)>
 fn split_from(state: &ClusterState, new: &ServiceSpec, frontend: &Frontend) -> Option<Frontend> {
     let Frontend::Route(key) = frontend else { return None };
     let has_served = |one: &Service| state.instances_of(one.id).any(|instance| state.is_serving(instance));
-    if !state.guards_data() || state.service_by_name(&new.name).is_some_and(|one| has_served(one)) {
+    if !state.supports(Capability::RouteHandovers)
+        || state.service_by_name(&new.name).is_some_and(|one| has_served(one))
+    {
         return None;
     }
     let parents = key.path.rmatch_indices('/').flat_map(|(at, _)| [&key.path[..=at], &key.path[..at]]);
@@ -75,7 +78,8 @@ fn needs_data_of(state: &ClusterState, old: &ServiceSpec, new: &ServiceSpec) -> 
     let is_dependency =
         |name: &str| new.depends_on.iter().any(|one| service::reaches(state, &one.service, name));
     let mut waiting = state.services().filter(|one| one.waits && state.shares_data(old, &one.spec));
-    state.shares_data(old, new) || (state.guards_data() && waiting.any(|one| is_dependency(&one.spec.name)))
+    state.shares_data(old, new)
+        || (state.supports(Capability::SharedHostPaths) && waiting.any(|one| is_dependency(&one.spec.name)))
 }
 
 pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services: &[DeployedService]) {
@@ -87,7 +91,7 @@ pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services
             let may_be_split = is_new || before.handovers.get(&frontend).is_some_and(|one| !one.holds);
             let parent = may_be_split.then(|| split_from(before, &new.spec, &frontend)).flatten();
             let source = parent.as_ref().filter(|_| is_new).unwrap_or(&frontend);
-            let rules = rules_of(before, source).filter(|_| before.guards_data());
+            let rules = rules_of(before, source).filter(|_| before.supports(Capability::RouteHandovers));
             let old = server(before, source).filter(|(from, _)| *from != new.id);
             let old = old.and_then(|(from, port)| Some((step.state.service(from)?.clone(), port)));
             if let Some((old, port)) =

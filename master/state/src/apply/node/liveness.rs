@@ -7,6 +7,7 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext},
+    capability::Capability,
     command::{CommandOutcome, LivenessChange},
 };
 
@@ -26,7 +27,7 @@ pub(crate) fn judge(step: &mut ApplyContext<'_>, verdicts: &[LivenessChange]) ->
             node.liveness_at = step.state.time;
         }
         step.put_node(node.clone());
-        if !(step.state.maintains_pools() && step.state.released_nodes().contains(&node.id)) {
+        if !(step.state.supports(Capability::PoolUpkeep) && step.state.released_nodes().contains(&node.id)) {
             emit_liveness_event(step, &node);
         }
         if before.liveness == Liveness::Down && node.liveness != Liveness::Down {

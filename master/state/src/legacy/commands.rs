@@ -1,0 +1,95 @@
+//! Strips the optional details of a command that masters of an earlier release would drop.
+//!
+//! See `command::compatibility` for the level that each detail requires.
+
+use std::sync::Arc;
+
+use skein_common::instance::{ObservedState, ReportedStatus};
+
+use crate::{
+    access::AccessCommand,
+    command::{Actor, Command, CommandKind, RecoveryCommand},
+    feature_level::FeatureLevel,
+};
+
+impl Command {
+    /// Adapts the command for masters at this level by stripping optional details that they do not support.
+    #[must_use]
+    pub fn for_level(mut self, level: FeatureLevel) -> Self {
+        let strip = |observed: &mut ObservedState| {
+            // The report still has the message.
+            if level < FeatureLevel::FIFTH {
+                (observed.has_closed_route, observed.reported_cause, observed.listened) = (false, None, None);
+            }
+            // Sessions report these again when the level has been raised.
+            if level < FeatureLevel::FOURTH {
+                observed.volumes.clear();
+            }
+        };
+        if let CommandKind::Observe { reports } = &mut self.kind {
+            for report in reports {
+                if let ReportedStatus::Observed(observed) = &mut report.news {
+                    strip(observed);
+                }
+            }
+        }
+        if let CommandKind::Recovery(RecoveryCommand::Finish { adopt, .. }) = &mut self.kind {
+            adopt.iter_mut().for_each(|instance| strip(&mut instance.observed));
+        }
+        if level < FeatureLevel::FIFTH {
+            strip_fifth_level_of_specs(&mut self.kind);
+        }
+        if level < FeatureLevel::FOURTH
+            && let CommandKind::Autoscale { decisions } = &mut self.kind
+        {
+            decisions.iter_mut().for_each(|decision| decision.busy.clear());
+        }
+        if level < FeatureLevel::THIRD {
+            if let Actor::Deployer { name, .. } = self.actor {
+                self.actor = Actor::Person(name);
+            }
+            if let CommandKind::Access(AccessCommand::SetSecret { defer_rollout, .. }) = &mut self.kind {
+                *defer_rollout = false;
+            }
+        }
+        if level >= FeatureLevel::SECOND {
+            return self;
+        }
+        if let Actor::Person(_) = self.actor {
+            self.actor = Actor::User;
+        }
+        match &mut self.kind {
+            // A service that may sleep then sleeps until it gets requests, as in version 0.1.
+            CommandKind::ScaleService { stops, .. } => *stops = false,
+            // The node is rejected until its old record is removed or the level is raised.
+            CommandKind::RegisterNode { replaces, .. } => *replaces = None,
+            CommandKind::Observe { reports } => {
+                for report in reports {
+                    if let ReportedStatus::Observed(observed) = &mut report.news {
+                        observed.warns = false;
+                        observed.restarts.interrupted = 0;
+                    }
+                }
+            }
+            _ => {}
+        }
+        self
+    }
+}
+
+/// Rollouts below the fifth level monitor every batch in any case. A port without its address is on loopback.
+fn strip_fifth_level_of_specs(kind: &mut CommandKind) {
+    let specs = match kind {
+        CommandKind::CreateService { spec, .. } | CommandKind::UpdateService { spec, .. } => {
+            std::slice::from_mut(spec)
+        }
+        CommandKind::DeployStack(deploy) => Arc::make_mut(deploy).services.as_mut_slice(),
+        _ => return,
+    };
+    for spec in specs.iter_mut().filter(|spec| spec.has_explicit_defaults()) {
+        Arc::make_mut(spec).clear_explicit_defaults();
+    }
+    for spec in specs.iter_mut().filter(|spec| !spec.balance.port_addresses.is_empty()) {
+        Arc::make_mut(spec).balance.port_addresses.clear();
+    }
+}
