@@ -50,6 +50,7 @@ mod stacks;
 mod storage;
 mod trace;
 mod unattended;
+mod upgrade;
 mod user;
 mod weeks;
 mod withdrawal;
@@ -61,7 +62,7 @@ use std::{
 
 use skein_common::{InstanceId, Resources, ServiceId, Timestamp};
 use skein_master_planner::volume_tasks::catalog::Snapshot;
-use skein_master_state::{ClusterState, volume_tasks::VolumeTask};
+use skein_master_state::{ClusterState, FeatureLevel, volume_tasks::VolumeTask};
 
 pub use self::chaos::CONTROL_PLANE;
 use self::{
@@ -127,6 +128,8 @@ pub struct SimSettings {
     pub mixed: bool,
     /// A story drives the run, and containers fail only where it says so.
     pub story: bool,
+    /// The feature level at which the cluster is formed.
+    pub level: FeatureLevel,
 }
 
 impl SimSettings {
@@ -150,6 +153,7 @@ impl SimSettings {
             jobs: false,
             mixed: false,
             story: false,
+            level: FeatureLevel::NEWEST,
         }
     }
 
@@ -168,6 +172,7 @@ impl SimSettings {
             jobs: true,
             mixed: true,
             story: true,
+            level: FeatureLevel::NEWEST,
         }
     }
 }

@@ -9,6 +9,7 @@ mod lifetime;
 mod project;
 mod release;
 mod stored;
+mod upgrade;
 
 use std::fmt;
 
@@ -92,6 +93,8 @@ pub enum Action {
     /// An outage starts that nobody attends to. A story with this action evaluates alerts, and ends with a quiet hour.
     Leave(LastingOutage),
     Hardship(Hardship),
+    /// The cluster reaches the newest feature level.
+    Upgrade,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -228,6 +231,7 @@ impl Story {
         lifetime::add_to(&mut steps, seed);
         let mut story = Self { seed, nodes, conditions: Conditions::default(), steps };
         hardship::add_to(&mut story);
+        upgrade::add_to(&mut story);
         story
     }
 }

@@ -13,7 +13,7 @@ use skein_master_leader::{
 };
 use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{
-    AppliedCommand, Command, CommandKind, FeatureLevel,
+    AppliedCommand, Command, CommandKind,
     access::AccessCommand,
     command::{Actor, AgentInstanceReport},
 };
@@ -81,7 +81,7 @@ impl SimCluster {
         if self.raft.state.cluster_id().is_none() {
             let id = skein_common::ClusterId::from_random(self.dice.bits());
             let form =
-                CommandKind::FormCluster { id, level: FeatureLevel::NEWEST, routed: !self.settings.legacy };
+                CommandKind::FormCluster { id, level: self.settings.level, routed: !self.settings.legacy };
             self.propose_as("bootstrap", master, term, form, ProposalOrigin::Unawaited);
         }
         if !self.settings.legacy && !self.raft.state.access().requires_tls {

@@ -6,6 +6,7 @@ use skein_common::{
     node::Availability,
     service::{ServiceSpec, rollout::RolloutControl},
 };
+use skein_master_state::FeatureLevel;
 
 use super::{SimCluster, SimEvent, SimOutcome, SimSettings, autoscale, engine, pool, user::UserCommand};
 use crate::{
@@ -24,8 +25,9 @@ const SETTLING_INTERVALS: usize = 10;
 impl SimCluster {
     #[must_use]
     pub fn play(story: &Story) -> SimOutcome {
-        let Conditions { shares_machines, hostile_network: hostile } = story.conditions;
-        let settings = SimSettings { shares_machines, hostile, ..SimSettings::of_story(story.nodes) };
+        let Conditions { shares_machines, hostile_network: hostile, previous_level } = story.conditions;
+        let level = if previous_level { FeatureLevel::PREVIOUS } else { FeatureLevel::NEWEST };
+        let settings = SimSettings { shares_machines, hostile, level, ..SimSettings::of_story(story.nodes) };
         let mut cluster = Self::new(story.seed, settings);
         cluster.narrate(&format!("create a cluster of size {}{}", story.nodes, story.conditions));
         cluster.wait(10_000);
@@ -37,6 +39,7 @@ impl SimCluster {
         }
         for step in &story.steps {
             cluster.await_user();
+            cluster.upgrade_for(step.action);
             cluster.state_backups.push(cluster.raft.state.clone());
             if let Some(line) = cluster.perform(step.action) {
                 cluster.narrate(&line);
@@ -116,6 +119,7 @@ impl SimCluster {
             }
             Action::Leave(outage) => self.leave(outage)?,
             Action::Hardship(hardship) => self.begin_hardship(hardship)?,
+            Action::Upgrade => self.upgrade()?,
             Action::Rebalance => {
                 self.ask(UserCommand::Rebalance { consolidate: false });
                 "rebalance".to_owned()

@@ -17,6 +17,8 @@ pub struct Conditions {
     pub shares_machines: bool,
     /// Messages are duplicated and reordered.
     pub hostile_network: bool,
+    /// The cluster is formed at the previous feature level.
+    pub previous_level: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +47,11 @@ pub enum Fault {
 impl Conditions {
     /// The variants that have one condition less.
     pub fn simplified(self) -> impl Iterator<Item = Self> {
-        let variants = [Self { shares_machines: false, ..self }, Self { hostile_network: false, ..self }];
+        let variants = [
+            Self { shares_machines: false, ..self },
+            Self { hostile_network: false, ..self },
+            Self { previous_level: false, ..self },
+        ];
         variants.into_iter().filter(move |variant| *variant != self)
     }
 }
@@ -55,6 +61,7 @@ impl fmt::Display for Conditions {
         let conditions = [
             (self.shares_machines, "masters on its machines"),
             (self.hostile_network, "a network that duplicates and reorders"),
+            (self.previous_level, "masters of the previous release"),
         ];
         conditions.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, one)| write!(f, ", with {one}"))
     }

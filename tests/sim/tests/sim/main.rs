@@ -64,6 +64,7 @@ fn stories_keep_the_promises() {
         "RunStarted",
         "VolumesRestored",
         "TrafficMoved",
+        "UpgradeCompleted",
     ];
     assert_covers(&survey, &events);
 }
@@ -120,6 +121,27 @@ fn stops_and_removals_survive_the_loss_of_the_leader_at_every_step() {
                 happened.contains_key("ServiceStarted") && happened.contains_key("ServiceDeleted"),
                 "{happened:?}"
             );
+        }
+    }
+}
+
+#[test]
+fn a_deployment_survives_an_upgrade_at_any_time() {
+    let renamed = Release { is_green: true, changes_port: true, ..Release::default() };
+    for seconds in (1..20).step_by(stride()) {
+        let steps = [
+            (Action::DeployStack(Release::default()), 60),
+            (Action::DeployStack(renamed), seconds),
+            (Action::Upgrade, 90),
+            (Action::RollBackStack, 90),
+        ];
+        let steps = steps.map(|(action, pause)| Step { action, pause }).to_vec();
+        let conditions = Conditions { previous_level: true, ..Conditions::default() };
+        let outcome = SimCluster::play(&Story { seed: seconds, nodes: 2, conditions, steps });
+        let happened = outcome.happened.clone();
+        passed(outcome);
+        for event in ["UpgradeCompleted", "TrafficMoved"] {
+            assert!(happened.contains_key(event), "{seconds}: {happened:?}");
         }
     }
 }
