@@ -25,6 +25,7 @@ mod schedule;
 mod sizing;
 mod update;
 mod validate;
+mod zero_replicas;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -81,6 +82,7 @@ use crate::{
     config::ConfigMount,
     omit_defaults::{is_left_out, is_left_out_since_0_2},
 };
+pub use zero_replicas::ZeroCause;
 
 /// Time from SIGTERM to SIGKILL when the spec sets none (the default of Docker and Swarm).
 pub const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);

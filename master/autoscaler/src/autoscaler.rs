@@ -161,7 +161,7 @@ impl Autoscaler {
             }
         }
         let known = service.autoscale.as_deref();
-        let asleep = current == 0 && !service.is_stopped_by_hand();
+        let asleep = current == 0 && !service.is_autoscaling_suspended();
         let foreseen = watched.forecast.predicted_demand(&policy, now);
         let mut question = DecisionInput {
             asleep,

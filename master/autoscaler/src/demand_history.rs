@@ -49,9 +49,8 @@ impl DemandRecorder {
         let number = self.bucket;
         let over = if bucket == number { BTreeMap::new() } else { std::mem::take(&mut self.services) };
         (self.minute, self.bucket) = (minute, bucket);
-        let scalable = |service: &&std::sync::Arc<Service>| {
-            service.spec.replicas().is_some() && !service.deleting && !service.is_stopped()
-        };
+        let scalable =
+            |service: &&std::sync::Arc<Service>| service.spec.replicas().is_some() && service.is_active();
         for service in state.services().filter(scalable) {
             let [requests, cpu] = self.services.entry(service.id).or_default();
             if load.is_complete() {

@@ -37,7 +37,7 @@ use std::collections::BTreeMap;
 use skein_common::{InstanceId, NodeId, ServiceId, Timestamp};
 use skein_master_state::{
     command::Plan,
-    state::{ClusterState, Service},
+    state::{ClusterState, Hold, Service, Wait},
 };
 
 pub(crate) use self::rebalance::upkeep::stranded_by_load;
@@ -120,11 +120,10 @@ fn complete(mut draft: PlanDraft<'_>, scope: &PlanScope, upkeep: bool) -> Planne
 }
 
 fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
-    if draft.state.is_retired(service) {
-        return history::delete(draft, service);
-    }
-    if let Some(phase) = service.stop_phase() {
-        return stopped::advance(draft, service, phase);
+    match draft.state.service_hold(service) {
+        Some(Hold::Retired) => return history::delete(draft, service),
+        Some(Hold::Stopped(stop)) => return stopped::advance(draft, service, stop.phase),
+        _ => {}
     }
     handovers::advance(draft, service);
     draft.assign_address(service);
@@ -133,8 +132,8 @@ fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
     if service.spec.schedule.is_some() {
         return;
     }
-    let is_released = draft.release_or_missing(service).is_none() && service.waits;
-    if is_released && service.falls_back {
+    let is_released = draft.release_or_missing(service).is_none();
+    if is_released && service.wait() == Some(Wait::Dependencies { falls_back: true }) {
         // Until the release is applied, new instances would still get the previous generation.
         return;
     }

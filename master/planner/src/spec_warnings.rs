@@ -14,10 +14,7 @@ use skein_common::{
     resources::ResourceKind,
     service::{DependencyCondition, ServiceSpec},
 };
-use skein_master_state::{
-    sleep::declared_obstacle,
-    state::{ClusterState, has_active_policy},
-};
+use skein_master_state::{sleep::declared_obstacle, state::ClusterState};
 
 /// Few instances start serving faster than this.
 const LEAST_HOLD: Duration = Duration::from_secs(10);
@@ -152,7 +149,7 @@ fn sleep(spec: &ServiceSpec, words: &mut Vec<String>) {
         words.push(format!("spec.autoscale.min: the service does not scale to zero, because {obstacle}"));
         return;
     }
-    let sleeps = has_active_policy(spec) && spec.autoscale.as_deref().is_some_and(|policy| policy.min == 0);
+    let sleeps = spec.has_active_policy() && spec.autoscale.as_deref().is_some_and(|policy| policy.min == 0);
     let timeouts = &spec.balance.timeouts;
     let hold = timeouts.hold.unwrap_or(timeouts.connect);
     if sleeps && spec.is_load_balanced() && hold < LEAST_HOLD {

@@ -353,5 +353,7 @@ fn shown(written: &WriteResult) -> Result<v1::Service, CallError> {
 
 /// The final form of a deleted service, as shown to a watch or a caller.
 fn deleting(before: &Service, revision: Revision) -> Arc<Service> {
-    Arc::new(Service { deleting: true, modified_revision: revision, ..before.clone() })
+    let mut service = before.clone();
+    (service.deleting, service.modified_revision) = (true, revision);
+    Arc::new(service)
 }

@@ -55,6 +55,8 @@ pub enum InvariantViolation {
     RunWithoutOwner { run: ServiceId },
     #[error("service {service} must have either a schedule or its own run, but not both")]
     ScheduleAndRun { service: ServiceId },
+    #[error("service {service} is released, but is blocked or has pending steps")]
+    ReleasedTooEarly { service: ServiceId },
     #[error("{what} of {object} went backward")]
     WentBack { what: &'static str, object: String },
 }
@@ -70,6 +72,7 @@ pub fn check(state: &ClusterState) -> Vec<InvariantViolation> {
     check_instances(state, &mut broken);
     check_specs(state, &mut broken);
     check_runs(state, &mut broken);
+    check_waits(state, &mut broken);
     check_events(state, &mut broken);
     broken
 }
@@ -157,7 +160,8 @@ pub fn check_step(before: &ClusterState, after: &ClusterState) -> Vec<InvariantV
         let is_start = !new.is_stopped()
             && !after.instances_of(new.id).any(|one| one.is_live() && one.node.is_some())
             && (old.is_stopped() || (old.spec.replicas() == Some(0) && new.spec.replicas() > Some(0)));
-        let waits_again = !old.waits && new.waits && old.generation == new.generation && !is_start;
+        let waits_again =
+            !old.is_waiting() && new.is_waiting() && old.generation == new.generation && !is_start;
         forward(!waits_again, "release", &old.id);
     }
     for (old, new) in before.nodes().filter_map(|old| Some((old, after.node(old.id)?))) {
@@ -243,7 +247,7 @@ fn recompute(state: &ClusterState) -> StateIndexes {
     for service in state.services() {
         index.stopping_services.extend(service.is_stopping().then_some(service.id));
         index.runs.extend(service.owner.map(|owner| (owner, service.id)));
-        let awaited = service.spec.depends_on.iter().filter(|_| service.waits);
+        let awaited = service.spec.depends_on.iter().filter(|_| service.is_waiting());
         index.waiting.extend(awaited.map(|dependency| (dependency.service.clone(), service.id)));
         for rule in service.spec.placement.affinities.iter().filter(|rule| rule.is_required_away()) {
             index.repelling.entry(rule.service.clone()).or_default().insert(service.id);
@@ -338,7 +342,8 @@ fn check_instances(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
 }
 
 fn check_specs(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
-    let held = state.services().flat_map(|service| service.holds().map(|kept| (service.id, kept)));
+    let held =
+        state.services().flat_map(|service| service.stored_generations().map(|kept| (service.id, kept)));
     let run = state.instances().map(|instance| (instance.service, instance.generation));
     let used: BTreeSet<_> = held.chain(run).collect();
     let count = state.specs.keys().filter(|key| !used.contains(key)).count();
@@ -359,6 +364,11 @@ fn check_runs(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
             broken.push(InvariantViolation::ScheduleAndRun { service: service.id });
         }
     }
+}
+
+fn check_waits(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
+    let released = state.services().filter(|service| !service.is_waiting() && service.wait().is_some());
+    broken.extend(released.map(|service| InvariantViolation::ReleasedTooEarly { service: service.id }));
 }
 
 fn check_events(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {

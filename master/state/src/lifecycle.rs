@@ -25,7 +25,7 @@ const MAX_REMOVED: usize = 1_024;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lifecycle {
-    pub stop: Option<ServiceStop>,
+    pub(crate) stop: Option<ServiceStop>,
     pub timeout: Option<StopTimeout>,
     /// The slots of a one-shot service that have run the current generation to completion.
     pub completed: BTreeSet<Slot>,

@@ -289,7 +289,7 @@ pub fn late_nodes(state: &ClusterState, reported: &BTreeSet<NodeId>) -> Vec<Stri
 /// Whether the planner will start another instance of the service. A user may have scaled or deleted it in the
 /// meantime.
 fn wants_another(state: &ClusterState, id: ServiceId, taken: &SlotOwners) -> bool {
-    let Some(service) = state.service(id).filter(|service| !service.deleting && !service.is_stopped()) else {
+    let Some(service) = state.service(id).filter(|service| service.is_active()) else {
         return false;
     };
     let held = taken.range((id, Slot::Number(0))..).take_while(|((owner, _), _)| *owner == id).count();
@@ -433,7 +433,7 @@ fn generation(
                 && spec.restart == restart
         })
     };
-    let mut generations: Vec<_> = service.holds().collect();
+    let mut generations: Vec<_> = service.stored_generations().collect();
     generations.sort_unstable();
     generations.into_iter().rev().find(runs)
 }

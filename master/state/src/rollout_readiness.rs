@@ -59,7 +59,7 @@ pub(crate) fn is_only_monitored(state: &ClusterState, service: &Service) -> bool
         return false;
     };
     let is_plain = !rollout.is_rollback && rollout.reason.is_empty() && !rollout.has_canaries(&spec.update);
-    if !(is_supported && is_plain && spec.update.has_default_monitor()) || service.waits {
+    if !(is_supported && is_plain && spec.update.has_default_monitor()) || service.is_waiting() {
         return false;
     }
     let reachable = || state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
@@ -85,7 +85,7 @@ pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
     state.supports(Capability::RolloutContinuity)
         && has_failed
         && service.spec.is_in_project()
-        && service.pending_steps.is_none()
+        && service.pending_steps().is_none()
         // Stopped replicas prove nothing, and would all start with the failed version.
         && (!service.is_stopped() || service.spec.replicas() == Some(1))
         && service.lifecycle.failed.is_empty()

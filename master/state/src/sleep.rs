@@ -7,7 +7,7 @@ use std::fmt;
 
 use skein_common::service::{MetricSource, PortPublishing, PortSpec, Protocol, ServiceSpec};
 
-use crate::state::{ClusterState, Service, has_active_policy};
+use crate::state::{ClusterState, Service};
 
 /// Why a service keeps an instance although its minimum is 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl fmt::Display for SleepObstacle {
 }
 
 fn allows_zero(spec: &ServiceSpec) -> bool {
-    has_active_policy(spec) && spec.autoscale.as_ref().is_some_and(|policy| policy.min == 0)
+    spec.has_active_policy() && spec.autoscale.as_ref().is_some_and(|policy| policy.min == 0)
 }
 
 pub(crate) fn wakes_on_request(spec: &ServiceSpec) -> bool {

@@ -14,6 +14,7 @@ mod certificates;
 pub mod completions;
 mod data_release;
 mod deployments;
+mod hold;
 mod images;
 mod index;
 mod lifecycle;
@@ -55,9 +56,8 @@ use skein_common::{
     },
 };
 
-pub use self::autoscale::{
-    AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED, has_active_policy,
-};
+pub use self::autoscale::{AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED};
+pub use self::hold::{Hold, Wait};
 pub use self::node_data::{DataNeed, DataRecord, NodeData};
 pub use self::volume_identity::VolumeRecord;
 pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
@@ -265,9 +265,9 @@ pub struct Service {
     /// A deployment is deleting the service, and has released its ports and routes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pruned: bool,
-    /// Set while a handover holds the service.
+    /// Read it through [`Service::handover_version`] or [`Service::wanted_replicas`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub held_as: Option<HeldVersion>,
+    pub(crate) held_as: Option<HeldVersion>,
     /// Earlier generations whose specs are kept for rollbacks, oldest first.
     #[serde(default)]
     pub kept: Vec<Generation>,
@@ -295,19 +295,15 @@ pub struct Service {
     /// Set for a run that executes a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purpose: Option<RunPurpose>,
-    /// `None` = no `pre_start` step is left. Otherwise `waits` is set.
+    /// This field and the next three are the stored form of a [`Wait`]. Read them through [`Service::wait`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending_steps: Option<PendingSteps>,
-    /// The first instances of this generation wait for the dependencies and `pre_start` steps of the service.
+    pub(crate) pending_steps: Option<PendingSteps>,
     #[serde(default)]
-    pub waits: bool,
-    /// The dependency that was rolled back while this generation waited for it. The generation may need what has failed
-    /// there, such as a migration, so it does not start until it is deployed again.
+    pub(crate) waits: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub blocked_by: Option<String>,
-    /// While this generation waits for its dependencies, new instances run the generation that its rollout replaces.
+    pub(crate) blocked_by: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub falls_back: bool,
+    pub(crate) falls_back: bool,
     /// The virtual address of the service. It stays the same until the service is deleted.
     #[serde(default)]
     pub address: Option<Ipv4Addr>,

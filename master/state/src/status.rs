@@ -61,10 +61,8 @@ impl ServiceStatus {
             None => 0,
         };
         status.desired = match service.spec.mode {
-            _ if service.is_stopped() => 0,
-            ServiceMode::Replicated { .. } if let Some(held) = service.held_as => held.replicas,
-            _ if service.deleting || service.schedule.is_some() => 0,
-            ServiceMode::Replicated { replicas } => replicas,
+            ServiceMode::Replicated { .. } => service.wanted_replicas().unwrap_or_default(),
+            _ if !service.is_active() || service.schedule.is_some() => 0,
             ServiceMode::Job { completions, .. } => completions,
             ServiceMode::GlobalJob => {
                 count(instances.iter().filter(|(one, _)| one.is_live()).count()) + status.completed

@@ -609,7 +609,7 @@ proptest::proptest! {
             let service = world.cluster.state.service(world.service).unwrap();
             let number = world.number();
             proptest::prop_assert!(number <= 9);
-            proptest::prop_assert!(number >= min || service.is_stopped_by_hand(), "{number} of {min}");
+            proptest::prop_assert!(number >= min || service.is_autoscaling_suspended(), "{number} of {min}");
             let known = service.autoscale.clone().unwrap();
             proptest::prop_assert!(number == 0 || !known.asleep);
             let sum: i64 = known.steps.iter().map(|step| step.by).sum();

@@ -153,7 +153,7 @@ fn of_declared(
     };
     let readiness = readiness::for_deployment(state, service);
     let done = ServiceProgress::done(id, name, summary::summary(state, service, &readiness));
-    if service.lifecycle.stop.is_some_and(|stop| stop.since > deployment.revision) {
+    if service.stop().is_some_and(|stop| stop.since > deployment.revision) {
         return done.because(ProgressState::Superseded, "Superseded", format!("{name} has been stopped"));
     }
     let rollout = service.rollout.as_ref();
@@ -345,7 +345,7 @@ fn has_missed_deadline(
     let changes = advancing.flat_map(|one| one.history.iter().map(|transition| transition.at));
     let deadline = service.spec.update.progress_deadline;
     // A service whose wait has just ended has had no chance to start.
-    !service.waits
+    !service.is_waiting()
         && !deadline.is_zero()
         && now.since(changes.fold(deployment.created_at, Ord::max)) >= deadline
 }

@@ -375,12 +375,11 @@ pub fn start_time(state: &ClusterState) -> Option<Duration> {
 
 /// Replicas that services will need by the time a node requested now would be ready. Their forecasts use that horizon.
 pub(super) fn predicted_replicas(state: &ClusterState, now: Timestamp) -> Vec<(ServiceId, u32)> {
-    let needs =
-        state.services().filter(|service| !service.deleting && !service.is_stopped()).filter_map(|service| {
-            let need = service.autoscale.as_ref()?.foreseen.as_ref()?;
-            let matters = now.since(need.at) < LATE;
-            let grows = service.spec.replicas().is_some_and(|replicas| need.replicas > replicas);
-            (matters && grows).then_some((service.id, need.replicas))
-        });
+    let needs = state.services().filter(|service| service.is_active()).filter_map(|service| {
+        let need = service.autoscale.as_ref()?.foreseen.as_ref()?;
+        let matters = now.since(need.at) < LATE;
+        let grows = service.spec.replicas().is_some_and(|replicas| need.replicas > replicas);
+        (matters && grows).then_some((service.id, need.replicas))
+    });
     needs.collect()
 }

@@ -12,14 +12,14 @@ use skein_common::{
     service::{Dependency, DependencyCondition, JobPhase, ServiceMode, rollout::RolloutPhase},
 };
 use skein_master_state::{
-    state::{ClusterState, Service},
+    state::{ClusterState, Service, Wait},
     status::RunState,
 };
 
 /// The dependencies that the service is still waiting for; `None` = all are satisfied.
 pub(super) fn missing(state: &ClusterState, service: &Service) -> Option<String> {
-    if let Some(name) = &service.blocked_by {
-        return Some(format!("not starting, because its dependency {name} was rolled back"));
+    if let Some(Wait::Blocked { dependency, .. }) = service.wait() {
+        return Some(format!("not starting, because its dependency {dependency} was rolled back"));
     }
     if is_ordered_rollback(service) {
         let mut returning = service.spec.depends_on.iter().filter(|each| is_returning(state, each));
@@ -54,8 +54,7 @@ fn is_waived(state: &ClusterState, service: &Service, dependency: &Dependency) -
 
 /// Whether the service waits only to keep the order of a stack's rollback. Meanwhile, it runs the unwanted version.
 fn is_ordered_rollback(service: &Service) -> bool {
-    service.falls_back
-        && service.pending_steps.is_none()
+    service.wait() == Some(Wait::Dependencies { falls_back: true })
         && service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback)
 }
 
@@ -72,7 +71,7 @@ fn is_returning(state: &ClusterState, dependency: &Dependency) -> bool {
 
 /// Names the `pre_start` step that the service is waiting for.
 pub(super) fn awaited_step(service: &Service) -> Option<String> {
-    let number = usize::from(service.pending_steps?.next) + 1;
+    let number = usize::from(service.pending_steps()?.next) + 1;
     Some(format!("pre_start step {number} of {}", service.spec.pre_start.len()))
 }
 
@@ -138,14 +137,14 @@ fn is_healthy(state: &ClusterState, service: &Service) -> bool {
 /// Whether a job or step that must complete has failed. The service then cannot start until a user intervenes.
 pub(super) fn has_failed_dependency(state: &ClusterState, service: &Service) -> bool {
     if is_ordered_rollback(service) {
-        return service.blocked_by.is_some();
+        return false;
     }
     let required =
         || service.spec.depends_on.iter().filter(|one| !service.spec.can_start_without(&one.service));
     let must_complete = required().filter(|one| one.condition != DependencyCondition::Started);
     let mut jobs = must_complete.filter_map(|one| state.service_by_name(&one.service));
     let mut all = required().filter_map(|one| state.service_by_name(&one.service));
-    service.blocked_by.is_some()
+    service.is_blocked()
         || jobs.any(|job| latest_run(state, job) == Some(JobPhase::Failed))
         || all.any(|other| has_failed_step(state, other))
 }

@@ -125,7 +125,7 @@ impl<'a> PlanDraft<'a> {
     /// What the first instances of the service's generation still wait for. When nothing is missing, the plan releases
     /// the service, and the same plan places the instances.
     pub(super) fn release_or_missing(&mut self, service: &Service) -> Option<&str> {
-        if !service.waits {
+        if !service.is_waiting() {
             return None;
         }
         if !self.awaited.contains_key(&service.id) {

@@ -192,7 +192,7 @@ fn verdict(
         return Some((JobVerdict::Fail, reason));
     }
     // The deadline counts from the time when the job's dependencies are met.
-    if slots.service.waits {
+    if slots.service.is_waiting() {
         return None;
     }
     let due: Timestamp = run.started_at + policy.active_deadline?;
@@ -226,7 +226,7 @@ fn missed_start(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, run: &JobRu
         .spec
         .schedule
         .as_ref()
-        .filter(|one| service.waits || one.concurrency == ConcurrencyPolicy::Allow)?;
+        .filter(|one| service.is_waiting() || one.concurrency == ConcurrencyPolicy::Allow)?;
     let limit = schedule.starting_deadline?;
     if !run.done.is_empty() || state.instances_of(service.id).any(|one| one.node.is_some()) {
         return None;

@@ -258,7 +258,7 @@ fn rollout_obstacle(service: &Service) -> Option<ReadinessObstacle> {
 }
 
 fn dependencies(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> {
-    let message = service.waits.then(|| dependencies::missing(state, service)).flatten()?;
+    let message = service.is_waiting().then(|| dependencies::missing(state, service)).flatten()?;
     let in_vain = dependencies::has_failed_dependency(state, service);
     obstacle(
         if in_vain { ObstacleCause::DependencyFailed } else { ObstacleCause::WaitingForDependencies },

@@ -215,7 +215,7 @@ fn relief_budget(service: &Service, moving: usize) -> usize {
     let spec = &service.spec;
     let Some(replicas) = spec.replicas() else { return 0 };
     let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
-    if service.deleting || service.is_stopped() || rolls {
+    if !service.is_active() || rolls {
         return 0;
     }
     let parallelism = if spec.update.parallelism == 0 { replicas } else { spec.update.parallelism };
@@ -235,9 +235,7 @@ fn is_unsettled(service: &Service, settled: usize) -> bool {
     let Some(replicas) = service.spec.replicas() else { return false };
     let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
     let settled = settled + service.lifecycle.finished().count();
-    !service.deleting
-        && !service.is_stopped()
-        && (rolls || settled < usize::try_from(replicas).unwrap_or(usize::MAX))
+    service.is_active() && (rolls || settled < usize::try_from(replicas).unwrap_or(usize::MAX))
 }
 
 #[cfg(test)]

@@ -306,7 +306,7 @@ fn missed_deadline(
         return None;
     }
     // The release in this plan restarts the deadline, however long the dependencies and steps have taken.
-    let since = if slots.service.waits { draft.now } else { rollout.changed_at };
+    let since = if slots.service.is_waiting() { draft.now } else { rollout.changed_at };
     // The waits that the user has configured are no lack of progress.
     let next_batch = newest_ready(draft, slots).map(|ready| ready + policy.delay.max(policy.monitor));
     let last = next_batch.max(predecessors_stop_at(draft, slots, rollout)).unwrap_or_default().max(since);

@@ -107,7 +107,7 @@ impl PlanScope {
         wider.extend(runs);
         // A service can wait for the data of a pruned one.
         let all = has_pruned.then(|| state.services()).into_iter().flatten();
-        wider.extend(all.filter(|service| service.waits).map(|service| service.id));
+        wider.extend(all.filter(|service| service.is_waiting()).map(|service| service.id));
         // The next `pre_start` step waits until the instances of the previous one have stopped.
         wider.extend(known().filter_map(|run| run.purpose.and(run.owner)));
         if !nodes.is_empty() {

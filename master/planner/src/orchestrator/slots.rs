@@ -162,14 +162,14 @@ impl<'a> ServiceSlots<'a> {
     /// Creates missing instances and removes surplus ones.
     pub(super) fn fit(&mut self, draft: &mut PlanDraft<'a>) {
         match self.service.spec.mode {
-            ServiceMode::Replicated { replicas } => self.fit_count(draft, replicas),
+            ServiceMode::Replicated { .. } => self.fit_count(draft),
             ServiceMode::Global => self.fit_nodes(draft),
             ServiceMode::Job { .. } | ServiceMode::GlobalJob => {}
         }
     }
 
-    fn fit_count(&mut self, draft: &mut PlanDraft<'a>, replicas: u32) {
-        let replicas = self.service.held_as.map_or(replicas, |held| held.replicas);
+    fn fit_count(&mut self, draft: &mut PlanDraft<'a>) {
+        let replicas = self.service.wanted_replicas().unwrap_or_default();
         let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
         let held: Vec<_> = self.held().collect();
         if let Some(missing) = wanted.checked_sub(held.len()) {

@@ -36,7 +36,7 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, service: &'a Service, phase
     history::trim(draft, &slots);
     // No instance is left to replace, as in a service without replicas.
     let is_rolling = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
-    let is_held = service.pending_steps.is_some() || service.held_generation().is_some();
+    let is_held = service.pending_steps().is_some() || service.held_generation().is_some();
     if is_rolling && phase == StopPhase::Stopped && !is_held {
         let (verdict, reason) = (RolloutVerdict::Complete, String::new());
         draft.conclude(RolloutStep { service: service.id, generation: service.generation, verdict, reason });

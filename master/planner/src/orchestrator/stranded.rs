@@ -37,7 +37,7 @@ pub(super) fn has_no_room(
         return false;
     };
     // It has waited for its dependencies, and has not been offered a node yet.
-    if slots.service.waits && pending.generation == slots.service.generation {
+    if slots.service.is_waiting() && pending.generation == slots.service.generation {
         return false;
     }
     let records = slots.records(pending.slot);

@@ -78,7 +78,7 @@ fn one(
         min: policy.min,
         max: policy.max,
         asleep: known.is_some_and(|known| known.asleep),
-        stopped: service.is_stopped() || service.is_stopped_by_hand(),
+        stopped: service.is_stopped() || service.is_autoscaling_suspended(),
         manual_floor: floor.map(|floor| v1::ManualFloor {
             replicas: floor.replicas,
             until: Some(timestamp_to_wire(floor.until)),

@@ -90,7 +90,7 @@ pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
             Some(RunPurpose::OneOff) | None => None,
         },
         scheduled_for: service.scheduled_for.map(timestamp_to_wire),
-        waits_for_dependencies: service.waits,
+        waits_for_dependencies: service.is_waiting(),
         virtual_address: service.address.map(|address| address.to_string()).unwrap_or_default(),
         current_generations: state.current_generations(service).map(|generation| generation.0).collect(),
     }
@@ -99,7 +99,7 @@ pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
 /// The current spec, followed by the retained earlier specs, newest first.
 #[must_use]
 pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGeneration> {
-    let mut held: Vec<_> = service.holds().collect();
+    let mut held: Vec<_> = service.stored_generations().collect();
     held.sort_unstable_by(|one, next| next.cmp(one));
     let wanted = |generation| {
         let runs =
@@ -124,9 +124,7 @@ pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGe
 
 fn schedule(state: &ClusterState, service: &Service) -> Option<v1::ScheduleStatus> {
     let (known, schedule) = (service.schedule?, service.spec.schedule.as_ref()?);
-    let calendar = CronCalendar::of(schedule)
-        .ok()
-        .filter(|_| !schedule.suspend && !service.deleting && !service.is_stopped());
+    let calendar = CronCalendar::of(schedule).ok().filter(|_| !schedule.suspend && service.is_active());
     let active = state.active_runs(service.id).count();
     Some(v1::ScheduleStatus {
         next: calendar.and_then(|calendar| calendar.after(known.decided())).map(timestamp_to_wire),

@@ -19,7 +19,7 @@ use super::{ApplyCommandResult, ApplyContext, precondition};
 use crate::{
     capability::Capability,
     command::{AutoscaleStep, CommandOutcome, DemandBucket, Precondition, Rejection},
-    state::{AutoscaleState, DemandHistory, ManualFloor, Service, has_active_policy},
+    state::{AutoscaleState, DemandHistory, ManualFloor, Service},
 };
 
 type StoredAutoscaleSpec = (Arc<ServiceSpec>, Option<Arc<AutoscaleState>>);
@@ -28,7 +28,7 @@ type StoredAutoscaleSpec = (Arc<ServiceSpec>, Option<Arc<AutoscaleState>>);
 pub(super) fn first(spec: &Arc<ServiceSpec>) -> StoredAutoscaleSpec {
     let (Some(policy), Some(given)) = (&spec.autoscale, spec.replicas()) else { return (spec.clone(), None) };
     let mut state = AutoscaleState::given(given);
-    state.asleep = given == 0 && policy.min == 0 && has_active_policy(spec);
+    state.asleep = given == 0 && policy.min == 0 && spec.has_active_policy();
     (with_replicas(spec, initial_replicas(spec, policy, given)), Some(Arc::new(state)))
 }
 
@@ -47,10 +47,10 @@ pub(super) fn updated_spec(
     let known = service.autoscale.as_deref();
     let said_before = known.map_or(present, |state| state.given);
     let decided =
-        has_active_policy(&service.spec) && has_active_policy(spec) && !service.is_stopped_by_hand();
+        service.spec.has_active_policy() && spec.has_active_policy() && !service.is_autoscaling_suspended();
     let would_never_wake =
-        present == 0 && !has_active_policy(spec) && step.state.supports(Capability::WakeWithoutPolicy);
-    let stays = decided || (given == said_before && !service.is_stopped_by_hand() && !would_never_wake);
+        present == 0 && !spec.has_active_policy() && step.state.supports(Capability::WakeWithoutPolicy);
+    let stays = decided || (given == said_before && !service.is_autoscaling_suspended() && !would_never_wake);
     let number = match &spec.autoscale {
         // This also applies when the policy was removed or disabled: the count that it set is kept.
         _ if stays => present,
@@ -62,7 +62,7 @@ pub(super) fn updated_spec(
     }
     let mut state = AutoscaleState { given, stopped: false, ..known.cloned().unwrap_or_default() };
     state.asleep &= number == 0;
-    if !has_active_policy(spec) {
+    if !spec.has_active_policy() {
         (state.floor, state.burst, state.foreseen) = (None, None, None);
     }
     state.step(step.state.time, present, number);
@@ -72,7 +72,7 @@ pub(super) fn updated_spec(
 /// Starts one instance of a service that sleeps at zero, because a rollout without instances cannot fail.
 pub(super) fn wake_for_rollout(step: &ApplyContext<'_>, service: Service) -> Service {
     let sleeps =
-        service.spec.replicas() == Some(0) && service.is_autoscaled() && !service.is_stopped_by_hand();
+        service.spec.replicas() == Some(0) && service.is_autoscaled() && !service.is_autoscaling_suspended();
     if !sleeps || !service.is_trying_new_version() || !step.state.supports(Capability::WakeForRollout) {
         return service;
     }
@@ -84,7 +84,7 @@ pub(super) fn wake_for_rollout(step: &ApplyContext<'_>, service: Service) -> Ser
 
 /// The initial count, clamped to the policy's bounds. Zero stays zero.
 fn initial_replicas(spec: &ServiceSpec, policy: &AutoscalePolicy, given: u32) -> u32 {
-    if given == 0 || !has_active_policy(spec) {
+    if given == 0 || !spec.has_active_policy() {
         given
     } else {
         given.clamp(policy.min.max(1), policy.max.max(policy.min))
@@ -107,7 +107,7 @@ pub(super) fn scale_manually(
     replicas: u32,
     stops: bool,
 ) -> Result<Option<Arc<AutoscaleState>>, Rejection> {
-    let Some(policy) = service.spec.autoscale.as_deref().filter(|_| has_active_policy(&service.spec)) else {
+    let Some(policy) = service.spec.autoscale.as_deref().filter(|_| service.spec.has_active_policy()) else {
         // When the policy was removed, the user's number replaces the state that it left behind.
         let kept = service.autoscale.clone().filter(|_| service.spec.autoscale.is_some());
         return Ok(kept);

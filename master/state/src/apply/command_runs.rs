@@ -36,7 +36,7 @@ pub(super) fn launch_step(step: &mut ApplyContext<'_>, launch: StepLaunch) {
     {
         return;
     }
-    let next = owner.pending_steps.and_then(|steps| owner.spec.pre_start.get(usize::from(steps.next)));
+    let next = owner.pending_steps().and_then(|steps| owner.spec.pre_start.get(usize::from(steps.next)));
     // If the name is taken, the next plan has another ID.
     if let Some(Ok(name)) =
         next.map(|next| create(step, &owner, launch.run, launch.purpose, next.job(&owner.spec), None))
@@ -149,7 +149,7 @@ pub(super) fn completed(step: &mut ApplyContext<'_>, run: &Service) {
             .and_then(|instance| instance.node);
         step.state.homes.extend(node.map(|node| ((owner.id, FIRST), node)));
     }
-    let Some(steps) = owner.pending_steps.filter(|_| owner.next_step() == run.purpose) else { return };
+    let Some(steps) = owner.pending_steps().filter(|_| owner.next_step() == run.purpose) else { return };
     let next = steps.next.saturating_add(1);
     let pending_steps =
         (usize::from(next) < owner.spec.pre_start.len()).then_some(PendingSteps { next, ..steps });

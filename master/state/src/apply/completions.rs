@@ -174,7 +174,8 @@ pub(super) fn set_version(state: &mut ClusterState, spec: &Arc<ServiceSpec>, has
 
 fn is_rollback_target(state: &ClusterState, spec: &ServiceSpec) -> bool {
     let service = state.service_by_name(&spec.name).into_iter();
-    let kept = service.flat_map(|one| one.holds().filter_map(|generation| state.spec(one.id, generation)));
+    let kept = service
+        .flat_map(|one| one.stored_generations().filter_map(|generation| state.spec(one.id, generation)));
     let deployed = state.deployments(spec.stack()).iter().flat_map(|one| &one.services).map(|one| &one.spec);
     kept.chain(deployed).any(|target| is_same_work(target, spec))
 }

@@ -55,8 +55,8 @@ pub(super) fn begin(
     // A job needs no rollout, because it has no instances to keep Ready. It starts a new run.
     let is_job = spec.mode.is_job();
     let job = (is_job && spec.schedule.is_none()).then(|| JobRun::begin(generation, at));
-    let is_new = || service.pending_steps.is_some() || !spec.is_restart_of(&service.spec);
-    let fallback = service.pending_steps.map_or((!is_job).then_some(from), |steps| steps.fallback);
+    let is_new = || service.pending_steps().is_some() || !spec.is_restart_of(&service.spec);
+    let fallback = service.pending_steps().map_or((!is_job).then_some(from), |steps| steps.fallback);
     // A user who stops a service for a migration must not get the old version back while that runs.
     let fallback = fallback.filter(|_| !service.is_stopped());
     let pending_steps = (!spec.pre_start.is_empty() && !is_rollback && is_new())
@@ -66,7 +66,7 @@ pub(super) fn begin(
     // Only a version that was meant to be running is a fallback, and none that must not start twice.
     let falls_back = step.state.supports(Capability::DependencyFallback)
         && !(is_job || spec.depends_on.is_empty() || service.is_stopped() || service.is_scaled_to_zero())
-        && (!service.waits || service.held_generation().is_some())
+        && (!service.is_waiting() || service.held_generation().is_some())
         && step
             .state
             .spec(service.id, from)
@@ -74,7 +74,7 @@ pub(super) fn begin(
     // If no generation has passed its steps, this is still a first deployment. A rollout could fall back to one of them.
     let is_first = step.state.supports(Capability::RollbackPrerequisites)
         && !is_rollback
-        && service.pending_steps.is_some_and(|steps| steps.fallback.is_none())
+        && service.awaits_first_steps()
         && step.state.instances_of(service.id).all(|one| one.node.is_none());
     // The instances that were never replaced would pass for canaries, and keep the abandoned ones running.
     let is_revert = step.state.supports(Capability::RolloutContinuity)

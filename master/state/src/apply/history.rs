@@ -58,7 +58,7 @@ fn was_repaired(state: &ClusterState, latest: &Deployment) -> bool {
 }
 
 pub(super) fn is_settled(state: &ClusterState, service: &Service) -> bool {
-    if service.waits || service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
+    if service.is_waiting() || service.rollout.as_ref().is_some_and(Rollout::is_in_progress) {
         return false;
     }
     if let Some(run) = &service.job {
@@ -125,8 +125,8 @@ pub(super) fn supersede_unstarted(step: &mut ApplyContext<'_>, before: &ClusterS
     for earlier in before.deployments(stack) {
         let is_unproven = |one: &&DeployedService| {
             before.service(one.id).zip(step.state.service(one.id)).is_some_and(|(old, new)| {
-                let has_work = old.pending_steps.is_some() || old.runs_now();
-                old.lifecycle.stop.is_some_and(|stop| stop.since <= earlier.revision)
+                let has_work = old.pending_steps().is_some() || old.runs_now();
+                old.stop().is_some_and(|stop| stop.since <= earlier.revision)
                     && (!new.is_stopped() || (has_work && old.generation != new.generation))
             })
         };

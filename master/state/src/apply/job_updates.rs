@@ -84,7 +84,7 @@ pub(super) fn update_waiting_runs(step: &mut ApplyContext<'_>, owner: &Service) 
     let waiting = step
         .state
         .active_runs(owner.id)
-        .filter(|run| run.waits && step.state.supports(Capability::JobContinuity));
+        .filter(|run| run.is_waiting() && step.state.supports(Capability::JobContinuity));
     let unplaced = waiting.filter(|run| step.state.instances_of(run.id).all(|one| one.node.is_none()));
     for run in unplaced.cloned().collect::<Vec<_>>() {
         let spec = spec_of_run(step.state, owner, run.spec.name.clone());

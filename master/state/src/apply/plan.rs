@@ -123,9 +123,7 @@ fn forget(step: &mut ApplyContext<'_>, id: skein_common::InstanceId) {
 /// Returns whether the instance was created.
 pub(super) fn create(step: &mut ApplyContext<'_>, new: &NewInstance) -> bool {
     let wanted = step.state.service(new.service).is_some_and(|service| {
-        !step.state.is_retired(service)
-            && !service.is_stopped()
-            && !service.lifecycle.has_finished(new.slot)
+        step.state.creation_hold(service, new.slot).is_none()
             && (service.generation == new.generation || service.held_generation() == Some(new.generation))
             && service.spec.mode.is_per_node() == matches!(new.slot, Slot::Node(_))
     });

@@ -193,7 +193,7 @@ fn adopt(
 fn keep_running(step: &mut ApplyContext<'_>, instance: &Instance) {
     completions::forget(step, instance.service, instance.slot);
     lost_data::stop_awaiting(step, instance);
-    let stop = step.state.service(instance.service).and_then(|service| service.lifecycle.stop);
+    let stop = step.state.service(instance.service).and_then(|service| service.stop());
     if stop.zip(step.state.recovery()).is_some_and(|(stop, recovery)| stop.since < recovery.since) {
         stops::resume(step, instance.service);
     }

@@ -29,7 +29,7 @@ pub(super) fn instance(
         (old.desired != DesiredState::Run || has_successor, "it is already being replaced or removed"),
         (old.node.is_none(), "it has no node yet"),
         (old.lost, "its node is down"),
-        (service.waits, "its service is waiting for a dependency or a pre_start step"),
+        (service.is_waiting(), "its service is waiting for a dependency or a pre_start step"),
     ];
     if let Some((_, why)) = obstacles.into_iter().find(|(applies, _)| *applies) {
         let message = format!("cannot restart {name}, because {why}: see skein service ps {service_name}");

@@ -216,7 +216,7 @@ fn keep_rotated_secrets(state: &ClusterState, spec: &mut ServiceSpec) {
 fn repeat_steps(back: &mut Service, to: Generation) {
     if back.failed.contains(&to) && !back.spec.pre_start.is_empty() {
         let fallback = back.rolls_out_from().filter(|from| !back.failed.contains(from));
-        (back.pending_steps, back.waits) = (Some(PendingSteps { next: 0, fallback }), true);
+        back.await_steps(PendingSteps { next: 0, fallback });
     }
 }
 

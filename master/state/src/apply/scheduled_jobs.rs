@@ -31,7 +31,7 @@ use crate::{
         CommandOutcome, DependencyRelease, MOST_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
     },
     lifecycle::Lifecycle,
-    state::Service,
+    state::{Service, Wait},
 };
 
 /// Maximum number of concurrent runs of one schedule.
@@ -258,8 +258,8 @@ pub(super) fn control(
 /// The dependencies of the service are available. The deadlines of its run and its rollout count from now.
 pub(super) fn release(step: &mut ApplyContext<'_>, release: DependencyRelease) {
     let Some(service) = step.state.service(release.service).cloned() else { return };
-    let is_held = service.pending_steps.is_some() || service.blocked_by.is_some();
-    if !service.waits || is_held || service.generation != release.generation {
+    if !matches!(service.wait(), Some(Wait::Dependencies { .. })) || service.generation != release.generation
+    {
         return;
     }
     let at = step.state.time;

@@ -138,7 +138,7 @@ pub(super) fn replace(
     let continued =
         job_updates::continued(step.state, &service, &spec).filter(|_| origin == SpecOrigin::User);
     let spec = continued.as_ref().unwrap_or(&spec);
-    let retries = retry_failed_step(step, &service) || service.blocked_by.is_some();
+    let retries = retry_failed_step(step, &service) || service.is_blocked();
     let discards_failure = job_updates::discards_failure(step.state, &service, spec, origin);
     if service.spec == *spec && service.autoscale == autoscale && !retries && !discards_failure {
         return false;
@@ -152,7 +152,7 @@ pub(super) fn replace(
     let is_in_place = continued.is_some() || service.spec.can_reuse_instances(spec);
     let (updated, message) = if is_in_place && !discards_failure {
         let message = format!("service {} updated in place: {}", spec.name, wanted(spec));
-        let waits = service.waits && !(spec.depends_on.is_empty() && spec.pre_start.is_empty());
+        let waits = service.is_waiting() && !(spec.depends_on.is_empty() && spec.pre_start.is_empty());
         let origins = generation::amended_origins(step.state, &service, spec);
         (Service { spec: spec.clone(), waits, origins, updated_at: at, ..service.clone() }, message)
     } else {

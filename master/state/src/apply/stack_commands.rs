@@ -86,7 +86,7 @@ fn start(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Reje
         stops::resume(step, service.id);
         // A version that has passed its wait is restarted even while a dependency is failing.
         if matches!(command.action, StackAction::Restart(_))
-            && !(service.waits || service.is_scaled_to_zero())
+            && !(service.is_waiting() || service.is_scaled_to_zero())
             && service.spec.depends_on.iter().all(|one| !names.contains(&one.service))
             && let Some(generation) = step.state.service(service.id).map(|one| one.generation)
         {

@@ -23,7 +23,7 @@ pub(super) fn stop(step: &mut ApplyContext<'_>, id: ServiceId) -> bool {
     let Some(service) = step.state.service(id) else { return false };
     // A user may have started a run since the last stop.
     let has_run = step.state.runs_of(id).any(|run| run.runs_now() && !run.deleting);
-    let earlier = service.lifecycle.stop;
+    let earlier = service.stop();
     if service.is_stopping() || (earlier.is_some() && !has_run) {
         return false;
     }
@@ -44,10 +44,13 @@ pub(super) fn resume(step: &mut ApplyContext<'_>, id: ServiceId) -> bool {
     let (mut service, now) = (Service::clone(service), step.state.time);
     (service.lifecycle.stop, service.lifecycle.timeout, service.updated_at) = (None, None, now);
     // Waiting would keep a service that still runs from replacing its instances.
-    service.waits |= !service.spec.depends_on.is_empty()
+    if !service.spec.depends_on.is_empty()
         && service.schedule.is_none()
         && !step.state.has_exited(&service)
-        && !step.state.instances_of(id).any(|one| one.is_live() && one.node.is_some());
+        && !step.state.instances_of(id).any(|one| one.is_live() && one.node.is_some())
+    {
+        service.await_dependencies();
+    }
     service.schedule = service.schedule.map(|schedule| ScheduleState { since: now, ..schedule });
     if let Some(run) = service.job.as_mut().filter(|run| run.phase == JobPhase::Running) {
         run.started_at = now;
@@ -89,7 +92,7 @@ pub(super) fn advance(step: &mut ApplyContext<'_>) {
 
 fn enter(step: &mut ApplyContext<'_>, service: &Service, phase: StopPhase) {
     let mut service = service.clone();
-    service.lifecycle.stop = service.lifecycle.stop.map(|stop| ServiceStop { phase, ..stop });
+    service.lifecycle.stop = service.stop().map(|stop| ServiceStop { phase, ..stop });
     step.put_service(service.clone());
     // A `pre_start` step without a run is launched again after the start.
     let runs =

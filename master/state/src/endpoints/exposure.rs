@@ -27,8 +27,10 @@ impl ClusterState {
     pub(super) fn earlier_specs(&self, service: &Service) -> Vec<&ServiceSpec> {
         let earlier = self.instances_of(service.id).filter(|one| one.generation != service.generation);
         let running = earlier.filter(|one| one.is_live() && !self.is_out_of_reach(one));
-        let generations: BTreeSet<_> =
-            running.map(|one| one.generation).chain(service.held_as.map(|held| held.generation)).collect();
+        let generations: BTreeSet<_> = running
+            .map(|one| one.generation)
+            .chain(service.handover_version().map(|held| held.generation))
+            .collect();
         generations
             .into_iter()
             .rev()

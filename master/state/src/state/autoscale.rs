@@ -15,7 +15,7 @@ use imbl::Vector;
 use serde::{Deserialize, Serialize};
 use skein_common::{
     InstanceId, Timestamp,
-    service::{AutoscaleMetric, AutoscaleMode, ServiceSpec, rollout::RolloutPhase},
+    service::{AutoscaleMetric, rollout::RolloutPhase},
 };
 
 use super::Service;
@@ -116,7 +116,7 @@ impl Service {
     /// Whether a policy determines the number of instances.
     #[must_use]
     pub fn is_autoscaled(&self) -> bool {
-        has_active_policy(&self.spec) && !self.deleting && !self.is_stopped()
+        self.spec.has_active_policy() && self.is_active()
     }
 
     /// Whether a rollout is running a version for the first time. That needs at least one instance.
@@ -126,23 +126,6 @@ impl Service {
             .as_ref()
             .is_some_and(|rollout| rollout.phase == RolloutPhase::Running && !rollout.is_rollback)
     }
-
-    /// Whether a user has scaled the service to 0. The policy then does nothing until the service is scaled again,
-    /// whatever its minimum is.
-    #[must_use]
-    pub fn is_stopped_by_hand(&self) -> bool {
-        let min = self.spec.autoscale.as_deref().map_or(0, |policy| policy.min);
-        let known = self.autoscale.as_deref();
-        let (asleep, stopped) = known.map_or((false, false), |state| (state.asleep, state.stopped));
-        self.spec.replicas() == Some(0) && !asleep && (min > 0 || stopped)
-    }
-}
-
-/// Whether the policy of the spec determines the number of instances.
-#[must_use]
-pub fn has_active_policy(spec: &ServiceSpec) -> bool {
-    let mode = spec.autoscale.as_deref().map(|policy| policy.mode);
-    spec.replicas().is_some() && mode.is_some_and(|mode| mode != AutoscaleMode::Off)
 }
 
 impl DemandHistory {

@@ -12,7 +12,6 @@ use crate::{
     capability::Capability,
     deployments::{DeployStack, DeployedService, Deployment, DeploymentOutcome, is_same_definition},
     handovers::{Frontend, Handover},
-    lifecycle::StopPhase,
 };
 
 impl ClusterState {
@@ -141,19 +140,5 @@ impl ClusterState {
     /// The frontends of this service that others still serve.
     pub fn handovers_to(&self, service: ServiceId) -> impl Iterator<Item = (&Frontend, &Handover)> {
         self.handovers.iter().filter(move |(_, handover)| handover.to == service)
-    }
-
-    /// Whether the instances of the service must stay as they are, because they serve the frontend of another service.
-    #[must_use]
-    pub fn is_held_for_handover(&self, service: ServiceId) -> bool {
-        self.handovers_from(service).any(|(_, handover)| handover.holds)
-    }
-
-    /// Whether the service is being deleted, and no longer receives traffic.
-    #[must_use]
-    pub fn is_retired(&self, service: &Service) -> bool {
-        service.deleting
-            && !self.is_held_for_handover(service.id)
-            && service.stop_phase() != Some(StopPhase::Queued)
     }
 }

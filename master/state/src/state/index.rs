@@ -56,7 +56,7 @@ fn repelled(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
 /// Whether everything in the two versions of a service that the indexes depend on is equal.
 fn has_same_index(before: &Service, after: &Service) -> bool {
     let own = |service: &Service| {
-        (service.address, service.owner, service.waits, service.pruned, service.is_stopping())
+        (service.address, service.owner, service.is_waiting(), service.pruned, service.is_stopping())
     };
     let (old, new) = (&before.spec, &after.spec);
     own(before) == own(after)
@@ -79,7 +79,7 @@ impl ClusterState {
         }
         self.specs.insert((service.id, service.generation), service.spec.clone());
         if let Some(before) = self.services.insert(service.id, service.clone()) {
-            before.holds().for_each(|generation| self.drop_unused_spec(service.id, generation));
+            before.stored_generations().for_each(|generation| self.drop_unused_spec(service.id, generation));
         }
     }
 
@@ -96,7 +96,7 @@ impl ClusterState {
         if let Some(owner) = service.owner {
             self.index.runs.insert((owner, service.id));
         }
-        for dependency in service.spec.depends_on.iter().filter(|_| service.waits) {
+        for dependency in service.spec.depends_on.iter().filter(|_| service.is_waiting()) {
             self.index.waiting.insert((dependency.service.clone(), service.id));
         }
     }
@@ -126,7 +126,7 @@ impl ClusterState {
         self.unindex_service(&service);
         self.release_data_of(&service);
         self.remember_image(&service);
-        service.holds().for_each(|generation| self.drop_unused_spec(id, generation));
+        service.stored_generations().for_each(|generation| self.drop_unused_spec(id, generation));
         Some(service)
     }
 
@@ -167,7 +167,7 @@ impl ClusterState {
         if let Some(owner) = service.owner {
             self.index.runs.remove(&(owner, service.id));
         }
-        for dependency in service.spec.depends_on.iter().filter(|_| service.waits) {
+        for dependency in service.spec.depends_on.iter().filter(|_| service.is_waiting()) {
             self.index.waiting.remove(&(dependency.service.clone(), service.id));
         }
         for name in repelled(&service.spec) {
@@ -191,8 +191,10 @@ impl ClusterState {
     }
 
     fn drop_unused_spec(&mut self, service: ServiceId, generation: Generation) {
-        let held =
-            self.services.get(&service).is_some_and(|service| service.holds().any(|g| g == generation));
+        let held = self
+            .services
+            .get(&service)
+            .is_some_and(|service| service.stored_generations().any(|g| g == generation));
         if !held && !self.index.spec_users.contains_key(&(service, generation)) {
             self.specs.remove(&(service, generation));
         }

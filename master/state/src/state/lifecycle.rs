@@ -7,36 +7,12 @@ use skein_common::{
     service::{DEFAULT_REPLICAS, RESTARTED_LABEL, RestartCondition, ServiceMode, ServiceSpec},
 };
 
-use super::{ClusterState, Service, has_active_policy};
+use super::{ClusterState, Service};
 use crate::{
     command_runs::RunPurpose,
     deployments::ServiceChange,
-    lifecycle::{StackAction, StackCommand, StackRemoval, StartOptions, StopPhase},
+    lifecycle::{StackAction, StackCommand, StackRemoval, StartOptions},
 };
-
-impl Service {
-    /// Whether a user has stopped the service, or is removing it with its stack. Its containers may still be running.
-    #[must_use]
-    pub const fn is_stopped(&self) -> bool {
-        self.lifecycle.stop.is_some()
-    }
-
-    #[must_use]
-    pub fn stop_phase(&self) -> Option<StopPhase> {
-        self.lifecycle.stop.map(|stop| stop.phase)
-    }
-
-    /// Whether a stop has begun and not finished.
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        self.stop_phase().is_some_and(|phase| phase < StopPhase::Stopped)
-    }
-
-    /// This is how version 0.4 stops a service. One that its autoscaler has put to sleep does not count.
-    pub(crate) fn is_scaled_to_zero(&self) -> bool {
-        self.spec.replicas() == Some(0) && (!has_active_policy(&self.spec) || self.is_stopped_by_hand())
-    }
-}
 
 impl ClusterState {
     pub fn removals(&self) -> impl Iterator<Item = (&String, &StackRemoval)> {
@@ -158,7 +134,7 @@ impl ClusterState {
             spec.restart.condition = RestartCondition::OnFailure;
         }
         // The service would wait forever for a dependency that was removed after it had started.
-        if !service.waits {
+        if !service.is_waiting() {
             spec.depends_on.retain(|one| self.service_by_name(&one.service).is_some_and(|one| !one.deleting));
         }
         Some(spec)

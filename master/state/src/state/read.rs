@@ -20,8 +20,8 @@ use skein_common::{
 use super::{
     ClusterSettings, ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Recovery, Service,
 };
+use crate::capability::Capability;
 use crate::{alerts::AlertingState, feature_level::FeatureLevel};
-use crate::{capability::Capability, command_runs::RunPurpose};
 
 impl ClusterState {
     /// The past demand of a service, as measured by one metric.
@@ -215,7 +215,7 @@ impl ClusterState {
 
     /// Generations with the current spec of the service: its own, and earlier ones with an equal spec.
     pub fn current_generations<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = Generation> + 'a {
-        service.holds().filter(move |generation| {
+        service.stored_generations().filter(move |generation| {
             *generation == service.generation
                 || self
                     .spec(service.id, *generation)
@@ -465,12 +465,6 @@ impl ClusterState {
 }
 
 impl Service {
-    /// The `pre_start` step that the service is waiting for.
-    #[must_use]
-    pub fn next_step(&self) -> Option<RunPurpose> {
-        self.pending_steps.map(|steps| RunPurpose::PreStart { generation: self.generation, step: steps.next })
-    }
-
     /// The generation that an unfinished rollout replaces.
     #[must_use]
     pub fn rolls_out_from(&self) -> Option<Generation> {
@@ -487,7 +481,7 @@ impl Service {
     #[must_use]
     pub fn has_failed(&self, state: &ClusterState) -> bool {
         let instances = || state.instances_of(self.id);
-        self.pending_steps.is_some()
+        self.pending_steps().is_some()
             || match (&self.job, &self.rollout) {
                 (Some(run), _) => run.phase == JobPhase::Failed,
                 (None, Some(rollout)) => rollout.is_in_progress() && !rollout.is_rollback,
@@ -505,32 +499,8 @@ impl Service {
         self.job.as_ref().is_some_and(|run| run.phase == JobPhase::Running)
     }
 
-    /// The generation of a new instance that replaces `before` (`None` = it replaces no instance). While the rollout is
-    /// paused, only instances that already ran the new generation are replaced by it, because that generation may be
-    /// faulty.
-    #[must_use]
-    pub fn generation_after(&self, before: Option<&Instance>) -> Generation {
-        let is_new = before.is_some_and(|instance| instance.generation == self.generation);
-        self.held_generation().filter(|_| !is_new).unwrap_or(self.generation)
-    }
-
-    /// The last generation whose rollout was complete, while the current rollout is paused, is blocked, or waits for a
-    /// dependency, a step or a handover.
-    #[must_use]
-    pub fn held_generation(&self) -> Option<Generation> {
-        if let Some(held) = self.held_as.filter(|held| self.kept.contains(&held.generation)) {
-            return Some(held.generation);
-        }
-        if let Some(steps) = self.pending_steps {
-            return steps.fallback.filter(|fallback| self.kept.contains(fallback));
-        }
-        let is_held = self.blocked_by.is_some() || (self.waits && self.falls_back);
-        let rollout = self.rollout.as_ref().filter(|rollout| is_held || rollout.is_waiting_for_user())?;
-        self.kept.contains(&rollout.from).then_some(rollout.from)
-    }
-
     /// Generations whose specs must be kept.
-    pub fn holds(&self) -> impl Iterator<Item = Generation> {
+    pub fn stored_generations(&self) -> impl Iterator<Item = Generation> {
         self.kept.iter().copied().chain(std::iter::once(self.generation))
     }
 }

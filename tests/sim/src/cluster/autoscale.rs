@@ -117,7 +117,7 @@ impl SimCluster {
     /// Checks that the replica count matches the demand once the demand has been stable for a while.
     pub(super) fn unconverged_scaling(&self, now: Timestamp) -> Option<String> {
         let service = self.raft.state.service_by_name(NAME).filter(|service| !service.deleting)?;
-        if service.is_stopped_by_hand() {
+        if service.is_autoscaling_suspended() {
             return None;
         }
         let wanted = u32::try_from(self.scaling.demand / EACH).unwrap_or(MAX).clamp(MIN, MAX);

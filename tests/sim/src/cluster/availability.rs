@@ -140,7 +140,7 @@ impl SimCluster {
             });
             one.node.is_none()
                 && one.not_before <= self.wall(0)
-                && (!service.waits || service.held_generation() == Some(one.generation))
+                && (!service.is_waiting() || service.held_generation() == Some(one.generation))
                 && state.stopped_for(service.id, one.slot).is_none()
                 && others.all(|other| other.occupies().is_none() || other.lost)
         };

@@ -125,7 +125,7 @@ impl SimCluster {
         if service.is_stopped() {
             return self.unconverged_stop(service);
         }
-        if service.waits {
+        if service.is_waiting() {
             let missing = rules::missing(state, service);
             return missing.is_none().then(|| format!("service {} still waits", spec.name));
         }

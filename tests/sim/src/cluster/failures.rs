@@ -141,10 +141,7 @@ impl SimCluster {
                 let what = format!("generation {} of {} fails ({reason})", old.generation, old.spec.name);
                 failures.push((what, self.cause_of_failure(old.id, old.generation)));
             }
-            if new.blocked_by.is_some()
-                && old.blocked_by.is_none()
-                && !has_lost_dependency(before, after, old)
-            {
+            if new.is_blocked() && !old.is_blocked() && !has_lost_dependency(before, after, old) {
                 failures.push((format!("{} is blocked by a dependency", old.spec.name), None));
             }
         }

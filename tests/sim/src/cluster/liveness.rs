@@ -145,9 +145,9 @@ impl SimCluster {
         let step = state.step_run(service);
         if self.has_defect(service.id, service.generation) {
             Some(Excuse::Defect)
-        } else if is_paused || service.blocked_by.is_some() || step.is_some_and(|run| !run.runs_now()) {
+        } else if is_paused || service.is_blocked() || step.is_some_and(|run| !run.runs_now()) {
             Some(Excuse::GivenUp)
-        } else if service.waits && (rules::missing(state, service).is_some() || step.is_some())
+        } else if service.is_waiting() && (rules::missing(state, service).is_some() || step.is_some())
             || state.is_held_for_handover(service.id)
         {
             Some(Excuse::Dependency)

@@ -145,7 +145,7 @@ pub fn disruption(before: &ClusterState, plan: &Plan, now: Timestamp) -> Option<
             if service.spec.disruption.is_none() { rules::stranded(before, service, now) } else { 0 };
         let least = replicas.saturating_sub(service.spec.max_unavailable(replicas).saturating_add(stranded));
         let serving = u32::try_from(has.len()).unwrap_or(u32::MAX);
-        let broken = taken && !service.deleting && !service.is_stopped() && serving < least;
+        let broken = taken && service.is_active() && serving < least;
         broken.then(|| format!("a plan leaves {serving} of {replicas} of {}: {plan:?}", service.spec.name))
     })
 }

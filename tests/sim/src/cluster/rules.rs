@@ -15,7 +15,12 @@ use skein_common::{
         ServiceMode, ServiceSpec, rollout::RolloutPhase,
     },
 };
-use skein_master_state::{Capability, ClusterState, command::Plan, command_runs::RunPurpose, state::Service};
+use skein_master_state::{
+    Capability, ClusterState,
+    command::Plan,
+    command_runs::RunPurpose,
+    state::{Service, Wait},
+};
 
 /// Returns the first invariant that this commit violates.
 pub fn broken(
@@ -97,7 +102,7 @@ pub fn stranded(state: &ClusterState, service: &Service, now: Timestamp) -> u32 
     let long = Duration::from_secs(10);
     let stranded = state.instances_of(service.id).filter(|i| {
         let is_due =
-            i.is_live() && i.node.is_none() && !(service.waits && i.generation == service.generation);
+            i.is_live() && i.node.is_none() && !(service.is_waiting() && i.generation == service.generation);
         let waits = is_due && i.created_at.max(i.not_before) + long <= now.max(state.time());
         waits
             || state
@@ -138,7 +143,8 @@ pub fn released_too_early(state: &ClusterState, plan: &Plan) -> Option<String> {
     plan.released.iter().find_map(|release| {
         let service = state.service(release.service)?;
         // A rollback does not require its dependencies to be met.
-        let is_rollback = service.falls_back && service.rollout.as_ref().is_some_and(|one| one.is_rollback);
+        let is_rollback = service.wait() == Some(Wait::Dependencies { falls_back: true })
+            && service.rollout.as_ref().is_some_and(|one| one.is_rollback);
         let missing = missing(state, service).filter(|_| !is_rollback)?;
         Some(format!("{} is released although {missing} is missing", service.spec.name))
     })
@@ -206,7 +212,7 @@ fn of_another_generation(
 }
 
 fn placed_while_waiting(state: &ClusterState, was_unplaced: bool, new: &Instance) -> Option<String> {
-    let service = state.service(new.service).filter(|service| service.waits)?;
+    let service = state.service(new.service).filter(|service| service.is_waiting())?;
     let begins = was_unplaced && new.node.is_some() && new.generation == service.generation;
     begins.then(|| format!("{} is placed although {} waits", new.id, service.spec.name))
 }

@@ -363,12 +363,12 @@ impl SimCluster {
     pub(super) fn repair_one(&mut self) -> bool {
         // A service whose dependency was rolled back waits for its next version.
         let is_blocked = |name: &str| {
-            self.raft.state.service_by_name(name).is_some_and(|one| one.blocked_by.is_some() && !one.deleting)
+            self.raft.state.service_by_name(name).is_some_and(|one| one.is_blocked() && !one.deleting)
         };
         // A version that can never run is retried for as long as its successor waits for a dependency.
         let holds_bad_version = |name: &str| {
             let state = &self.raft.state;
-            let service = state.service_by_name(name).filter(|one| one.waits && !one.deleting);
+            let service = state.service_by_name(name).filter(|one| one.is_waiting() && !one.deleting);
             let service = service.filter(|one| super::rules::missing(state, one).is_some());
             let held = service.and_then(|one| state.spec(one.id, one.held_generation()?));
             held.is_some_and(|spec| is_bad(&spec.container.image))

@@ -100,7 +100,7 @@ fn a_restart_does_not_wait_for_a_dependency_that_it_leaves_alone() {
     let (id, restart) = (test.service("web").id, StackAction::Restart(StartOptions::default()));
     let command = StackCommand { services: ["web".to_owned()].into(), ..StackCommand::new(STACK, restart) };
     test.cluster.accept(CommandKind::ControlStack(Arc::new(command)));
-    assert!(!test.cluster.state.service(id).unwrap().waits);
+    assert!(!test.cluster.state.service(id).unwrap().is_waiting());
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_service_that_a_stop_has_not_reached_does_not_wait_again() {
     ]));
     test.control(StackAction::Stop);
     test.cluster.accept(CommandKind::ControlStack(Arc::new(StackCommand::new(STACK, start(false)))));
-    assert_eq!(["api", "web"].map(|name| test.service(name).waits), [false, true]);
+    assert_eq!(["api", "web"].map(|name| test.service(name).is_waiting()), [false, true]);
 }
 
 #[test]

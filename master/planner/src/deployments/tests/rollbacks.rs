@@ -242,7 +242,7 @@ fn a_rollback_waits_for_a_dependency_only_while_that_is_rolling_back() {
             test.cluster.accept(CommandKind::ControlRollout { id, expected: None, control });
         }
         test.cluster.plan_out();
-        assert_eq!(test.service("web").waits, !is_paused);
+        assert_eq!(test.service("web").is_waiting(), !is_paused);
         test.run(60);
         assert_eq!(test.running(), [if is_paused { "db=v2" } else { "db=v1" }, "web=v1"]);
     }

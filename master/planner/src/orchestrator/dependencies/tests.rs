@@ -68,7 +68,7 @@ fn first_instances_wait_for_dependencies() {
     assert_eq!(reasons(&cluster, web), [one, one]);
     report(&mut cluster, migrate, InstancePhase::Stopped, Some(0));
     assert!(is_placed(&cluster, web));
-    assert!(!cluster.state.service(web).is_some_and(|service| service.waits));
+    assert!(!cluster.state.service(web).is_some_and(|service| service.is_waiting()));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn each_generation_waits_for_dependencies_again() {
     cluster.settle();
     let control = skein_common::service::rollout::RolloutControl::Undo { to: None };
     cluster.accept(CommandKind::ControlRollout { id: web, expected: None, control });
-    assert!(!cluster.state.service(web).is_some_and(|service| service.waits));
+    assert!(!cluster.state.service(web).is_some_and(|service| service.is_waiting()));
 }
 
 #[test]

@@ -19,7 +19,7 @@ use skein_common::{
 };
 use skein_master_state::{
     command::{PendingExplanation, Placement},
-    state::{ClusterState, Service},
+    state::{ClusterState, Hold, Service},
     volume_backups::StopCause,
 };
 
@@ -252,10 +252,19 @@ impl<'a> PlanDraft<'a> {
             self.wake(later);
             return false;
         }
-        let awaited = self.state.service(waiting.service).filter(|s| {
-            s.generation == waiting.generation
-                || s.pending_steps.is_some_and(|steps| steps.fallback.is_none())
-        });
+        let state = self.state;
+        let run = state.service(waiting.service);
+        let (mut awaited, mut volume_task) = (None, None);
+        for hold in
+            run.iter().flat_map(|service| state.placement_holds(service, waiting.slot, waiting.generation))
+        {
+            match hold {
+                // This plan may end the wait.
+                Hold::Waiting(_) => awaited = run,
+                Hold::Volumes(cause) => volume_task = Some(cause),
+                Hold::Retired | Hold::Stopped(_) | Hold::Finished => return false,
+            }
+        }
         if let Some(missing) = awaited.and_then(|service| self.release_or_missing(service)).map(str::to_owned)
         {
             self.explain(waiting, &missing);
@@ -265,19 +274,11 @@ impl<'a> PlanDraft<'a> {
         if self.plan.jobs.iter().any(|step| step.service == waiting.service) {
             return false;
         }
-        let run = self.state.service(waiting.service);
         if let Some(earlier) = run.and_then(|run| replaced_run(self.state, run)) {
             self.explain(waiting, &format!("waiting for {earlier} to stop"));
             return false;
         }
-        // A command must not use its owner's volumes while they are being restored.
-        let owner = run.filter(|run| run.spec.has_local_volumes()).and_then(|run| run.purpose.and(run.owner));
-        if let Some(cause) = owner
-            .into_iter()
-            .chain([waiting.service])
-            .find_map(|id| self.state.stopped_for(id, waiting.slot))
-            .or_else(|| self.volume_task_of_sharer(waiting))
-        {
+        if let Some(cause) = volume_task.or_else(|| self.volume_task_of_sharer(waiting)) {
             self.explain(waiting, &cause.to_string());
             return false;
         }

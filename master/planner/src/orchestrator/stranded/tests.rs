@@ -83,7 +83,7 @@ fn a_new_slot_that_has_waited_for_a_dependency_is_not_stranded() {
     cluster.pass(Duration::from_secs(30));
     cluster.create(replicated("db", 0));
     cluster.plan_out();
-    assert!(!cluster.state.service(service).unwrap().waits);
+    assert!(!cluster.state.service(service).unwrap().is_waiting());
     assert_eq!(ready(&cluster, service), (1, 0), "the only replica serves until the new one does");
     roll(&mut cluster, service, 60);
     assert_eq!(ready(&cluster, service), (2, 2));

@@ -172,7 +172,7 @@ fn manual_scale_sets_a_floor_and_is_rejected_outside_the_bounds() {
     let until = cluster.now + Duration::from_secs(300);
     assert_eq!((number(&cluster, id), state.floor), (6, Some(ManualFloor { replicas: 6, until })));
     cluster.scale(id, 0);
-    assert!(cluster.state.service(id).unwrap().is_stopped_by_hand());
+    assert!(cluster.state.service(id).unwrap().is_autoscaling_suspended());
     cluster.update(id, scaled(3, Some(policy(2, 9))));
     assert_eq!(number(&cluster, id), 3, "a spec starts what was stopped");
 }
@@ -181,7 +181,7 @@ fn manual_scale_sets_a_floor_and_is_rejected_outside_the_bounds() {
 fn manual_stop_disables_scale_from_zero_until_the_next_update() {
     let mut cluster = Cluster::new(1);
     let id = cluster.create(scaled(0, Some(policy(0, 9))));
-    let is_stopped = |cluster: &Cluster| cluster.state.service(id).unwrap().is_stopped_by_hand();
+    let is_stopped = |cluster: &Cluster| cluster.state.service(id).unwrap().is_autoscaling_suspended();
     assert!(!is_stopped(&cluster), "it sleeps");
     cluster.scale(id, 3);
     cluster.scale(id, 0);

@@ -150,13 +150,7 @@ pub(super) fn follow(step: &mut ApplyContext<'_>, before: &NetworkingConfig) {
             Service { spec, ..Service::clone(service) }
         } else {
             // Dependencies and `pre_start` steps that are already satisfied are not repeated.
-            let next = generation::begin(step, service, spec, false);
-            Service {
-                waits: service.waits,
-                blocked_by: service.blocked_by.clone(),
-                pending_steps: service.pending_steps.and(next.pending_steps),
-                ..next
-            }
+            generation::begin(step, service, spec, false).with_wait_of(service)
         };
         step.put_service(switched);
     }

@@ -77,7 +77,7 @@ fn excludes(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 fn needs_data_of(state: &ClusterState, old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let is_dependency =
         |name: &str| new.depends_on.iter().any(|one| service::reaches(state, &one.service, name));
-    let mut waiting = state.services().filter(|one| one.waits && state.shares_data(old, &one.spec));
+    let mut waiting = state.services().filter(|one| one.is_waiting() && state.shares_data(old, &one.spec));
     state.shares_data(old, new)
         || (state.supports(Capability::SharedHostPaths) && waiting.any(|one| is_dependency(&one.spec.name)))
 }
@@ -200,7 +200,7 @@ fn touch(step: &mut ApplyContext<'_>, id: ServiceId, held: Option<HeldVersion>) 
     let changed_at = step.state.time;
     let renew =
         |rollout: Rollout| if rollout.is_in_progress() { Rollout { changed_at, ..rollout } } else { rollout };
-    let held_as = service.held_as.or(held).filter(|_| step.state.is_held_for_handover(id));
+    let held_as = service.handover_version().or(held).filter(|_| step.state.is_held_for_handover(id));
     step.put_service(Service {
         rollout: service.rollout.clone().map(renew),
         held_as,

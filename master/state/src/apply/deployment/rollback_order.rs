@@ -22,9 +22,11 @@ pub(super) fn hold_dependents(
     let dependents = listed.filter(|service| {
         let mut dependencies =
             service.spec.depends_on.iter().filter_map(|one| state.service_by_name(&one.service));
-        service.falls_back && is_replaced(service) && dependencies.any(|other| is_replaced(other))
+        service.can_fall_back() && is_replaced(service) && dependencies.any(|other| is_replaced(other))
     });
     for service in dependents.cloned().collect::<Vec<_>>() {
-        step.put_service(Service { waits: true, ..Service::clone(&service) });
+        let mut service = Service::clone(&service);
+        service.await_dependencies();
+        step.put_service(service);
     }
 }
