@@ -45,7 +45,9 @@ impl RebootImpact {
         let restarts =
             assessment.restarts(node.id, |id| drained.instance(id).is_none_or(|one| !one.is_live()));
         let mut impact = Self { restarts, ..Self::default() };
-        for service in state.services().filter(|service| !service.deleting && !service.spec.mode.is_job()) {
+        for service in
+            state.services().filter(|service| !state.is_retired(service) && !service.spec.mode.is_job())
+        {
             let (id, name, wanted) = (service.id, &service.spec.name, wanted(state, service, node));
             let live = || state.instances_of(id).filter(|one| one.is_live() && one.node.is_some());
             let remaining = drained.serving_replicas(id, Some(node.id));
@@ -87,7 +89,7 @@ impl RebootImpact {
 /// A service that has fewer serving replicas than before the reboot, although it still wants them.
 pub(super) fn unrecovered_service(state: &ClusterState, node: &Node, reboot: &Reboot) -> Option<String> {
     reboot.serving_before.iter().find_map(|(id, before)| {
-        let service = state.service(*id).filter(|service| !service.deleting)?;
+        let service = state.service(*id).filter(|service| !state.is_retired(service))?;
         let (serving, expected) =
             (state.serving_replicas(*id, None), wanted(state, service, node).min(*before));
         (serving < expected)
@@ -100,8 +102,8 @@ fn wanted(state: &ClusterState, service: &Service, rebooted: &Node) -> u32 {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let instances = || state.instances_of(service.id);
     let slots = match service.spec.mode {
+        ServiceMode::Replicated { .. } => service.wanted_replicas().unwrap_or_default(),
         _ if service.is_stopped() => 0,
-        ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::Global => {
             let elsewhere = instances().filter(|one| one.is_live() && one.node != Some(rebooted.id)).count();
             let has_own = instances().any(|one| one.is_live() && one.node == Some(rebooted.id));

@@ -3,10 +3,12 @@
 use skein_common::{
     cause::recorded::PORT_IN_USE,
     config::ConfigRef,
+    node::{Availability, maintenance::RebootOptions},
     service::{Mount, MountKind, MountOptions, RouteAuth, RouteTls},
 };
 
 use super::*;
+use crate::reboots::RebootPlanner;
 
 /// Gives the service the route and the published port.
 fn front(name: &str, image: &str, port: u16) -> ServiceSpec {
@@ -76,6 +78,23 @@ fn a_new_target_that_fails_never_receives_traffic() {
     assert_eq!(test.follow(rollback::command(&test.cluster.state, STACK, None, 0).unwrap()), ["blue=v1"]);
     assert_eq!(test.cluster.live(test.service("blue").id)[0].id, instances[0].id);
     assert!(test.cluster.state.service_by_name("green").is_none());
+}
+
+#[test]
+fn a_reboot_counts_the_replicas_that_a_handover_keeps() {
+    let scaled = ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..service("blue", "v1") };
+    let deploys = [stack([front("green", BROKEN, 80), scaled]), stack([front("green", BROKEN, 80)])];
+    let interruptions = deploys.map(|deploy| {
+        let mut test = Test::deployed(stack([front("blue", "v1", 80)]));
+        assert_eq!(test.follow(deploy), ["blue=v1"]);
+        let host = test.cluster.live(test.service("blue").id)[0].node.unwrap();
+        let other = test.cluster.state.nodes_after(host).next().unwrap().id;
+        test.cluster.set_availability(other, Availability::Paused);
+        let state = &test.cluster.state;
+        let planner = RebootPlanner { state, masters: &[], now: test.cluster.now };
+        planner.assess(state.node(host).unwrap(), RebootOptions::default()).interruptions.concat()
+    });
+    assert_eq!(interruptions, ["blue would be unavailable"; 2]);
 }
 
 #[test]
