@@ -124,7 +124,7 @@ impl LeaderVolumes {
 
     /// The volumes that services have used on the node. Some may have been there before Skein.
     fn adopted(&self, node: NodeId) -> Vec<String> {
-        let data = self.store.snapshot().data_on(node, self.store.now()).into_iter();
+        let data = self.store.snapshot().volumes().data_on(node, self.store.now()).into_iter();
         data.filter(|one| matches!(one.kind, DataKind::Volume | DataKind::AnonymousVolume))
             .map(|one| one.source)
             .collect()
@@ -161,7 +161,7 @@ impl LeaderVolumes {
         }
         let adopted = self.adopted(node).contains(&volume);
         self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone(), adopted })).await?;
-        let mut former = state.former_copies_on(node);
+        let mut former = state.volumes().former_copies_on(node);
         former.retain(|(.., volumes)| volumes.contains(&volume));
         if !former.is_empty() {
             let left = self.of_node(node).await?;

@@ -254,7 +254,7 @@ fn busiest(
     seen: &Observations<'_>,
 ) -> BTreeSet<InstanceId> {
     let live = || state.instances_of(service).filter(|instance| instance.is_live());
-    if live().any(|instance| !state.data_of(instance).is_empty()) {
+    if live().any(|instance| !state.volumes().data_of(instance).is_empty()) {
         return BTreeSet::new();
     }
     let open = load.open_requests(service);

@@ -21,7 +21,7 @@ use skein_common::{
 };
 use skein_master_state::{
     Capability, ClusterState,
-    state::{DataKind, DataRecord, Service, backup_gaps::is_dispensable},
+    state::{DataKind, DataRecord, Service, volumes::is_dispensable},
 };
 
 const FIRST: Slot = Slot::Number(1);
@@ -53,8 +53,8 @@ impl<'a> Replica<'a> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation).filter(|spec| !spec.mode.is_per_node())?;
         // A restore expects a replica on its node until the dump is loaded.
-        if (spec.has_local_volumes() || state.lacks_data(service.id, slot))
-            && let Some(node) = state.home(service.id, slot).or_else(|| self.shared_node(planned))
+        if (spec.has_local_volumes() || state.volumes().lacks_data(service.id, slot))
+            && let Some(node) = state.volumes().home(service.id, slot).or_else(|| self.shared_node(planned))
         {
             return Some(DataPin { node, until: None });
         }
@@ -66,20 +66,23 @@ impl<'a> Replica<'a> {
     /// The node on which a partner has continued with all of this replica's data, while the replica was not running.
     fn pin_to_moved_data(self, generation: Generation, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
-        let own = state.latest_data(service, generation, slot)?;
+        let own = state.volumes().latest_data(service, generation, slot)?;
         // A running container writes without a report.
         let mut running =
             state.instances_in(service.id, slot).filter(|one| one.occupies().is_some() && !one.lost);
         running.all(|one| one.node != Some(own.node)).then_some(())?;
-        let records = state.data_records(service, slot).iter();
+        let records = state.volumes().data_records(service, slot).iter();
         let records = records.filter(|one| one.node == own.node && one.instance == own.instance);
         let partners = self.partners().filter(|_| slot == FIRST || keeps_replicas_together(&service.spec));
         partners.filter(|other| !conflict(&service.spec, &other.spec)).find_map(|other| {
-            let latest = state.latest_data(other, other.generation, FIRST)?;
+            let latest = state.volumes().latest_data(other, other.generation, FIRST)?;
             // What this replica has written after the partner left exists only here.
             let has_left = |record: &DataRecord| {
-                let mut copies =
-                    state.data_records(other, FIRST).iter().filter(|one| one.source == record.source);
+                let mut copies = state
+                    .volumes()
+                    .data_records(other, FIRST)
+                    .iter()
+                    .filter(|one| one.source == record.source);
                 copies.clone().any(|new| (new.node, new.instance) == (latest.node, latest.instance))
                     && copies.any(|old| old.node == own.node && record.used_at <= old.used_at)
             };
@@ -94,12 +97,12 @@ impl<'a> Replica<'a> {
     fn pin_to_latest_data(self, generation: Generation, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation)?;
-        let latest = state.latest_data(service, generation, slot)?;
+        let latest = state.volumes().latest_data(service, generation, slot)?;
         let node = state.node(latest.node)?;
-        let is_stale = state.stale_copies(service, slot).contains(&node.id);
+        let is_stale = state.volumes().stale_copies(service, slot).contains(&node.id);
         let policy = service.spec.backup.as_ref();
         let is_abandoned = || {
-            let failure = state.backups_of(service.id, slot).failed_restore;
+            let failure = state.volumes().backups_of(service.id, slot).failed_restore;
             node.availability == Availability::Drained
                 && failure.is_some_and(|one| one.at >= node.liveness_at)
         };
@@ -129,7 +132,7 @@ impl<'a> Replica<'a> {
             && spec.replicas() == Some(1)
             && spec.autoscale.is_none()
             && spec.data.as_ref().is_none_or(|policy| policy.failover_after.is_none())
-            && state.data_records(service, slot).iter().any(is_current)
+            && state.volumes().data_records(service, slot).iter().any(is_current)
     }
 
     fn pin_while_available(self, node: &Node, now: Timestamp) -> Option<DataPin> {
@@ -143,15 +146,19 @@ impl<'a> Replica<'a> {
 
     /// Where the replica's data binds it.
     fn stored_at(self, now: Timestamp) -> Option<DataPin> {
-        let home =
-            self.state.home(self.service.id, self.slot).filter(|_| self.service.spec.has_local_volumes());
+        let home = self
+            .state
+            .volumes()
+            .home(self.service.id, self.slot)
+            .filter(|_| self.service.spec.has_local_volumes());
         home.map(|node| DataPin { node, until: None })
             .or_else(|| self.pin_to_latest_data(self.service.generation, now))
     }
 
     /// Where the replica runs and can stay, or is about to start.
     fn placed_at(self, planned: &PlannedNodes) -> Option<DataPin> {
-        let current = self.state.data_node(self.service.id, self.slot).and_then(|id| self.state.node(id));
+        let current =
+            self.state.volumes().data_node(self.service.id, self.slot).and_then(|id| self.state.node(id));
         let current = current
             .filter(|node| node.liveness != Liveness::Down && node.availability != Availability::Drained);
         let node = planned.get(&(self.service.id, self.slot)).copied().or(current.map(|node| node.id))?;
@@ -164,7 +171,8 @@ impl<'a> Replica<'a> {
         let mut others = Vec::new();
         if keeps_replicas_together(&service.spec) {
             let new = planned.keys().filter(|(id, _)| *id == service.id).map(|(_, slot)| *slot);
-            let slots = state.known_slots(service.id).into_iter().chain(new).filter(|other| *other != slot);
+            let slots =
+                state.volumes().known_slots(service.id).into_iter().chain(new).filter(|other| *other != slot);
             others.extend(slots.map(|slot| Self { slot, ..self }));
         } else if slot != FIRST {
             return None;
@@ -192,7 +200,7 @@ impl<'a> Replica<'a> {
         let placed = others.iter().filter_map(|one| one.placed_at(planned));
         stored.chain(placed).chain(self.paths_of_absent_writers(now)).find(|pin| {
             state.node(pin.node).is_some_and(|node| node.suits(&service.spec))
-                && !state.stale_copies(service, slot).contains(&pin.node)
+                && !state.volumes().stale_copies(service, slot).contains(&pin.node)
         })
     }
 
@@ -202,7 +210,8 @@ impl<'a> Replica<'a> {
         let only_reads = |one: &Service| one.spec.data_mounts().next().is_none();
         let is_reader =
             has_project_data(&service.spec) && only_reads(service) && self.partners().all(only_reads);
-        let paths = is_reader.then(|| state.removed_paths(service.spec.stack())).into_iter().flatten();
+        let paths =
+            is_reader.then(|| state.volumes().removed_paths(service.spec.stack())).into_iter().flatten();
         paths
             .filter(move |path| service.spec.data_group().any(|source| sources_overlap(source, &path.source)))
             .filter_map(move |path| state.node(path.node))
@@ -231,27 +240,28 @@ impl<'a> Replica<'a> {
         let Self { state, service, slot } = self;
         let is_undecided = |other: &Service| {
             let mut unwanted = state.instances_in(other.id, slot).filter(|one| !one.is_live() && !one.lost);
-            state.home(other.id, slot).is_none()
+            state.volumes().home(other.id, slot).is_none()
                 && unwanted
                     .any(|one| one.occupies().is_some() && one.observed.progress.phase < InstancePhase::Ready)
         };
         matches!(slot, Slot::Number(_))
             && service.spec.has_local_volumes()
-            && state.home(service.id, slot).is_none()
+            && state.volumes().home(service.id, slot).is_none()
             && self.sharers().any(is_undecided)
     }
 
     /// The node on which another service has, or is about to create, the volumes of this replica.
     fn shared_node(self, planned: &PlannedNodes) -> Option<NodeId> {
         let Self { state, service, slot } = self;
-        let (group, volumes) = (self.group(), state.volume_names(service, slot));
-        let node_of =
-            |other: &&Service| state.data_node(other.id, slot).or(planned.get(&(other.id, slot)).copied());
-        let mut excluded = state.stale_copies(service, slot);
+        let (group, volumes) = (self.group(), state.volumes().volume_names(service, slot));
+        let node_of = |other: &&Service| {
+            state.volumes().data_node(other.id, slot).or(planned.get(&(other.id, slot)).copied())
+        };
+        let mut excluded = state.volumes().stale_copies(service, slot);
         excluded
             .extend(group.iter().filter(|other| conflict(&service.spec, &other.spec)).filter_map(node_of));
-        let homes = self.sharers().filter_map(|other| state.home(other.id, slot));
-        let retained = state.retained_homes(slot, &volumes);
+        let homes = self.sharers().filter_map(|other| state.volumes().home(other.id, slot));
+        let retained = state.volumes().retained_homes(slot, &volumes);
         let is_allowed = |id: &NodeId| {
             !excluded.contains(id) && state.node(*id).is_some_and(|node| node.suits(&service.spec))
         };
@@ -276,7 +286,7 @@ impl<'a> Replica<'a> {
         let wanted =
             specs().fold(Resources::ZERO, |sum, spec| sum.saturating_add(spec.resources.reservation));
         let free = |node: &Node| node.allocatable().saturating_sub(state.reserved(node.id));
-        let stale = state.stale_copies(self.service, self.slot);
+        let stale = state.volumes().stale_copies(self.service, self.slot);
         let (suitable, others): (Vec<_>, Vec<_>) = state
             .nodes()
             .filter(|node| node.takes_instances())
@@ -294,12 +304,12 @@ impl<'a> Replica<'a> {
     /// The other services that mount one of this replica's local volumes.
     pub fn sharers(self) -> impl Iterator<Item = &'a Service> {
         let Self { state, service, slot } = self;
-        let own = state.volume_names(service, slot);
+        let own = state.volumes().volume_names(service, slot);
         let all = (!own.is_empty()).then(|| state.services()).into_iter().flatten().map(AsRef::as_ref);
         all.filter(move |other| {
             other.id != service.id
                 && other.spec.has_local_volumes()
-                && state.volume_names(other, slot).iter().any(|name| own.contains(name))
+                && state.volumes().volume_names(other, slot).iter().any(|name| own.contains(name))
         })
     }
 
@@ -308,7 +318,7 @@ impl<'a> Replica<'a> {
         let (mut group, mut seen, mut next) = (vec![self.service], BTreeSet::from([self.service.id]), 0);
         let mut searched = BTreeSet::new();
         while let Some(&service) = group.get(next) {
-            if searched.insert(self.state.volume_names(service, self.slot)) {
+            if searched.insert(self.state.volumes().volume_names(service, self.slot)) {
                 let sharers = Self { service, ..self }.sharers();
                 group.extend(sharers.filter(|other| !other.spec.mode.is_per_node() && seen.insert(other.id)));
             }
@@ -321,13 +331,14 @@ impl<'a> Replica<'a> {
 /// For a project's service that returns after a removal, the slots with data of their own that may have run last.
 pub(crate) fn slots_before_removal(state: &ClusterState, service: &Service) -> Vec<Slot> {
     // Version 0.4 recorded neither a removal nor when each replica stopped.
-    if state.removed_mounts(&service.spec.name).is_none() || keeps_replicas_together(&service.spec) {
+    if state.volumes().removed_mounts(&service.spec.name).is_none() || keeps_replicas_together(&service.spec)
+    {
         return Vec::new();
     }
-    let numbers = state.data_by_name(&service.spec.name).map(|(number, _)| number);
+    let numbers = state.volumes().data_by_name(&service.spec.name).map(|(number, _)| number);
     let slots = numbers.filter(|number| *number > 0).map(Slot::Number);
     let used: Vec<_> = slots
-        .filter_map(|slot| Some((slot, state.latest_data(service, service.generation, slot)?)))
+        .filter_map(|slot| Some((slot, state.volumes().latest_data(service, service.generation, slot)?)))
         .collect();
     let Some(last) = used.iter().map(|(_, record)| record.used_at).max() else { return Vec::new() };
     let current = used.into_iter().filter(|(_, record)| {

@@ -24,10 +24,11 @@ pub fn data_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     warnings.extend(separate_copies(state, spec));
     let sharers: Vec<_> =
         Replica { state, service, slot: FIRST }.sharers().filter(|one| is_deployed(one)).collect();
-    for (volume, mount) in state.volume_names(service, FIRST).iter().zip(spec.local_volumes()) {
+    for (volume, mount) in state.volumes().volume_names(service, FIRST).iter().zip(spec.local_volumes()) {
         let position = spec.container.mounts.iter().position(|one| one == mount).unwrap_or_default();
-        let is_per_replica = !state.volume_names(service, Slot::Number(2)).contains(volume);
-        let mut sharers = sharers.iter().filter(|other| state.volume_names(other, FIRST).contains(volume));
+        let is_per_replica = !state.volumes().volume_names(service, Slot::Number(2)).contains(volume);
+        let mut sharers =
+            sharers.iter().filter(|other| state.volumes().volume_names(other, FIRST).contains(volume));
         warnings.extend(sharers.find_map(|other| {
             let cause = separation(state, service, other, is_per_replica)?;
             Some(format!(
@@ -56,8 +57,9 @@ const fn is_deployed(service: &Service) -> bool {
 /// The anonymous volumes with data that this update replaces.
 fn renewed_volumes(state: &ClusterState, service: &Service) -> Vec<String> {
     let outdated = state.instances_of(service.id).filter(|one| one.is_live() && !state.is_current(one));
-    let written =
-        outdated.flat_map(|one| state.data_of(one)).filter(|data| data.kind == DataKind::AnonymousVolume);
+    let written = outdated
+        .flat_map(|one| state.volumes().data_of(one))
+        .filter(|data| data.kind == DataKind::AnonymousVolume);
     let generation = service.spec.container.volume_generation(service.generation);
     let written = written.filter(|data| {
         data.generation != generation && service.spec.local_volumes().all(|mount| mount.source != data.source)
@@ -118,7 +120,7 @@ fn separation(state: &ClusterState, one: &Service, other: &Service, is_per_repli
         return None;
     }
     let nodes = |service: &Service| -> BTreeSet<NodeId> {
-        let pinned = state.data_node(service.id, FIRST);
+        let pinned = state.volumes().data_node(service.id, FIRST);
         let suiting = state.nodes().filter(|node| node.suits(&service.spec)).map(|node| node.id);
         suiting.filter(|node| pinned.is_none_or(|pinned| pinned == *node)).collect()
     };
@@ -144,8 +146,8 @@ pub fn split_volumes(state: &ClusterState) -> BTreeSet<String> {
     for service in state.services().filter(|service| is_deployed(service) && service.spec.has_local_volumes())
     {
         for instance in state.instances_of(service.id).filter(|instance| instance.is_live()) {
-            let Some(node) = state.data_node(service.id, instance.slot) else { continue };
-            for volume in state.volume_names(service, instance.slot) {
+            let Some(node) = state.volumes().data_node(service.id, instance.slot) else { continue };
+            for volume in state.volumes().volume_names(service, instance.slot) {
                 users.entry(volume).or_default().entry(service.id).or_default().insert(node);
             }
         }

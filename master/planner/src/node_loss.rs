@@ -71,10 +71,11 @@ fn restore_candidate<'a>(
     let service = state.service(instance.service).filter(|service| !service.deleting)?;
     let policy = service.spec.backup.as_deref()?;
     let rule = policy.on_node_loss?;
-    let known = state.backups_of(service.id, instance.slot);
-    let home = state.home(service.id, instance.slot);
+    let known = state.volumes().backups_of(service.id, instance.slot);
+    let home = state.volumes().home(service.id, instance.slot);
     // A dump also covers data in host paths and anonymous volumes.
-    let recorded = state.latest_data(service, instance.generation, instance.slot).map(|record| record.node);
+    let recorded =
+        state.volumes().latest_data(service, instance.generation, instance.slot).map(|record| record.node);
     let is_bound = service.spec.has_local_volumes() || known.lacks_data();
     let home = state.node(if is_bound { home } else { recorded.or(home) }?)?;
     let is_lost = home.liveness == Liveness::Down && home.liveness_at + rule.after <= now;
@@ -97,10 +98,10 @@ pub(crate) fn reserve_for_stopped<'a>(
     scheduler: &mut Scheduler<'a>,
     is_selected: impl Fn(&StopCause) -> bool,
 ) {
-    for (id, slot, cause) in state.stopped_slots().filter(|(.., cause)| is_selected(cause)) {
+    for (id, slot, cause) in state.volumes().stopped_slots().filter(|(.., cause)| is_selected(cause)) {
         let pinned = match cause {
             StopCause::Restore { node, .. } => Some(*node),
-            StopCause::Backup => state.data_node(id, slot),
+            StopCause::Backup => state.volumes().data_node(id, slot),
         };
         let is_counted = state.instances_in(id, slot).any(|one| one.occupies() == pinned && !one.lost);
         if let Some(service) =
@@ -136,12 +137,15 @@ pub fn other_node(state: &ClusterState, service: &Service, slot: Slot) -> Result
 
 /// The node on which a restore has resumed the services that share this replica's volumes, while it stays stopped.
 pub(crate) fn awaiting_node(state: &ClusterState, service: &Service, slot: Slot) -> Option<NodeId> {
-    let &StopCause::Restore { node, .. } = state.stopped_for(service.id, slot)? else { return None };
-    let (own, users) = (state.volume_names(service, slot), state.volume_users(node));
-    let mut users = own.iter().filter_map(|name| users.get(name)).flatten();
-    let is_shared = users.any(|(id, other)| *other == slot && state.stopped_for(*id, slot).is_none());
+    let &StopCause::Restore { node, .. } = state.volumes().stopped_for(service.id, slot)? else {
+        return None;
+    };
+    let (own, present) = (state.volumes().volume_names(service, slot), state.volumes().on_node(node));
+    let mut users = own.iter().flat_map(|name| present.users(name));
+    let is_shared =
+        users.any(|(id, other)| *other == slot && state.volumes().stopped_for(*id, slot).is_none());
     let is_up = state.node(node)?.liveness == Liveness::Ready;
-    (is_shared && is_up && state.data_node(service.id, slot) != Some(node)).then_some(node)
+    (is_shared && is_up && state.volumes().data_node(service.id, slot) != Some(node)).then_some(node)
 }
 
 fn place<'a>(
@@ -153,12 +157,14 @@ fn place<'a>(
     // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
     let needs_empty =
         service.spec.backup.as_ref().is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }));
-    let mut former_copies = if needs_empty { state.stale_copies(service, slot) } else { BTreeSet::new() };
+    let mut former_copies =
+        if needs_empty { state.volumes().stale_copies(service, slot) } else { BTreeSet::new() };
     // The restore would overwrite the data of a replica whose volumes have the same names.
-    let names = state.volume_names(service, slot);
-    let collides = |other: &Slot| state.volume_names(service, *other).iter().any(|name| names.contains(name));
-    let slots = state.known_slots(service.id).into_iter().filter(collides);
-    former_copies.extend(slots.filter_map(|other| state.data_node(service.id, other)));
+    let names = state.volumes().volume_names(service, slot);
+    let collides =
+        |other: &Slot| state.volumes().volume_names(service, *other).iter().any(|name| names.contains(name));
+    let slots = state.volumes().known_slots(service.id).into_iter().filter(collides);
+    former_copies.extend(slots.filter_map(|other| state.volumes().data_node(service.id, other)));
     let item = PlacementItem { former_copies, ..PlacementItem::new(InstanceId::from_random(1)) };
     match scheduler
         .place(&PlacementGroup { service: service.id, items: vec![item], spec: &service.spec })
@@ -253,7 +259,7 @@ mod tests {
         assert_eq!(targets(&cluster), [], "it pauses after a failure");
         cluster.pass(MINUTE);
         assert_eq!(targets(&cluster).len(), 1);
-        let home = cluster.state.home(service, Slot::Number(1)).expect("a home");
+        let home = cluster.state.volumes().home(service, Slot::Number(1)).expect("a home");
         cluster.judge(home, Liveness::Ready);
         assert_eq!(targets(&cluster), []);
     }
@@ -264,7 +270,7 @@ mod tests {
         assert_eq!(targets(&lose(None, true).0), []);
         assert_eq!(targets(&lose(at_once(None), false).0), [Err("the instance has no backup".to_owned())]);
         let (mut cluster, service) = lose(at_once(Some(MINUTE)), true);
-        let home = cluster.state.home(service, Slot::Number(1)).expect("a home");
+        let home = cluster.state.volumes().home(service, Slot::Number(1)).expect("a home");
         cluster.judge(home, Liveness::Ready);
         cluster.pass(MINUTE * 2);
         cluster.judge(home, Liveness::Down);

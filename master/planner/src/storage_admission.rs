@@ -99,7 +99,7 @@ pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<Str
         _ => Vec::from_iter(resulting_spec(state, command)),
     };
     let has_storage = |spec: &ServiceSpec| {
-        !spec.container.mounts.is_empty() || state.data_by_name(&spec.name).next().is_some()
+        !spec.container.mounts.is_empty() || state.volumes().data_by_name(&spec.name).next().is_some()
     };
     specs.iter().filter(|spec| has_storage(spec)).map(|spec| spec.name.clone()).collect()
 }
@@ -211,7 +211,8 @@ impl<'a> StorageAdmission<'a> {
                 mounts.any(|open| open.source == mount.source && (mount.read_only || !open.read_only))
             };
             // Names that depend on the node or the instance cannot be known in advance.
-            let volumes = spec.local_volumes().zip(self.after.volume_names(service, Slot::Number(slot)));
+            let volumes =
+                spec.local_volumes().zip(self.after.volumes().volume_names(service, Slot::Number(slot)));
             let volumes = volumes.filter(|(mount, _)| !mount.source.contains(".Node."));
             let paths = spec
                 .data_mounts()
@@ -255,8 +256,10 @@ impl<'a> StorageAdmission<'a> {
     /// The node on which the replica has already stored data there, and will start again.
     fn recorded_node(self, one: &StorageUse<'_>) -> Option<NodeId> {
         let (state, slot) = (self.after, Slot::Number(one.slot));
-        let home = state.home(one.service.id, slot).filter(|_| one.service.spec.has_local_volumes());
+        let home =
+            state.volumes().home(one.service.id, slot).filter(|_| one.service.spec.has_local_volumes());
         let records = state
+            .volumes()
             .data_records(one.service, slot)
             .iter()
             .filter(|record| record.source == one.source && record.kind != DataKind::AnonymousVolume);

@@ -60,13 +60,17 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
         for (replica, _) in homes(state, service).filter(|(_, node)| *node == from) {
             // A finished run can have mounts that its owner no longer has.
             volumes.extend(
-                state.volume_names(service, replica.1).into_iter().filter(|_| service.owner.is_none()),
+                state
+                    .volumes()
+                    .volume_names(service, replica.1)
+                    .into_iter()
+                    .filter(|_| service.owner.is_none()),
             );
             replicas.push(replica);
         }
     }
     let volumes = Vec::from_iter(volumes);
-    if let Some(user) = state.instance_using(from, &volumes).or(user) {
+    if let Some(user) = state.volumes().instance_using(from, &volumes).or(user) {
         let name = state.instance_name(user);
         return Err(format!(
             "{name} is using the volumes: stop it first, with skein compose stop or skein service scale"
@@ -80,12 +84,12 @@ fn homes<'a>(
     state: &'a ClusterState,
     service: &'a Service,
 ) -> impl Iterator<Item = ((ServiceId, Slot), NodeId)> {
-    let mut slots = state.known_slots(service.id);
-    slots.extend(state.data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
+    let mut slots = state.volumes().known_slots(service.id);
+    slots.extend(state.volumes().data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
     let has_data = !service.spec.mode.is_per_node() && service.spec.data_mounts().next().is_some();
     slots.into_iter().filter(move |_| has_data).filter_map(|slot| {
-        let recorded = || Some(state.latest_data(service, service.generation, slot)?.node);
-        Some(((service.id, slot), state.home(service.id, slot).or_else(recorded)?))
+        let recorded = || Some(state.volumes().latest_data(service, service.generation, slot)?.node);
+        Some(((service.id, slot), state.volumes().home(service.id, slot).or_else(recorded)?))
     })
 }
 
@@ -102,12 +106,12 @@ fn check_service(
                 "the placement constraints of {name} exclude {to}: change them and deploy, or choose another node"
             ));
         }
-        if state.lacks_data(id, slot) || state.stopped_for(id, slot).is_some() {
+        if state.volumes().lacks_data(id, slot) || state.volumes().stopped_for(id, slot).is_some() {
             return Err(format!("a backup or restore of {name} has not finished: see skein volume tasks"));
         }
     }
-    let records = || state.data_by_name(name).flat_map(|(_, records)| records);
-    let left = state.data_on(from, state.time()).into_iter().find(|data| {
+    let records = || state.volumes().data_by_name(name).flat_map(|(_, records)| records);
+    let left = state.volumes().data_on(from, state.time()).into_iter().find(|data| {
         data.kind != DataKind::Volume
             && data.need <= DataNeed::Stopped
             && records().any(|one| one.source == data.source)

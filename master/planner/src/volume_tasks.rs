@@ -204,7 +204,8 @@ impl VolumePlanner {
             return Some("its service was removed".to_owned());
         }
         // Failing now would leave the replica stopped, whereas a retry after the boot completes the restore.
-        let home = task.work.replica().and_then(|(service, slot)| self.state.data_node(service, slot));
+        let home =
+            task.work.replica().and_then(|(service, slot)| self.state.volumes().data_node(service, slot));
         let awaits_boot = task.step == TaskStep::Writing
             && home == Some(task.node)
             && self.state.node(task.node).is_some_and(|node| self.now < node.liveness_at + REBOOT);

@@ -273,11 +273,10 @@ fn volumes(
     mut found: Vec<v1::NodeVolume>,
     split: &BTreeSet<String>,
 ) -> impl Iterator<Item = v1::Volume> {
-    let (users, data) = (state.volume_users(node), state.data_on(node, state.time()));
+    let (known, data) = (state.volumes().on_node(node), state.volumes().data_on(node, state.time()));
     if current_call::scope().is_restricted() {
-        found.retain(|volume| {
-            users.contains_key(&volume.name) || data.iter().any(|one| one.source == volume.name)
-        });
+        found
+            .retain(|volume| known.is_used(&volume.name) || data.iter().any(|one| one.source == volume.name));
     }
     found.into_iter().map(move |volume| {
         let owners = data.iter().filter(|one| one.source == volume.name && one.need != DataNeed::LeftBehind);
@@ -287,16 +286,8 @@ fn volumes(
             .filter(|one| !has_user || one.need != DataNeed::Removed)
             .map(|one| one.owner.clone())
             .collect();
-        // The backup of any user contains the volume, unless its policy selects others.
-        let backups = users.get(&volume.name).into_iter().flatten().filter_map(|(service, slot)| {
-            let saved = state.saved_volumes(state.service(*service)?, *slot, node);
-            state
-                .backups_of(*service, *slot)
-                .last
-                .filter(|_| saved.is_empty() || saved.contains(&volume.name))
-        });
-        let retained = state.retained_volumes_on(node).filter(|one| !has_user && one.volume == volume.name);
-        let last = backups.chain(retained.filter_map(|one| one.last)).max();
+        let retained = if has_user { None } else { known.last_retained_backup(&volume.name) };
+        let last = known.last_backup(&volume.name).max(retained);
         v1::Volume {
             replicas,
             split: has_user && split.contains(&volume.name),

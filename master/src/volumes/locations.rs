@@ -1,6 +1,6 @@
 //! Keeps the state and the nodes in agreement on where data is: surveys nodes, moves volumes, and deletes expired ones.
 //!
-//! See `storage_admission` and `volume_move` in `master/planner`, and `data_release` in `master/state`, for the decisions.
+//! See `storage_admission` and `volume_move` in `master/planner`, and `volumes` in `master/state`, for the decisions.
 
 use std::{error::Error, sync::Arc, time::Duration};
 
@@ -59,7 +59,7 @@ impl LeaderVolumes {
     pub(super) async fn delete_expired(self: &Arc<Self>) {
         loop {
             sleep(EXPIRY_INTERVAL).await;
-            for (node, volume) in self.store.snapshot().expired_volumes(self.store.now()) {
+            for (node, volume) in self.store.snapshot().volumes().expired_volumes(self.store.now()) {
                 if let Err(error) = self.delete_if_expired(node, volume.clone()).await {
                     tracing::info!(
                         volume,
@@ -74,7 +74,13 @@ impl LeaderVolumes {
     async fn delete_if_expired(self: &Arc<Self>, node: NodeId, volume: String) -> Result<(), VolumeError> {
         let absence = self.check_absent(node, &volume).await;
         // A deployment may have mounted it in the meantime.
-        if !self.store.snapshot().expired_volumes(self.store.now()).contains(&(node, volume.clone())) {
+        if !self
+            .store
+            .snapshot()
+            .volumes()
+            .expired_volumes(self.store.now())
+            .contains(&(node, volume.clone()))
+        {
             return Ok(());
         }
         if let Err(VolumeError::Exists { .. }) = absence {

@@ -61,7 +61,11 @@ impl LeaderVolumes {
         }
         let state = self.store.snapshot();
         // Listing reads every snapshot, and a backup needs the list only if its volumes are new.
-        match task.work.replica().filter(|(id, slot)| !opens || state.backups_of(*id, *slot).last.is_none()) {
+        match task
+            .work
+            .replica()
+            .filter(|(id, slot)| !opens || state.volumes().backups_of(*id, *slot).last.is_none())
+        {
             Some(replica) => {
                 let (service, slot) = (service(&state, replica)?.spec.name.clone(), Some(number(replica.1)));
                 self.call(task.node, Task::ListBackups(v1::ListVolumeBackups { service, slot }), &|_| {})
@@ -169,7 +173,7 @@ fn back_up(
         BackupMethod::Pause => Some(Consistency::Pause(v1::PauseContainer {})),
     };
     let instance = ready_instance(state, task, replica);
-    let volumes = state.saved_volumes(service, replica.1, task.node);
+    let volumes = state.volumes().saved_volumes(service, replica.1, task.node);
     let known = planner.expected_origins(task).map_err(VolumeError::Rejected)?;
     let origins = volumes.iter().filter_map(|name| Some(format!("{name}={}", known.get(name.as_str())?)));
     Ok(v1::BackUpVolumes {

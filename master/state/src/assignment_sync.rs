@@ -230,7 +230,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         may_sleep: state
             .service(instance.service)
             .is_some_and(|service| crate::sleep::wakes_on_request(&service.spec)),
-        anonymous_volumes: state.anonymous_volumes_of(instance),
+        anonymous_volumes: state.volumes().anonymous_volumes_of(instance),
         priority: state.service(instance.service).map(|service| service.spec.placement.priority),
         devices: instance.devices.clone(),
         attempt: instance.observed.progress.attempt,

@@ -41,7 +41,7 @@ impl ClusterState {
         };
         let service = self.service(id).filter(|service| !self.is_retired(service) && is_known(service))?;
         let is_serving = |instance: &&Instance| {
-            self.is_serving(instance) && !self.lacks_data(instance.service, instance.slot)
+            self.is_serving(instance) && !self.volumes().lacks_data(instance.service, instance.slot)
         };
         let serving: Vec<&Instance> = self.instances_of(id).map(AsRef::as_ref).filter(is_serving).collect();
         let weights = weights::of(self, service, &serving);
@@ -95,7 +95,7 @@ impl ClusterState {
         instance.is_live()
             && instance.observed.progress.phase == InstancePhase::Running
             && !self.is_out_of_reach(instance)
-            && !self.lacks_data(instance.service, instance.slot)
+            && !self.volumes().lacks_data(instance.service, instance.slot)
             && self
                 .spec_of(instance)
                 .is_some_and(|spec| spec.is_in_project() && spec.container.probes.readiness.is_none())

@@ -43,22 +43,23 @@ impl ClusterState {
     }
 
     pub(crate) fn forget_expired_data(&mut self) {
-        let expired: Vec<_> =
-            self.data.values().flatten().filter(|one| self.has_expired(one, self.time)).cloned().collect();
+        let records = self.volumes().all_data().map(|(_, record)| record);
+        let expired: Vec<_> = records.filter(|one| self.has_expired(one, self.time)).cloned().collect();
         self.change_data(|_, record| expired.contains(record), |_| None);
     }
 
     /// Records the volumes that exist when the cluster gains [`Capability::DataRecords`].
     pub(crate) fn record_existing_volumes(&mut self) {
         let state = self.clone();
-        for ((id, slot), node) in &state.homes {
-            let Some(service) = state.service(*id).filter(|service| service.owner.is_none()) else {
+        for ((id, slot), node) in state.volumes().homes() {
+            let Some(service) = state.service(id).filter(|service| service.owner.is_none()) else {
                 continue;
             };
-            let volumes = state.volume_names(service, *slot).into_iter().zip(service.spec.local_volumes());
+            let volumes =
+                state.volumes().volume_names(service, slot).into_iter().zip(service.spec.local_volumes());
             for (source, mount) in volumes {
-                self.data.entry(state.data_owner(service, *slot)).or_default().push(DataRecord {
-                    node: *node,
+                let record = DataRecord {
+                    node,
                     kind: DataKind::Volume,
                     source,
                     target: mount.target.clone(),
@@ -68,7 +69,8 @@ impl ClusterState {
                     origin: None,
                     recreated_at: None,
                     stack: None,
-                });
+                };
+                self.volumes.add_record(state.volumes().data_owner(service, slot), record);
             }
         }
     }

@@ -9,17 +9,14 @@
 mod access;
 mod address;
 mod autoscale;
-pub mod backup_gaps;
 mod certificates;
 pub mod completions;
-mod data_release;
 mod deployments;
 mod hold;
 mod images;
 mod index;
 mod lifecycle;
 mod maintenance;
-mod node_data;
 mod owners;
 mod past_objects;
 mod pools;
@@ -29,8 +26,7 @@ mod rollback_targets;
 mod sizing;
 mod snapshot_format;
 mod time_reset;
-pub mod volume;
-mod volume_identity;
+pub mod volumes;
 pub(crate) mod written_objects;
 
 use std::{
@@ -51,15 +47,13 @@ use skein_common::{
     node::Node,
     pool::Pool,
     service::{
-        AutoscaleMetric, Generation, JobRun, Mount, Protocol, RouteKey, ScheduleState, ServiceSpec,
-        rollout::Rollout,
+        AutoscaleMetric, Generation, JobRun, Protocol, RouteKey, ScheduleState, ServiceSpec, rollout::Rollout,
     },
 };
 
 pub use self::autoscale::{AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED};
 pub use self::hold::{Hold, Wait};
-pub use self::node_data::{DataNeed, DataRecord, NodeData};
-pub use self::volume_identity::VolumeRecord;
+pub use self::volumes::{DataNeed, DataRecord, NodeData, VolumeRecord};
 pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
 pub use crate::data_locations::DataKind;
 pub use crate::scaling_decision::ForeseenNeed;
@@ -76,7 +70,6 @@ use crate::{
     lifecycle::{Lifecycle, RemovedImage, StackRemoval},
     owners::OwnerTable,
     sizing::{NodePressure, ServiceSizing},
-    volume_backups::ReplicaBackups,
     volume_tasks::VolumeTasks,
 };
 
@@ -120,18 +113,7 @@ pub struct ClusterState {
     /// The objects as written by the recorded requests.
     pub(crate) written: WrittenObjects,
     pub(crate) settings: Arc<ClusterSettings>,
-    /// The node with the local volumes of a slot. It is the node on which the slot last ran with such volumes.
-    pub(crate) homes: OrdMap<(ServiceId, Slot), NodeId>,
-    /// Backups of the volumes of replicas that have any, or should have.
-    pub(crate) backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
-    /// The volumes of deleted services, and volumes that were restored for a service that does not exist yet.
-    pub(crate) retained_volumes: OrdSet<VolumeRecord>,
-    /// Where replicas have stored data. Empty without `Capability::DataRecords`.
-    pub(crate) data: OrdMap<node_data::DataOwner, Vec<DataRecord>>,
-    /// When each anonymous volume was released. Empty without `Capability::VolumeRelease`, like `removed_mounts`.
-    pub(crate) released_volumes: OrdMap<(NodeId, String), data_release::VolumeRelease>,
-    /// By the name of the service.
-    pub(crate) removed_mounts: OrdMap<String, Vec<Mount>>,
+    pub(crate) volumes: volumes::VolumeStore,
     pub(crate) volume_tasks: VolumeTasks,
     /// The result of the last pull, by stack and tagged name. Empty without `Capability::ImageRetention`.
     pub(crate) pulled_images: OrdMap<(String, String), String>,

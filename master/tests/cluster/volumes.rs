@@ -340,7 +340,7 @@ async fn replica_is_backed_up_and_restored_on_another_node() {
     let former = || {
         let state = master.store().snapshot();
         let service = state.service_by_name("db").unwrap().id;
-        let nodes = state.former_copies(service, Slot::Number(1)).into_iter();
+        let nodes = state.volumes().former_copies(service, Slot::Number(1)).into_iter();
         nodes.map(|node| state.node_name(node)).collect::<Vec<_>>()
     };
     assert_eq!(former(), std::slice::from_ref(&home));
@@ -506,7 +506,7 @@ async fn scheduled_stop_backup_stops_and_restarts_the_replica() {
     let known = || {
         let state = master.store().snapshot();
         let service = state.service_by_name("db").unwrap().id;
-        (state.backups_of(service, Slot::Number(1)), state.instances_of(service).count())
+        (state.volumes().backups_of(service, Slot::Number(1)), state.instances_of(service).count())
     };
     until("a backup", async || known().0.last).await;
     until("the end of the work", async || {
@@ -553,7 +553,7 @@ async fn lose_a_node(method: BackupMethod) {
     let state = || master.store().snapshot();
     until("a backup", async || {
         let service = state().service_by_name("db")?.id;
-        state().backups_of(service, Slot::Number(1)).last
+        state().volumes().backups_of(service, Slot::Number(1)).last
     })
     .await;
     let home = ready(&master).await;
@@ -562,7 +562,7 @@ async fn lose_a_node(method: BackupMethod) {
     until("the replica on the other node", async || (ready(&master).await == other).then_some(())).await;
     until("its data", async || {
         let service = state().service_by_name("db")?.id;
-        let lacks_data = state().backups_of(service, Slot::Number(1)).lacks_data();
+        let lacks_data = state().volumes().backups_of(service, Slot::Number(1)).lacks_data();
         let is_restored = repository.lock().unwrap().kinds().contains(&format!("restore {other}"));
         (is_restored && !lacks_data).then_some(())
     })

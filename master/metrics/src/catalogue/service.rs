@@ -63,7 +63,7 @@ fn write_backups(
     }
     let live = state.instances_of(service.id).filter(|instance| instance.is_live());
     let slots: Vec<_> = live.map(|instance| instance.slot).collect();
-    let known: Vec<_> = slots.iter().map(|slot| state.backups_of(service.id, *slot)).collect();
+    let known: Vec<_> = slots.iter().map(|slot| state.volumes().backups_of(service.id, *slot)).collect();
     if known.iter().any(|one| *one != Default::default()) {
         let has_failed = known.iter().any(|one| one.incomplete || one.failed_restore.is_some());
         samples.put_bool("skein_service_restore_failed", labels, has_failed);
@@ -73,7 +73,7 @@ fn write_backups(
     };
     let is_suspended = state.settings().may_share_backups
         || slots.iter().zip(&known).any(|(slot, one)| match one.last {
-            Some(_) => !state.missing_from_backups(service, *slot).is_empty(),
+            Some(_) => !state.volumes().missing_from_backups(service, *slot).is_empty(),
             None => one.failure.is_some(),
         });
     samples.put_bool("skein_service_backup_suspended", labels, is_suspended);

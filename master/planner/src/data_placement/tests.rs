@@ -89,7 +89,7 @@ pub fn report_volume(cluster: &mut Cluster, service: ServiceId, anonymous: bool,
 }
 
 fn needs(cluster: &Cluster, node: NodeId) -> Vec<DataNeed> {
-    cluster.state.data_on(node, cluster.now).iter().map(|data| data.need).collect()
+    cluster.state.volumes().data_on(node, cluster.now).iter().map(|data| data.need).collect()
 }
 
 fn events(cluster: &Cluster, reason: &str) -> usize {
@@ -213,7 +213,7 @@ fn an_update_names_a_written_anonymous_volume_which_stays_as_long_as_its_service
     assert_eq!((needs(&cluster, node), events(&cluster, "DataLeftBehind")), (vec![DataNeed::LeftBehind], 1));
     cluster.pass(ANONYMOUS_RETENTION * 2);
     assert_eq!(
-        (needs(&cluster, node), cluster.state.expired_volumes(cluster.now)),
+        (needs(&cluster, node), cluster.state.volumes().expired_volumes(cluster.now)),
         (vec![DataNeed::LeftBehind], Vec::new())
     );
 }
@@ -223,7 +223,7 @@ fn an_anonymous_volume_expires_only_after_its_service_is_removed() {
     let (mut cluster, db, node) = running(&[]);
     let expired = |cluster: &mut Cluster, after| {
         cluster.pass(after);
-        cluster.state.expired_volumes(cluster.now).len()
+        cluster.state.volumes().expired_volumes(cluster.now).len()
     };
     report_volume(&mut cluster, db.service, true, "");
     cluster.scale(db.service, 0);
@@ -314,7 +314,7 @@ fn a_volume_with_a_new_origin_does_not_descend_from_its_backups() {
             cluster.settle();
         }
         report_volume(&mut cluster, db.service, false, origin);
-        assert_eq!(cluster.state.backups_of(db.service, FIRST).last.is_none(), is_new);
+        assert_eq!(cluster.state.volumes().backups_of(db.service, FIRST).last.is_none(), is_new);
         assert_eq!(events(&cluster, "VolumeRecreated"), usize::from(is_new));
     }
 }
@@ -344,10 +344,13 @@ fn an_upgrade_records_existing_data_and_moves_nothing() {
     }
     let node = node_of(&mut cluster, db);
     let service = cluster.state.service(db).unwrap().clone();
-    assert_eq!(cluster.state.data_records(&service, FIRST), []);
+    assert_eq!(cluster.state.volumes().data_records(&service, FIRST), []);
     cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::FOURTH });
     assert!(cluster.plan().plan.is_empty());
-    assert_eq!(cluster.state.latest_data(&service, service.generation, FIRST).map(|data| data.node), node);
+    assert_eq!(
+        cluster.state.volumes().latest_data(&service, service.generation, FIRST).map(|data| data.node),
+        node
+    );
 }
 
 #[test]
@@ -359,7 +362,10 @@ fn a_disposable_volume_expires_unless_the_mark_is_withdrawn() {
     for (path, expired) in [("/mnt/data", 1), ("/other", 0)] {
         let policy = DataPolicy { disposable: [path.to_owned()].into(), ..DataPolicy::default() };
         cluster.update(db.service, ServiceSpec { data: Some(Box::new(policy)), ..replicated("db", 0) });
-        assert_eq!(cluster.state.expired_volumes(cluster.now + ANONYMOUS_RETENTION * 2).len(), expired);
+        assert_eq!(
+            cluster.state.volumes().expired_volumes(cluster.now + ANONYMOUS_RETENTION * 2).len(),
+            expired
+        );
     }
 }
 

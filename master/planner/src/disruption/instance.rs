@@ -76,10 +76,11 @@ impl Assessment<'_> {
                 && state.spec_of(other).is_some_and(|other| other.shares_volume_with(spec))
         };
         let mut neighbors = instance.node.into_iter().flat_map(|node| state.instances_on(node));
-        !state.data_of(instance).is_empty()
+        !state.volumes().data_of(instance).is_empty()
             || spec.labels.contains_key(DATA_GROUP_LABEL)
             || spec.has_local_volumes()
-                && (state.home(instance.service, instance.slot).is_some() || neighbors.any(|one| shares(one)))
+                && (state.volumes().home(instance.service, instance.slot).is_some()
+                    || neighbors.any(|one| shares(one)))
     }
 
     /// An instance stops first only if it can then start elsewhere.

@@ -75,7 +75,7 @@ impl Assessment<'_> {
     /// The data that prevents the action, most urgent first.
     #[must_use]
     pub fn blocking_data(&self, node: NodeId) -> Vec<NodeData> {
-        let mut data = self.state.data_on(node, self.now);
+        let mut data = self.state.volumes().data_on(node, self.now);
         data.retain(|one| self.is_blocked_by(obstacle_of(one)));
         data
     }

@@ -88,7 +88,7 @@ fn progress(state: &ClusterState, pool: &Pool, record: &PoolNode) -> String {
     let Some(node) = record.node.filter(|_| record.phase != PoolPhase::Deleting) else {
         return format!("node {} is waiting for the provider to delete it", record.name);
     };
-    let data = state.data_on(node, state.time());
+    let data = state.volumes().data_on(node, state.time());
     let awaited = match state.instances_on(node).find(|one| one.occupies().is_some()) {
         _ if record.phase == PoolPhase::Cordoned => "its traffic to stop".to_owned(),
         Some(one) if one.is_live() => format!("the replacement of {}", state.instance_name(one)),

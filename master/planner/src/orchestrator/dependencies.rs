@@ -39,7 +39,7 @@ fn is_waived(state: &ClusterState, service: &Service, dependency: &Dependency) -
     let has_failed = |other: &Service| {
         let is_failing = |one: &Instance| {
             matches!(RunState::of(state, one), RunState::Failing | RunState::Exited)
-                && !state.lacks_data(one.service, one.slot)
+                && !state.volumes().lacks_data(one.service, one.slot)
         };
         has_failed_step(state, other)
             || has_failed_dependency(state, other)
@@ -81,7 +81,7 @@ fn unmet(state: &ClusterState, dependency: &Dependency) -> Option<String> {
         return Some(format!("{name}, which does not exist"));
     };
     match dependency.condition {
-        _ if current(state, service).any(|one| state.lacks_data(one.service, one.slot)) => {
+        _ if current(state, service).any(|one| state.volumes().lacks_data(one.service, one.slot)) => {
             Some(format!("the data of {name} to be restored"))
         }
         _ if has_failed_step(state, service) => Some(format!("{name}, whose pre_start step has failed")),

@@ -206,7 +206,7 @@ impl<'a> ServiceSlots<'a> {
         let free = self.slots.iter().filter(|record| !record.hold.is_held()).map(|record| record.slot);
         free.filter(|slot| {
             self.records(*slot).iter().any(|one| one.desired != DesiredState::Remove && !one.lost)
-                && !draft.state.data_records(self.service, *slot).is_empty()
+                && !draft.state.volumes().data_records(self.service, *slot).is_empty()
                 && !keeps_replicas_together(&self.service.spec)
         })
         .collect()

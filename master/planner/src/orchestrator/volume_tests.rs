@@ -10,7 +10,7 @@ use skein_common::{
 };
 use skein_master_state::{
     CommandKind,
-    state::volume::SlotVolumes,
+    state::volumes::SlotVolumes,
     volume_backups::{StopCause, VolumeChange, VolumeCommand},
 };
 
@@ -91,7 +91,7 @@ fn pinned_slot_waits_until_its_node_is_removed() {
         cluster.settle();
         let (now, phase, _) = place(&cluster, service);
         assert!(now != home && phase == InstancePhase::Ready, "{now} {phase}");
-        assert_eq!(cluster.state.home(service, Slot::Number(1)), Some(cluster.node(&now)));
+        assert_eq!(cluster.state.volumes().home(service, Slot::Number(1)), Some(cluster.node(&now)));
     }
 }
 
@@ -111,7 +111,12 @@ fn only_local_volumes_pin_a_slot() {
         let mut cluster = Cluster::new(2);
         let service = cluster.create(spec.clone());
         cluster.settle();
-        assert_eq!(cluster.state.home(service, Slot::Number(1)), None, "{:?}", spec.container.mounts);
+        assert_eq!(
+            cluster.state.volumes().home(service, Slot::Number(1)),
+            None,
+            "{:?}",
+            spec.container.mounts
+        );
         cluster.set_availability(cluster.node("n1"), Availability::Drained);
         cluster.settle();
         assert_eq!(place(&cluster, service).0, "n2");
@@ -125,7 +130,7 @@ fn slot_that_never_ran_is_not_pinned() {
     cluster.plan_out();
     let first = cluster.live(service).remove(0);
     cluster.report(first.id, InstancePhase::Rejected);
-    assert_eq!(cluster.state.home(service, Slot::Number(1)), None);
+    assert_eq!(cluster.state.volumes().home(service, Slot::Number(1)), None);
     cluster.settle();
     assert_ne!(cluster.live(service).first().and_then(|i| i.node), first.node);
 }
@@ -173,7 +178,7 @@ fn node_removal_reports_the_lost_volumes() {
     cluster.create(replicated("web", 4));
     cluster.settle();
     let home = cluster.node(&place(&cluster, service).0);
-    let tied = |cluster: &Cluster| cluster.state.volumes_on(home);
+    let tied = |cluster: &Cluster| cluster.state.volumes().pinned_to(home);
     let volumes = |is_waiting| {
         let (instance, volumes) = ("db.1".to_owned(), vec!["data".to_owned()]);
         vec![SlotVolumes { instance, volumes, is_waiting }]
@@ -224,7 +229,7 @@ fn stale_volume_copy_is_never_reused() {
     cluster.accept(change(VolumeChange::FormerCopyDeleted { node: first }));
     cluster.settle();
     assert_eq!(cluster.live(service)[0].node, Some(first));
-    assert_eq!(cluster.state.former_copies(service, slot), [second].into());
+    assert_eq!(cluster.state.volumes().former_copies(service, slot), [second].into());
 }
 
 /// The masters stop a replica while its volumes are written, and it follows them to another node.
@@ -259,7 +264,7 @@ fn a_replica_waits_for_its_restore_and_follows_it() {
     cluster.settle();
     assert_eq!(of_slot(&cluster), (Some(target), InstancePhase::Ready, String::new()));
     assert_eq!(
-        cluster.state.volumes_on(target).len(),
+        cluster.state.volumes().pinned_to(target).len(),
         1 + usize::from(cluster.live(service)[1].node == Some(target))
     );
 }

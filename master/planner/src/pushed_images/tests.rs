@@ -67,7 +67,7 @@ fn lost_and_drained_holders_are_replaced() {
     cluster.accept(push("shop", 1, &[lost, drained]));
     assert_eq!(candidates(&cluster.state, "shop"), [lost, drained, spare]);
     let targets = |state: &ClusterState| repair_targets(state, state.images().next().unwrap());
-    let is_kept = |state: &ClusterState| !state.data_on(drained, state.time()).is_empty();
+    let is_kept = |state: &ClusterState| !state.volumes().data_on(drained, state.time()).is_empty();
     assert_eq!(targets(&cluster.state), []);
     cluster.set_availability(drained, Availability::Drained);
     assert_eq!((targets(&cluster.state), is_kept(&cluster.state)), (vec![spare], false));

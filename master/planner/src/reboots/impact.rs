@@ -68,7 +68,7 @@ impl RebootImpact {
             }
             // Replicas that are not interchangeable, such as those with data, may form a quorum without declaring it.
             let may_vote = if service.spec.mode.is_per_node() {
-                live().any(|one| !state.data_of(one).is_empty())
+                live().any(|one| !state.volumes().data_of(one).is_empty())
             } else {
                 live().any(|one| assessment.ruling(one) != Ruling::Allow)
             };

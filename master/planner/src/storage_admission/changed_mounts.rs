@@ -13,7 +13,7 @@ use super::{StorageIntent, StorageSurvey, StorageUse, describe};
 /// Returns one sentence for each such path. `state` does not have the new spec yet.
 pub(super) fn find(state: &ClusterState, new: &ServiceSpec, survey: &StorageSurvey) -> BTreeSet<String> {
     let current = state.service_by_name(&new.name);
-    let removed = state.removed_mounts(&new.name);
+    let removed = state.volumes().removed_mounts(&new.name);
     let mut found = BTreeSet::new();
     if !(new.is_in_project() || current.map_or(removed.is_some(), |one| one.spec.is_in_project())) {
         return found;
@@ -27,7 +27,7 @@ pub(super) fn find(state: &ClusterState, new: &ServiceSpec, survey: &StorageSurv
     };
     // Unknown for a service that version 0.4 has removed.
     let old = current.map(|one| one.spec.container.mounts.as_slice()).or(removed);
-    for (_, records) in state.data_by_name(&new.name) {
+    for (_, records) in state.volumes().data_by_name(&new.name) {
         let is_superseded = |one: &DataRecord| {
             let mut later = records.iter().filter(|other| other.instance > one.instance);
             later.any(|other| {
@@ -81,7 +81,7 @@ pub(super) fn ignored_options(
         reports.peek().is_some() && reports.all(|report| !report.exists)
     };
     let current = state.service_by_name(&new.name).map(|one| one.spec.container.mounts.as_slice());
-    let old = current.or_else(|| state.removed_mounts(&new.name)).unwrap_or_default();
+    let old = current.or_else(|| state.volumes().removed_mounts(&new.name)).unwrap_or_default();
     let changed = new.container.mounts.iter().filter(|mount| {
         let mut same = old.iter().filter(|one| !one.source.is_empty() && one.source == mount.source);
         same.any(|one| one.options.driver_options != mount.options.driver_options)
@@ -107,7 +107,11 @@ fn unreported<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<(StorageUse
     let Some(service) = state.service_by_name(&new.name) else { return Vec::new() };
     let nodes: BTreeSet<_> = state.instances_of(service.id).filter_map(|one| one.occupies()).collect();
     let is_recorded = |mount: &Mount| {
-        state.data_by_name(&new.name).flat_map(|(_, records)| records).any(|one| one.source == mount.source)
+        state
+            .volumes()
+            .data_by_name(&new.name)
+            .flat_map(|(_, records)| records)
+            .any(|one| one.source == mount.source)
     };
     let mut found = Vec::new();
     let volumes = service.spec.local_volumes().filter(|mount| mount.options.files.is_some());

@@ -29,8 +29,8 @@ fn bound_node(state: &ClusterState, service: &Service, adopted: &[FoundData]) ->
         let name = &data_owner(state, member).spec.name;
         let found = adopted.iter().find(|found| found.service == *name).map(|found| found.node);
         found
-            .or_else(|| state.home(member.id, FIRST))
-            .or_else(|| Some(state.latest_data(member, member.generation, FIRST)?.node))
+            .or_else(|| state.volumes().home(member.id, FIRST))
+            .or_else(|| Some(state.volumes().latest_data(member, member.generation, FIRST)?.node))
     })
 }
 

@@ -77,10 +77,16 @@ pub(super) fn locate(
             )));
         }
     }
-    let home = state.home(first.service.id, Slot::Number(first.slot)).filter(|_| spec.has_local_volumes());
+    let home =
+        state.volumes().home(first.service.id, Slot::Number(first.slot)).filter(|_| spec.has_local_volumes());
     let bound = home.or_else(|| {
-        Some(state.latest_data(first.service, first.service.generation, Slot::Number(first.slot))?.node)
-            .filter(|id| state.node(*id).is_some_and(|node| node.suits(spec)))
+        Some(
+            state
+                .volumes()
+                .latest_data(first.service, first.service.generation, Slot::Number(first.slot))?
+                .node,
+        )
+        .filter(|id| state.node(*id).is_some_and(|node| node.suits(spec)))
     });
     let allowed = state.nodes().filter(|node| bound.map_or_else(|| node.suits(spec), |id| id == node.id));
     let mut candidates: BTreeSet<_> = allowed.map(|node| node.id).collect();
@@ -143,7 +149,7 @@ fn other_holder<'a>(
     holders.filter_map(|(id, _)| state.node(*id)).map(AsRef::as_ref).find(|other| {
         other.description.address != own.address
             && other.suits(&one.service.spec)
-            && state.data_on(other.id, state.time()).iter().all(|known| known.source != one.source)
+            && state.volumes().data_on(other.id, state.time()).iter().all(|known| known.source != one.source)
     })
 }
 
@@ -201,8 +207,8 @@ fn copies<'a>(
     adopted: &[FoundData],
 ) -> Option<KnownCopies<'a>> {
     let (slot, source) = (Slot::Number(of.slot), std::slice::from_ref(&of.source));
-    let mut tracked: BTreeSet<_> = state.retained_homes(slot, source).collect();
-    let mut excluded = state.stale_copies(of.service, slot);
+    let mut tracked: BTreeSet<_> = state.volumes().retained_homes(slot, source).collect();
+    let mut excluded = state.volumes().stale_copies(of.service, slot);
     let mut note =
         |user: u32, node| if user == of.slot { tracked.insert(node) } else { excluded.insert(node) };
     for one in adopted.iter().filter(|one| one.source == of.source) {
@@ -211,12 +217,12 @@ fn copies<'a>(
     for service in
         state.services().filter(|one| one.spec.data_mounts().any(|mount| mount.source == of.mount.source))
     {
-        for (user, records) in state.data_by_name(&service.spec.name) {
+        for (user, records) in state.volumes().data_by_name(&service.spec.name) {
             let latest = records.iter().filter(|one| one.source == of.source).max_by_key(|one| one.instance);
             if let Some(record) =
                 latest.filter(|_| user > 0 && (service.id, user) != (of.service.id, of.slot))
             {
-                note(user, state.home(service.id, Slot::Number(user)).unwrap_or(record.node));
+                note(user, state.volumes().home(service.id, Slot::Number(user)).unwrap_or(record.node));
             }
         }
     }

@@ -61,6 +61,7 @@ fn written_at_target<'a>(
     };
     admission
         .before
+        .volumes()
         .all_data()
         .filter(|(_, record)| is_alike(record) && record.source != one.source)
         .collect()

@@ -22,7 +22,7 @@ use super::{
 
 impl VolumePlanner {
     pub(super) fn start_backup(&self, task: &VolumeTask, (service, slot): ReplicaKey) -> Transition {
-        let (known, name) = (self.state.backups_of(service, slot), &task.target);
+        let (known, name) = (self.state.volumes().backups_of(service, slot), &task.target);
         if known.stopped_for.is_some() || known.lacks_data() {
             let reason = format!(
                 "the last restore of {name} has not succeeded, so its volumes may be incomplete: retry skein volume \
@@ -31,7 +31,7 @@ impl VolumePlanner {
             return self.fail(task, &reason);
         }
         // A restore may have moved the replica while the task was queued.
-        match self.state.data_node(service, slot) {
+        match self.state.volumes().data_node(service, slot) {
             Some(node) => self.enter(&VolumeTask { node, ..task.clone() }, TaskStep::Opening, Vec::new()),
             None => self.fail(task, &format!("{name} has no volumes on any node")),
         }
@@ -67,7 +67,7 @@ impl VolumePlanner {
         }
         let replicas = self.replicas_of(task);
         let unstoppable = replicas.iter().find_map(|(id, slot)| {
-            let (service, known) = (self.state.service(*id)?, self.state.backups_of(*id, *slot));
+            let (service, known) = (self.state.service(*id)?, self.state.volumes().backups_of(*id, *slot));
             (service.spec.mode.is_job() || known.lacks_data() || known.stopped_for.is_some())
                 .then_some(&service.spec.name)
         });
@@ -104,7 +104,10 @@ impl VolumePlanner {
         let (state, name) = (&*self.state, &task.target);
         let records = match task.work {
             VolumeWork::Backup { service, slot, fresh_start: false } if task.step > TaskStep::Opening => {
-                state.service(service).map(|service| state.data_records(service, slot)).unwrap_or_default()
+                state
+                    .service(service)
+                    .map(|service| state.volumes().data_records(service, slot))
+                    .unwrap_or_default()
             }
             _ => &[],
         };
@@ -134,7 +137,7 @@ impl VolumePlanner {
         let state = &*self.state;
         let stops = self.policy(replica.0).is_some_and(|policy| policy.method == BackupMethod::Stop);
         let Some(service) = state.service(replica.0).filter(|_| stops) else { return Vec::new() };
-        let saved = state.saved_volumes(service, replica.1, node);
+        let saved = state.volumes().saved_volumes(service, replica.1, node);
         let writes = |instance: &Instance| {
             state.names_of(instance).is_some_and(|names| {
                 let mut mounts = names.spec.container.mounts.iter().filter(|mount| !mount.read_only);
@@ -144,13 +147,15 @@ impl VolumePlanner {
         let running = state.instances_on(node).filter(|one| one.occupies().is_some() && writes(one));
         let mut writers: BTreeSet<_> = running.map(|one| (one.service, one.slot)).collect();
         let is_held = |(id, slot, cause): &(_, _, &StopCause)| {
-            let volumes =
-                state.service(*id).map(|other| state.volume_names(other, *slot)).unwrap_or_default();
+            let volumes = state
+                .service(*id)
+                .map(|other| state.volumes().volume_names(other, *slot))
+                .unwrap_or_default();
             **cause == StopCause::Backup
-                && state.data_node(*id, *slot).is_none_or(|home| home == node)
+                && state.volumes().data_node(*id, *slot).is_none_or(|home| home == node)
                 && volumes.iter().any(|name| saved.contains(name))
         };
-        writers.extend(state.stopped_slots().filter(is_held).map(|(id, slot, _)| (id, slot)));
+        writers.extend(state.volumes().stopped_slots().filter(is_held).map(|(id, slot, _)| (id, slot)));
         writers.into_iter().filter(|writer| *writer != replica && state.service(writer.0).is_some()).collect()
     }
 

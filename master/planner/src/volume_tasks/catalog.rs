@@ -78,7 +78,7 @@ pub fn choose<'a>(
 #[must_use]
 pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapshot]) -> Option<String> {
     let (service, slot) = replica;
-    let known = state.backups_of(service, slot);
+    let known = state.volumes().backups_of(service, slot);
     if known.last.is_some() {
         return None;
     }
@@ -86,9 +86,9 @@ pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapsh
     let has_true_date = |one: &Snapshot| !state.is_in_future(one.created_at);
     let latest = own.max_by_key(|one| (one.is_local(state), has_true_date(one), one.created_at))?;
     // An agent may have saved these very volumes without the masters learning of it.
-    let node = state.data_node(service, slot).filter(|node| state.node_name(*node) == latest.node);
+    let node = state.volumes().data_node(service, slot).filter(|node| state.node_name(*node) == latest.node);
     let mut there = state.instances_in(service, slot).filter(|one| node.is_some() && one.node == node);
-    let mut records = state.data_records(state.service(service)?, slot).iter();
+    let mut records = state.volumes().data_records(state.service(service)?, slot).iter();
     let was_recreated = known.diverged
         || records.any(|record| Some(record.node) == node && record.recreated_at > Some(latest.created_at));
     let was_running = has_true_date(latest) && there.any(|one| one.created_at < latest.created_at);

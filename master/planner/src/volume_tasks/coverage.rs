@@ -5,7 +5,7 @@
 use skein_common::{NodeId, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataRecord, backup_gaps::is_inside_saved_volume},
+    state::{DataKind, DataRecord, volumes::is_inside_saved_volume},
     volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
@@ -13,14 +13,14 @@ use super::{ReplicaKey, VolumePlanner, catalog::Snapshot, sharers};
 use crate::{data_placement::Replica, node_loss::awaiting_node};
 
 fn current_data(state: &ClusterState, (id, slot): ReplicaKey) -> Vec<&DataRecord> {
-    state.service(id).map(|service| state.data_in_use(service, slot)).unwrap_or_default()
+    state.service(id).map(|service| state.volumes().data_in_use(service, slot)).unwrap_or_default()
 }
 
 /// Why a backup that was saved does not count as a success. Data next to the saved volumes only raises an alert,
 /// because it is often just configuration.
 pub(super) fn incompleteness(state: &ClusterState, (id, slot): ReplicaKey) -> Option<String> {
     let service = state.service(id)?;
-    let mut missing = state.missing_from_backups(service, slot);
+    let mut missing = state.volumes().missing_from_backups(service, slot);
     missing.retain(|one| is_inside_saved_volume(&service.spec, one));
     let describe = |one: &&DataRecord| format!("{} ({} {})", one.target, one.kind, one.source);
     let paths: Vec<_> = missing.iter().map(describe).collect();
@@ -85,8 +85,8 @@ fn check_other_data(state: &ClusterState, restore: &RestoreWork) -> Result<(), S
 
 /// Whether only the replica's own backups can bring its data to the node.
 pub(super) fn needs_own_restore(state: &ClusterState, (id, slot): ReplicaKey, node: NodeId) -> bool {
-    let known = state.backups_of(id, slot);
-    let is_elsewhere = state.data_node(id, slot).is_some_and(|own| own != node);
+    let known = state.volumes().backups_of(id, slot);
+    let is_elsewhere = state.volumes().data_node(id, slot).is_some_and(|own| own != node);
     (known.last.is_some() && is_elsewhere)
         || (known.lacks_data() && state.service(id).is_some_and(|service| service.spec.backup.is_some()))
 }
@@ -108,7 +108,7 @@ pub(super) fn check_move(
     let others = sharers(state, restore, task.node).into_iter();
     let first = others.filter(|other| needs_own_restore(state, *other, task.node)).find_map(|(id, slot)| {
         let other = state.service(id)?;
-        let mut saved = state.saved_volumes(other, slot, task.node).into_iter();
+        let mut saved = state.volumes().saved_volumes(other, slot, task.node).into_iter();
         Some((state.slot_name(other, slot), saved.find(|volume| restore.volumes.contains(volume))?))
     });
     first.map_or(Ok(()), |(other, volume)| {
@@ -126,12 +126,14 @@ pub(super) fn check_failover(
 ) -> Result<(), String> {
     let Some(service) = state.service(restore.service) else { return Ok(()) };
     check_other_data(state, restore)?;
-    let (records, present) = (state.data_records(service, restore.slot), state.volume_users(node));
-    let mut volumes = state.volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
+    let (records, present) =
+        (state.volumes().data_records(service, restore.slot), state.volumes().on_node(node));
+    let mut volumes =
+        state.volumes().volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
     let missing = volumes.find(|(volume, mount)| {
         // Project files that no container has written to are unpacked again.
         let has_data = mount.options.files.is_none() || records.iter().any(|one| one.source == *volume);
-        has_data && !restore.volumes.contains(volume) && !present.contains_key(volume)
+        has_data && !restore.volumes.contains(volume) && !present.is_used(volume)
     });
     missing.map_or(Ok(()), |(volume, mount)| {
         Err(format!(
@@ -147,11 +149,12 @@ pub(super) fn check_failover(
 pub(super) fn check_replaceable(state: &ClusterState, restore: &RestoreWork) -> Result<(), String> {
     let has_volumes = restore.backup.as_ref().is_some_and(|backup| !backup.volumes.is_empty());
     // A restore on another node has created a plain volume.
-    let is_original = state.former_copies(restore.service, restore.slot).is_empty();
+    let is_original = state.volumes().former_copies(restore.service, restore.slot).is_empty();
     let Some(service) = state.service(restore.service).filter(|_| has_volumes && is_original) else {
         return Ok(());
     };
-    let volumes = state.volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
+    let volumes =
+        state.volumes().volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
     let bound = volumes
         .filter(|(volume, _)| restore.volumes.contains(volume))
         .find_map(|(volume, mount)| Some((volume, mount.options.driver_options.get("device")?)));
@@ -171,11 +174,12 @@ pub(super) fn check_read_only(
     node: NodeId,
 ) -> Result<(), String> {
     let has_volumes = restore.backup.as_ref().is_some_and(|backup| !backup.volumes.is_empty());
-    let applies = has_volumes && !state.lacks_data(restore.service, restore.slot);
+    let applies = has_volumes && !state.volumes().lacks_data(restore.service, restore.slot);
     let Some(service) = state.service(restore.service).filter(|_| applies) else { return Ok(()) };
     let writes = |(id, slot): ReplicaKey, volume: &String| {
         state.service(id).is_some_and(|one| {
-            let mut mounts = state.volume_names(one, slot).into_iter().zip(one.spec.local_volumes());
+            let mut mounts =
+                state.volumes().volume_names(one, slot).into_iter().zip(one.spec.local_volumes());
             mounts.any(|(name, mount)| name == *volume && !mount.read_only)
         })
     };
@@ -201,9 +205,9 @@ pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> V
     let has_volumes = restore.backup.as_ref().is_some_and(|backup| !backup.volumes.is_empty());
     let service = state.service(restore.service).filter(|_| has_volumes && restore.path.is_empty());
     let Some(service) = service else { return Vec::new() };
-    let (name, present) = (state.slot_name(service, restore.slot), state.volume_users(node));
-    let mut missing = state.volume_names(service, restore.slot);
-    missing.retain(|volume| !restore.volumes.contains(volume) && !present.contains_key(volume));
+    let (name, present) = (state.slot_name(service, restore.slot), state.volumes().on_node(node));
+    let mut missing = state.volumes().volume_names(service, restore.slot);
+    missing.retain(|volume| !restore.volumes.contains(volume) && !present.is_used(volume));
     let describe =
         |volume| format!("the backup lacks the volume {volume}, so {name} starts without that data");
     let excluded = service.spec.backup.as_ref().map(|policy| policy.exclude.join(", "));
@@ -228,7 +232,7 @@ impl VolumePlanner {
             task.step == TaskStep::Succeeded
                 && task.deadline < verification.created_at
                 && self.agents.get(&task.node) == Some(&true)
-                && state.backups_of(service, slot).last.is_some()
+                && state.volumes().backups_of(service, slot).last.is_some()
                 && !sampled.iter().any(|one| one.is_of_replica(state, (service, slot)))
         };
         self.tasks.all().find(|task| is_missing(task)).map_or(Ok(()), |task| {

@@ -27,17 +27,23 @@ impl VolumePlanner {
             }
             _ => false,
         };
-        let held =
-            self.state.stopped_slots().filter(|(service, slot, cause)| is_held((*service, *slot), cause));
+        let held = self
+            .state
+            .volumes()
+            .stopped_slots()
+            .filter(|(service, slot, cause)| is_held((*service, *slot), cause));
         held.map(|(service, slot, _)| (service, slot)).collect()
     }
 
     pub(super) fn adopt_orphan(&self, id: VolumeTaskId) -> Option<Transition> {
         let held: Vec<_> = self.tasks.active().flat_map(|task| self.held_by(task)).collect();
-        let mut stopped =
-            self.state.stopped_slots().filter(|(service, slot, _)| !held.contains(&(*service, *slot)));
+        let mut stopped = self
+            .state
+            .volumes()
+            .stopped_slots()
+            .filter(|(service, slot, _)| !held.contains(&(*service, *slot)));
         let has_task = |replica| self.tasks.active().any(|task| task.work.replica() == Some(replica));
-        let mut unread = self.state.unread_slots().filter(|replica| !has_task(*replica));
+        let mut unread = self.state.volumes().unread_slots().filter(|replica| !has_task(*replica));
         let adopted =
             stopped.find_map(|(service, slot, cause)| self.adopt_stopped(id, (service, slot), cause));
         adopted.or_else(|| unread.find_map(|replica| self.adopt_unread(id, replica)))
@@ -75,11 +81,12 @@ impl VolumePlanner {
             let failed = VolumeChange::Loaded { problem: UNKNOWN_OUTCOME.to_owned() };
             return Some(self.record(vec![change((service, slot), failed)]));
         }
-        let unread = self.state.backups_of(service, slot).unread?;
+        let unread = self.state.volumes().backups_of(service, slot).unread?;
         let backup = Some(BackupSource { id: unread, created_at: None, volumes: Vec::new() });
         let work =
             RestoreWork { service, slot, backup, volumes: Vec::new(), path: String::new(), lost: None };
-        let task = self.new_task(id, VolumeWork::Restore(work), self.state.data_node(service, slot)?);
+        let task =
+            self.new_task(id, VolumeWork::Restore(work), self.state.volumes().data_node(service, slot)?);
         Some(self.enter(&task, TaskStep::Starting, Vec::new()))
     }
 }

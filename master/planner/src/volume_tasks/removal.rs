@@ -9,10 +9,10 @@ use skein_master_state::{
 /// The name of a replica that uses the volume on this node, or will use it again when it starts.
 #[must_use]
 pub fn replica_needing(state: &ClusterState, node: NodeId, volume: &str) -> Option<String> {
-    if let Some((service, slot)) = state.volume_users(node).get(volume).and_then(|users| users.first()) {
+    if let Some((service, slot)) = state.volumes().on_node(node).users(volume).first() {
         return Some(state.service(*service).map(|own| state.slot_name(own, *slot)).unwrap_or_default());
     }
-    let data = state.data_on(node, state.time()).into_iter().find(|one| {
+    let data = state.volumes().data_on(node, state.time()).into_iter().find(|one| {
         one.kind == DataKind::AnonymousVolume && one.source == volume && one.need <= DataNeed::Stopped
     });
     data.map(|one| one.owner)
@@ -22,6 +22,7 @@ pub fn replica_needing(state: &ClusterState, node: NodeId, volume: &str) -> Opti
 #[must_use]
 pub fn belongs_to_others(state: &ClusterState, stack: &str, node: NodeId, volume: &str) -> bool {
     let records = state
+        .volumes()
         .all_data()
         .filter(|(_, one)| one.node == node && one.kind == DataKind::Volume && one.source == volume);
     let mut owners = records.map(|(owner, _)| owner).peekable();

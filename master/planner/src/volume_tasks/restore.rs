@@ -30,7 +30,7 @@ pub fn target_volumes(
     slot: Slot,
     backup: &Snapshot,
 ) -> Result<Vec<String>, String> {
-    let own = state.volume_names(service, slot);
+    let own = state.volumes().volume_names(service, slot);
     if backup.volumes.is_empty() {
         return Ok(own);
     }
@@ -54,25 +54,30 @@ pub fn target_volumes(
 /// The other replicas that mount a volume which the restore replaces, or leaves behind as a stale copy.
 #[must_use]
 pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> Vec<ReplicaKey> {
-    let (home, stale) =
-        (state.data_node(restore.service, restore.slot), state.former_copies(restore.service, restore.slot));
+    let (home, stale) = (
+        state.volumes().data_node(restore.service, restore.slot),
+        state.volumes().former_copies(restore.service, restore.slot),
+    );
     let is_together =
         |id| id == restore.service && state.service(id).is_some_and(|one| keeps_replicas_together(&one.spec));
-    let is_affected = |service, slot| match (state.data_node(service, slot), slot) {
+    let is_affected = |service, slot| match (state.volumes().data_node(service, slot), slot) {
         (Some(node), _) if node == target => true,
         (_, Slot::Node(_)) => false,
         (Some(node), _) if Some(node) == home => true,
         (None, _) if home.is_none() && is_together(service) => true,
         _ if slot != restore.slot || !restore.path.is_empty() => false,
         // It had the same data before a node was lost, or has none yet.
-        (Some(node), _) => stale.contains(&node) || !stale.is_disjoint(&state.former_copies(service, slot)),
+        (Some(node), _) => {
+            stale.contains(&node) || !stale.is_disjoint(&state.volumes().former_copies(service, slot))
+        }
         (None, _) => true,
     };
     let mut found = Vec::new();
     for service in state.services().filter(|service| service.spec.has_local_volumes()) {
-        let mounts =
-            |slot| state.volume_names(service, slot).iter().any(|name| restore.volumes.contains(name));
-        let slots = state.known_slots(service.id).into_iter();
+        let mounts = |slot| {
+            state.volumes().volume_names(service, slot).iter().any(|name| restore.volumes.contains(name))
+        };
+        let slots = state.volumes().known_slots(service.id).into_iter();
         found.extend(
             slots
                 .filter(|slot| is_affected(service.id, *slot) && mounts(*slot))
@@ -90,9 +95,9 @@ impl VolumePlanner {
     /// A restore is still in progress.
     pub fn accept_data(&self, replica: ReplicaKey) -> Result<Transition, String> {
         self.check_not_restoring(&[replica], None)?;
-        let known = self.state.backups_of(replica.0, replica.1);
+        let known = self.state.volumes().backups_of(replica.0, replica.1);
         let is_same = |cause: &StopCause| !cause.is_under_way() && Some(cause) == known.stopped_for.as_ref();
-        let stopped = self.state.stopped_slots().filter(|(.., cause)| is_same(cause));
+        let stopped = self.state.volumes().stopped_slots().filter(|(.., cause)| is_same(cause));
         let mut replicas: Vec<_> = stopped.map(|(service, slot, _)| (service, slot)).collect();
         replicas.extend(Some(replica).filter(|_| known.stopped_for.is_none()));
         let effects = replicas.into_iter().flat_map(|(service, slot)| {
@@ -128,7 +133,7 @@ impl VolumePlanner {
         let Some(node) = self.state.node(task.node) else { return Ok(()) };
         for (id, slot) in self.replicas_of(task) {
             let Some(service) = self.state.service(id) else { continue };
-            let moves = self.state.data_node(id, slot) != Some(node.id);
+            let moves = self.state.volumes().data_node(id, slot) != Some(node.id);
             if moves && !node.satisfies(&service.spec.placement.constraints) {
                 let (name, node) = (self.state.slot_name(service, slot), &node.description.name);
                 return Err(format!(
@@ -144,8 +149,8 @@ impl VolumePlanner {
         self.check_not_restoring(&self.replicas_of(task), Some(task))?;
         self.check_constraints(task)?;
         let (name, node) = (&task.target, self.state.node_name(task.node));
-        let known = self.state.backups_of(restore.service, restore.slot);
-        let moves = self.state.data_node(restore.service, restore.slot) != Some(task.node);
+        let known = self.state.volumes().backups_of(restore.service, restore.slot);
+        let moves = self.state.volumes().data_node(restore.service, restore.slot) != Some(task.node);
         let is_dump = restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty());
         if !restore.path.is_empty() && (moves || is_dump || known.lacks_data()) {
             return Err(format!(
@@ -167,7 +172,10 @@ impl VolumePlanner {
                 "this backup is a dump, which the container of {name} must load: start its service first"
             ));
         }
-        let stale = self.state.service(restore.service).map(|one| self.state.stale_copies(one, restore.slot));
+        let stale = self
+            .state
+            .service(restore.service)
+            .map(|one| self.state.volumes().stale_copies(one, restore.slot));
         if is_dump && moves && stale.is_some_and(|nodes| nodes.contains(&task.node)) {
             return Err(format!(
                 "{node} has a stale copy of the volumes of {name}, and this backup can be loaded only into empty \
@@ -183,7 +191,7 @@ impl VolumePlanner {
         let has_own_data = |(service, slot): &ReplicaKey| {
             let is_other_volume =
                 matches!(slot, Slot::Number(_)) && (*slot != restore.slot || restore.lost.is_some());
-            moves && is_other_volume && self.state.data_node(*service, *slot) == Some(task.node)
+            moves && is_other_volume && self.state.volumes().data_node(*service, *slot) == Some(task.node)
         };
         let other = sharers(&self.state, restore, task.node).into_iter().find(has_own_data);
         match other.and_then(|(id, slot)| Some(self.state.slot_name(self.state.service(id)?, slot))) {
@@ -222,7 +230,7 @@ impl VolumePlanner {
             }
         };
         let descends = backup.created_at.filter(|_| restore.path.is_empty());
-        let descends = descends.max(self.state.backups_of(restore.service, restore.slot).last);
+        let descends = descends.max(self.state.volumes().backups_of(restore.service, restore.slot).last);
         effects.extend(descends.map(|at| change(replica, VolumeChange::BackedUp { at })));
         self.enter(task, step, effects)
     }
@@ -258,8 +266,8 @@ impl VolumePlanner {
         }
         let (service, slot, is_dump) = (restore.service, restore.slot, backup.volumes.is_empty());
         if is_dump
-            && self.state.data_node(service, slot) == Some(task.node)
-            && self.state.stopped_for(service, slot).is_none()
+            && self.state.volumes().data_node(service, slot) == Some(task.node)
+            && self.state.volumes().stopped_for(service, slot).is_none()
         {
             return self.enter(task, TaskStep::Loading, Vec::new());
         }
@@ -279,11 +287,15 @@ impl VolumePlanner {
     fn release(&self, task: &VolumeTask, restore: &RestoreWork) -> Vec<VolumeEffect> {
         let is_dump = restore.backup.as_ref().is_some_and(|backup| backup.volumes.is_empty());
         let release = |replica @ (service, slot): ReplicaKey| {
-            let names =
-                self.state.service(service).map(|one| self.state.volume_names(one, slot)).unwrap_or_default();
-            let is_elsewhere = self.state.data_node(service, slot).is_some_and(|node| node != task.node);
+            let names = self
+                .state
+                .service(service)
+                .map(|one| self.state.volumes().volume_names(one, slot))
+                .unwrap_or_default();
+            let is_elsewhere =
+                self.state.volumes().data_node(service, slot).is_some_and(|node| node != task.node);
             let is_at_risk = Some(replica) != task.work.replica()
-                && (is_elsewhere || self.state.lacks_data(service, slot));
+                && (is_elsewhere || self.state.volumes().lacks_data(service, slot));
             let is_unwritten = is_dump && needs_own_restore(&self.state, replica, task.node);
             match names.iter().find(|name| is_at_risk && (is_unwritten || !restore.volumes.contains(name))) {
                 Some(name) => {
@@ -312,12 +324,15 @@ impl VolumePlanner {
         match task.step {
             TaskStep::Stopping | TaskStep::Writing => {
                 let fail = |(service, slot)| {
-                    let unchanged = unchanged || self.state.data_node(service, slot) != Some(task.node);
+                    let unchanged =
+                        unchanged || self.state.volumes().data_node(service, slot) != Some(task.node);
                     change((service, slot), VolumeChange::RestoreFailed { reason: reason.clone(), unchanged })
                 };
                 self.held_by(task).into_iter().map(fail).collect()
             }
-            TaskStep::Starting | TaskStep::Loading if !unchanged || self.state.lacks_data(service, slot) => {
+            TaskStep::Starting | TaskStep::Loading
+                if !unchanged || self.state.volumes().lacks_data(service, slot) =>
+            {
                 vec![change((service, slot), VolumeChange::Loaded { problem: reason })]
             }
             _ if restore.lost.is_some() => vec![change((service, slot), VolumeChange::NotMoved { reason })],

@@ -42,7 +42,7 @@ impl Replica {
 
     /// The node that has its volumes.
     pub fn node(&self, state: &ClusterState) -> Option<NodeId> {
-        state.data_node(self.service.id, self.slot)
+        state.volumes().data_node(self.service.id, self.slot)
     }
 }
 
@@ -131,8 +131,8 @@ impl RestoreRequest<'_> {
         let volumes =
             target_volumes(state, &replica.service, slot, backup).map_err(RestoreError::Rejected)?;
         let is_partial = !self.volume.is_empty()
-            && volumes.len() < state.saved_volumes(&replica.service, slot, node).len();
-        if is_partial && (!is_in_place || state.lacks_data(service, slot)) {
+            && volumes.len() < state.volumes().saved_volumes(&replica.service, slot, node).len();
+        if is_partial && (!is_in_place || state.volumes().lacks_data(service, slot)) {
             return Err(RestoreError::InvalidVolume(format!(
                 "{} needs all of its volumes restored",
                 replica.name

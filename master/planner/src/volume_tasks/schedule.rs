@@ -63,7 +63,7 @@ impl VolumePlanner {
             VolumeWork::Restore(restore) => sharers(&self.state, restore, task.node),
             VolumeWork::Backup { service, slot, .. } => self.other_writers((*service, *slot), task.node),
             VolumeWork::Copy(copy) if task.step <= TaskStep::Saving => {
-                self.state.volume_users(copy.from).remove(&copy.volume).unwrap_or_default()
+                self.state.volumes().on_node(copy.from).users(&copy.volume).to_vec()
             }
             _ => Vec::new(),
         };
@@ -74,7 +74,7 @@ impl VolumePlanner {
         lost_replicas(&self.state, self.now).into_iter().find_map(|lost| {
             let (service, slot) = (lost.service, lost.slot);
             self.check_not_restoring(&[(service, slot)], None).ok()?;
-            let volumes = self.state.volume_names(self.state.service(service)?, slot);
+            let volumes = self.state.volumes().volume_names(self.state.service(service)?, slot);
             let work = RestoreWork {
                 service,
                 slot,
@@ -138,9 +138,15 @@ impl VolumePlanner {
         if service.deleting || (service.spec.backup.is_none() && !service.spec.has_local_volumes()) {
             return None;
         }
-        let of_slot =
-            |slot| self.state.backups_of(service.id, slot).last.zip(self.state.data_node(service.id, slot));
+        let of_slot = |slot| {
+            self.state
+                .volumes()
+                .backups_of(service.id, slot)
+                .last
+                .zip(self.state.volumes().data_node(service.id, slot))
+        };
         self.state
+            .volumes()
             .known_slots(service.id)
             .into_iter()
             .filter_map(of_slot)
@@ -161,7 +167,7 @@ impl VolumePlanner {
         // An hour less than a day, so that a nightly backup does not miss the prune by seconds.
         let since = self.last_run(&work).map_or(service.created_at, |last| last.created_at + (DAY - HOUR));
         let is_waiting = self.state.instances_of(service.id).filter(|one| one.is_live()).any(|one| {
-            let known = self.state.backups_of(service.id, one.slot);
+            let known = self.state.volumes().backups_of(service.id, one.slot);
             known.lacks_data() || (known.last.is_none() && known.failure.is_some())
         });
         (at.min(self.now) >= since && !is_waiting).then_some((work, node))

@@ -160,7 +160,7 @@ fn a_replica_is_stopped_only_between_opening_and_the_deadline() {
     leader.0.pass(Duration::from_mins(1));
     assert!(leader.settle().is_empty() && leader.runs_on(db).is_some());
     assert_eq!(
-        leader.0.state.backups_of(db, SLOT).failure.unwrap().reason,
+        leader.0.state.volumes().backups_of(db, SLOT).failure.unwrap().reason,
         "timed out after 60s while saving"
     );
 }
@@ -231,7 +231,8 @@ fn a_restore_moves_the_volume_for_current_and_future_services() {
 fn a_restore_never_overwrites_another_replica() {
     let mut leader = Leader::new();
     let db = leader.deploy(ServiceSpec { mode: replicated("db", 2).mode, ..with_volumes("db", &["data"]) });
-    let refused = leader.restore(db, leader.0.state.home(db, Slot::Number(2)).unwrap()).unwrap_err();
+    let refused =
+        leader.restore(db, leader.0.state.volumes().home(db, Slot::Number(2)).unwrap()).unwrap_err();
     assert!(refused.starts_with("db.2 keeps its data"), "{refused}");
 }
 
@@ -246,10 +247,10 @@ fn a_restore_in_place_waits_for_a_reboot_and_keeps_the_link_to_its_backups() {
     leader.0.judge(home, Liveness::Down);
     assert_eq!(leader.settle(), ["restore writing"]);
     leader.0.pass(REBOOT);
-    assert!(leader.settle().is_empty() && leader.0.state.lacks_data(db, SLOT));
+    assert!(leader.settle().is_empty() && leader.0.state.volumes().lacks_data(db, SLOT));
     let accepted = leader.planner().accept_data((db, SLOT)).unwrap();
     leader.0.accept(CommandKind::VolumeTask(accepted.update));
-    assert_eq!(leader.0.state.backups_of(db, SLOT).last, Some(EPOCH));
+    assert_eq!(leader.0.state.volumes().backups_of(db, SLOT).last, Some(EPOCH));
 }
 
 #[test]

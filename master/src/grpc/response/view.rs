@@ -21,7 +21,7 @@ use skein_master_planner::{
 use skein_master_state::{
     ClusterState,
     command_runs::RunPurpose,
-    state::{DataKind, DataNeed, NodeData, Service, volume::SlotVolumes},
+    state::{DataKind, DataNeed, NodeData, Service, volumes::SlotVolumes},
     status::{RunState, ServiceStatus, missing_data},
 };
 use skein_proto::{
@@ -310,8 +310,8 @@ pub fn node_with_volumes(state: &ClusterState, one: &Node) -> v1::Node {
     };
     v1::Node {
         removal_obstacle: removal_obstacle(state, one).unwrap_or_default(),
-        local_volumes: state.volumes_on(one.id).into_iter().flat_map(wire).collect(),
-        data: state.data_on(one.id, state.time()).into_iter().map(node_data).collect(),
+        local_volumes: state.volumes().pinned_to(one.id).into_iter().flat_map(wire).collect(),
+        data: state.volumes().data_on(one.id, state.time()).into_iter().map(node_data).collect(),
         ..node(state, one)
     }
 }

@@ -75,7 +75,8 @@ pub(super) async fn list(
     let state = read::visible(leader.volumes.planner().state);
     let services =
         state.services().filter(|one| snapshots.iter().any(|backup| backup.service == one.spec.name));
-    let slots = services.flat_map(|one| state.known_slots(one.id).into_iter().map(|slot| (one.id, slot)));
+    let slots =
+        services.flat_map(|one| state.volumes().known_slots(one.id).into_iter().map(|slot| (one.id, slot)));
     let warnings = slots.filter_map(|replica| unrestored(&state, replica, &snapshots)).collect();
     backups.retain(|backup| request.all_clusters || snapshot(backup).is_local(&state));
     let other_clusters_backups = u32::try_from(snapshots.len() - backups.len()).unwrap_or(u32::MAX);

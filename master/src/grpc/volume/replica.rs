@@ -99,7 +99,11 @@ pub(super) fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica
     let mut slots: BTreeSet<Slot> = live.map(|instance| instance.slot).collect();
     if service.is_stopped() {
         slots.extend(
-            state.known_slots(service.id).into_iter().filter(|slot| state.home(service.id, *slot).is_some()),
+            state
+                .volumes()
+                .known_slots(service.id)
+                .into_iter()
+                .filter(|slot| state.volumes().home(service.id, *slot).is_some()),
         );
     }
     if slots.is_empty() {

@@ -89,18 +89,19 @@ pub(super) async fn restore(
         });
         caller.result(done.and_then(|done| done.of(last)).map(|written| {
             let (state, node) = (volumes.planner().state, node.description.name.clone());
-            let notes = others.iter().map(|other| match state.stopped_for(other.service.id, other.slot) {
-                Some(cause) => format!("{} stays stopped: {cause}", other.name),
-                None if last == TaskStep::Loading => {
-                    format!(
-                        "{} shares a volume on {node}, which has only what was there or in the dump",
-                        other.name
-                    )
-                }
-                None => {
-                    format!("{} shares the volume, and also uses the restored data on {node}", other.name)
-                }
-            });
+            let notes =
+                others.iter().map(|other| match state.volumes().stopped_for(other.service.id, other.slot) {
+                    Some(cause) => format!("{} stays stopped: {cause}", other.name),
+                    None if last == TaskStep::Loading => {
+                        format!(
+                            "{} shares a volume on {node}, which has only what was there or in the dump",
+                            other.name
+                        )
+                    }
+                    None => {
+                        format!("{} shares the volume, and also uses the restored data on {node}", other.name)
+                    }
+                });
             let warnings = written.backups.into_iter().flat_map(|backup| backup.warnings);
             let notes = notes.chain(warnings).chain(omitted).collect();
             response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))

@@ -76,7 +76,7 @@ fn status(volumes: &LeaderVolumes, planner: &VolumePlanner, task: &VolumeTask) -
 /// The end of the error message of a restore that has left its replica out of service.
 pub(super) fn consequence(planner: &VolumePlanner, work: &VolumeWork) -> &'static str {
     match work {
-        VolumeWork::Restore(one) if planner.state.backups_of(one.service, one.slot).incomplete => {
+        VolumeWork::Restore(one) if planner.state.volumes().backups_of(one.service, one.slot).incomplete => {
             "; the replica is out of service until you run skein volume restore again, or add --cancel"
         }
         _ => "",

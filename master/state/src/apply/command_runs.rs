@@ -113,10 +113,10 @@ fn create(
     placeholder::fill_service(&mut spec.container, owner.id, &owner.spec.name);
     let has_volumes = uses_first_replica(owner, &spec);
     let home = if owner.spec.has_local_volumes() {
-        step.state.data_node(owner.id, FIRST)
+        step.state.volumes().data_node(owner.id, FIRST)
     } else {
         // The run creates the owner's first volume, which must be next to its other data.
-        step.state.latest_data(owner, owner.generation, FIRST).map(|record| record.node)
+        step.state.volumes().latest_data(owner, owner.generation, FIRST).map(|record| record.node)
     };
     let home = home.filter(|_| has_volumes);
     // The owner's instances must not keep the run from being placed. But a run that creates the volumes also chooses
@@ -128,7 +128,9 @@ fn create(
             PlacementPolicy { constraints, tolerations, affinities, ..PlacementPolicy::default() };
         spec.resources.reservation = Resources::default();
     }
-    step.state.homes.extend(home.map(|node| ((id, FIRST), node)));
+    if let Some(node) = home {
+        step.state.volumes.set_home((id, FIRST), node);
+    }
     let run = new_run(step, owner, id, Arc::new(spec), step.state.time);
     step.put_service(Service { purpose: Some(purpose), ..run });
     Ok(name)
@@ -142,12 +144,14 @@ fn uses_first_replica(owner: &Service, run: &ServiceSpec) -> bool {
 pub(super) fn completed(step: &mut ApplyContext<'_>, run: &Service) {
     let owner = run.purpose.and(run.owner).and_then(|id| step.state.service(id));
     let Some(owner) = owner.cloned() else { return };
-    if uses_first_replica(&owner, &owner.spec) && step.state.data_node(owner.id, FIRST).is_none() {
+    if uses_first_replica(&owner, &owner.spec) && step.state.volumes().data_node(owner.id, FIRST).is_none() {
         let last = step.state.instances_of(run.id).max_by_key(|instance| instance.created_revision);
         let node = last
-            .filter(|instance| step.state.has_volume_data(instance) || owner.spec.backup.is_some())
+            .filter(|instance| step.state.volumes().has_volume_data(instance) || owner.spec.backup.is_some())
             .and_then(|instance| instance.node);
-        step.state.homes.extend(node.map(|node| ((owner.id, FIRST), node)));
+        if let Some(node) = node {
+            step.state.volumes.set_home((owner.id, FIRST), node);
+        }
     }
     let Some(steps) = owner.pending_steps().filter(|_| owner.next_step() == run.purpose) else { return };
     let next = steps.next.saturating_add(1);

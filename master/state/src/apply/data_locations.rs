@@ -2,8 +2,6 @@
 //!
 //! Invariant: a replica switches only if nothing has used its volumes since the copies started.
 
-use std::sync::Arc;
-
 use skein_common::{
     NodeId, Revision,
     event::EventSeverity,
@@ -36,7 +34,7 @@ fn adopt(state: &mut ClusterState, found: &FoundData) {
     }
     if kind == DataKind::Volume {
         let known = state.service_by_name(&service).cloned();
-        state.retained_volumes.insert(VolumeRecord {
+        state.volumes.adopt(VolumeRecord {
             volume: source,
             slot,
             service,
@@ -45,10 +43,13 @@ fn adopt(state: &mut ClusterState, found: &FoundData) {
         });
         return known.into_iter().for_each(|service| state.inherit_volumes(&service));
     }
-    let records = state.data.entry((service, slot)).or_default();
-    if records.iter().all(|record| record.source != source) {
+    let is_known = state
+        .volumes()
+        .data_by_name(&service)
+        .any(|(own, records)| own == slot && records.iter().any(|record| record.source == source));
+    if !is_known {
         let (generation, instance, used_at) = (Generation(0), Revision::default(), state.time);
-        records.push(DataRecord {
+        let record = DataRecord {
             node,
             kind,
             source,
@@ -59,7 +60,8 @@ fn adopt(state: &mut ClusterState, found: &FoundData) {
             origin: None,
             recreated_at: None,
             stack: None,
-        });
+        };
+        state.volumes.add_record((service, slot), record);
     }
 }
 
@@ -71,8 +73,8 @@ fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejecti
     };
     let is_safe = state.node(change.to).is_some()
         && change.replicas.iter().all(is_unchanged)
-        && state.instance_using(change.from, &change.volumes).is_none()
-        && !state.data.values().flatten().any(|record| is_moved(record) && record.used_at > change.time);
+        && state.volumes().instance_using(change.from, &change.volumes).is_none()
+        && !state.volumes().all_data().any(|(_, record)| is_moved(record) && record.used_at > change.time);
     if is_safe {
         return Ok(());
     }
@@ -89,13 +91,10 @@ pub(super) fn move_volumes(step: &mut ApplyContext<'_>, change: &VolumeMove) -> 
         let (service, state) = (changeable(step.state, id, None)?, &mut *step.state);
         state.settle_retained(&service, slot, Some(to));
         if service.spec.has_local_volumes() {
-            state.homes.insert((id, slot), to);
-            let stale = &mut Arc::make_mut(state.backups.entry((id, slot)).or_default()).former_copies;
-            stale.insert(from);
-            stale.remove(&to);
+            state.volumes.relocate((id, slot), from, to);
         }
-        let (owner, instance) = (state.data_owner(&service, slot), state.revision);
-        if let Some(records) = state.data.get_mut(&owner) {
+        let (owner, instance) = (state.volumes().data_owner(&service, slot), state.revision);
+        if let Some(records) = state.volumes.records_mut(&owner) {
             // The user has confirmed that host paths continue with what the new node has.
             let is_on = |one: &DataRecord, node| {
                 one.node == node && (change.volumes.contains(&one.source) || one.kind == DataKind::BindMount)

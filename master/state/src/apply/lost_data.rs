@@ -28,14 +28,15 @@ fn replicas_with_data(state: &ClusterState, node: NodeId) -> Vec<Replica> {
     let mut found = Vec::new();
     for service in state.services() {
         let has_policy = service.spec.backup.is_some() && service.owner.is_none();
-        let mut slots = state.known_slots(service.id);
-        slots.extend(state.data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
+        let mut slots = state.volumes().known_slots(service.id);
+        slots
+            .extend(state.volumes().data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
         let is_there = |slot: &Slot| {
-            let latest = || Some(state.latest_data(service, service.generation, *slot)?.node);
-            (service.spec.has_local_volumes() && state.home(service.id, *slot) == Some(node))
+            let latest = || Some(state.volumes().latest_data(service, service.generation, *slot)?.node);
+            (service.spec.has_local_volumes() && state.volumes().home(service.id, *slot) == Some(node))
                 || (has_policy
                     && matches!(slot, Slot::Number(1..))
-                    && state.data_node(service.id, *slot).or_else(latest) == Some(node))
+                    && state.volumes().data_node(service.id, *slot).or_else(latest) == Some(node))
         };
         found.extend(slots.into_iter().filter(is_there).map(|slot| (service.clone(), slot)));
     }
@@ -53,20 +54,22 @@ fn global_services_with_data(state: &ClusterState) -> impl Iterator<Item = &Arc<
 /// several replicas is omitted while another is running, because it usually copies its data from that one.
 fn sole_copies_with_backups(state: &ClusterState, node: NodeId) -> Vec<Replica> {
     let mut found = replicas_with_data(state, node);
-    found.retain(|(service, slot)| service.owner.is_none() && state.home(service.id, *slot) == Some(node));
+    found.retain(|(service, slot)| {
+        service.owner.is_none() && state.volumes().home(service.id, *slot) == Some(node)
+    });
     let is_protected = |(service, slot): &&Replica| {
         let is_other_copy = |one: &Arc<Instance>| {
             let host = one.node.filter(|host| *host != node).and_then(|host| state.node(host));
             one.is_live()
                 && one.is_ready()
                 && host.is_some_and(|host| host.liveness == Liveness::Ready)
-                && !state.lacks_data(service.id, one.slot)
+                && !state.volumes().lacks_data(service.id, one.slot)
         };
-        let known = state.backups_of(service.id, *slot);
+        let known = state.volumes().backups_of(service.id, *slot);
         (service.spec.backup.is_some() || known.last.is_some() || known.diverged)
             && !state.instances_of(service.id).any(is_other_copy)
     };
-    let volumes = |(service, slot): &Replica| state.volume_names(service, *slot);
+    let volumes = |(service, slot): &Replica| state.volumes().volume_names(service, *slot);
     let protected: BTreeSet<_> = found.iter().filter(is_protected).flat_map(volumes).collect();
     found.retain(|replica| volumes(replica).iter().any(|name| protected.contains(name)));
     found
@@ -75,12 +78,12 @@ fn sole_copies_with_backups(state: &ClusterState, node: NodeId) -> Vec<Replica> 
 /// Keeps a replica from starting with empty volumes, as after a failed restore. Replicas with an equal cause share their
 /// data, and are released together.
 fn hold(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId, problem: &str) {
-    let volumes = step.state.volume_names(service, slot);
+    let volumes = step.state.volumes().volume_names(service, slot);
     let problem = match volumes.is_empty() {
         true => format!("{problem} ({})", step.state.slot_name(service, slot)),
         false => problem.to_owned(),
     };
-    let mut known = step.state.backups_of(service.id, slot);
+    let mut known = step.state.volumes().backups_of(service.id, slot);
     // A restore to another node continues, and holds the replica if it fails.
     if !known.stopped_for.as_ref().is_some_and(|cause| cause.is_under_way() && *cause != StopCause::Backup) {
         known.stopped_for =
@@ -105,8 +108,9 @@ pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node) {
     }
     // A replica without named volumes starts on another node, where its empty dumps must not supersede its backups.
     for (service, slot) in replicas_with_data(step.state, lost.id) {
-        let has_data = step.state.data_records(&service, slot).iter().any(|record| record.node == lost.id);
-        let mut known = step.state.backups_of(service.id, slot);
+        let has_data =
+            step.state.volumes().data_records(&service, slot).iter().any(|record| record.node == lost.id);
+        let mut known = step.state.volumes().backups_of(service.id, slot);
         if has_data && !service.spec.has_local_volumes() && !known.lacks_data() {
             known.diverge();
             put(step, service.id, slot, known);
@@ -125,8 +129,8 @@ pub(super) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node) {
 
 /// Whether a global service has, or has had, a replica on the node.
 fn is_known_on(state: &ClusterState, service: &Service, node: NodeId) -> bool {
-    state.known_slots(service.id).contains(&Slot::Node(node))
-        || state.data_records(service, Slot::Node(node)).iter().any(|record| record.node == node)
+    state.volumes().known_slots(service.id).contains(&Slot::Node(node))
+        || state.volumes().data_records(service, Slot::Node(node)).iter().any(|record| record.node == node)
 }
 
 /// The backups of a global service belong to the name of their node.
@@ -153,9 +157,9 @@ pub(super) fn await_unknown_data(step: &mut ApplyContext<'_>) {
     for service in state.services().filter(|one| one.user_revision > open.since) {
         let has_policy = service.spec.backup.is_some() && !service.spec.mode.is_job();
         for slot in (1..=service.spec.replicas().filter(|_| has_policy).unwrap_or(0)).map(Slot::Number) {
-            if state.data_node(service.id, slot).is_none()
-                && state.data_records(service, slot).is_empty()
-                && state.stopped_for(service.id, slot).is_none()
+            if state.volumes().data_node(service.id, slot).is_none()
+                && state.volumes().data_records(service, slot).is_empty()
+                && state.volumes().stopped_for(service.id, slot).is_none()
             {
                 let problem = "they are newer than the cluster backup, and no node has them";
                 hold(step, service, slot, NodeId::from_random(0), problem);
@@ -179,7 +183,7 @@ fn await_on_new_nodes(step: &mut ApplyContext<'_>, state: &ClusterState, since: 
 
 /// The replica of an adopted instance has left its lost node after the cluster backup, so it does not lack data.
 pub(super) fn stop_awaiting(step: &mut ApplyContext<'_>, adopted: &Instance) {
-    let known = step.state.backups_of(adopted.service, adopted.slot);
+    let known = step.state.volumes().backups_of(adopted.service, adopted.slot);
     if let Some(StopCause::Restore { backup, node, .. }) = &known.stopped_for
         && backup.is_empty()
         && step.state.supports(Capability::LostDataHolds)
@@ -195,7 +199,7 @@ pub(super) fn suspend_backups(step: &mut ApplyContext<'_>, node: NodeId) {
     let mut replicas = replicas_with_data(step.state, node);
     replicas.extend(global_services_with_data(step.state).map(|service| (service.clone(), Slot::Node(node))));
     for (service, slot) in replicas {
-        let mut known = step.state.backups_of(service.id, slot);
+        let mut known = step.state.volumes().backups_of(service.id, slot);
         known.diverge();
         put(step, service.id, slot, known);
     }
@@ -257,7 +261,8 @@ mod tests {
     }
 
     fn waits(cluster: &Cluster, service: ServiceId, slot: Slot) -> bool {
-        cluster.state.stopped_for(service, slot).is_some() && cluster.state.lacks_data(service, slot)
+        cluster.state.volumes().stopped_for(service, slot).is_some()
+            && cluster.state.volumes().lacks_data(service, slot)
     }
 
     #[test]
@@ -286,7 +291,7 @@ mod tests {
             cluster.state.level = FeatureLevel::FIFTH;
             let db = cluster.create(with_backups(replicated("db", 2)));
             cluster.settle();
-            let [(_, slot)] = cluster.state.slots_at_home(cluster.node("n1"))[..] else {
+            let [(_, slot)] = cluster.state.volumes().slots_at_home(cluster.node("n1"))[..] else {
                 panic!("not spread")
             };
             if is_other_lost {
@@ -305,7 +310,7 @@ mod tests {
         let cause = StopCause::Restore { backup, volumes, node, lost: None, problem: String::new() };
         cluster.accept(change(VolumeChange::Stop { cause: cause.clone() }));
         remove_first_node(&mut cluster);
-        assert_eq!(cluster.state.stopped_for(service, FIRST), Some(&cause));
+        assert_eq!(cluster.state.volumes().stopped_for(service, FIRST), Some(&cause));
         cluster
             .accept(change(VolumeChange::RestoreFailed { reason: "disk full".to_owned(), unchanged: true }));
         assert!(waits(&cluster, service, FIRST));

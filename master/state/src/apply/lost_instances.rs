@@ -59,10 +59,10 @@ fn would_split_volume(state: &ClusterState, lost: &Instance) -> bool {
     let Some(service) = state.service(lost.service).filter(|service| service.spec.has_local_volumes()) else {
         return false;
     };
-    let own = state.volume_names(service, lost.slot);
-    state.home(service.id, lost.slot).is_none()
+    let own = state.volumes().volume_names(service, lost.slot);
+    state.volumes().home(service.id, lost.slot).is_none()
         && state.services().any(|other| {
-            state.data_node(other.id, lost.slot).is_some_and(|node| Some(node) != lost.node)
-                && state.volume_names(other, lost.slot).iter().any(|name| own.contains(name))
+            state.volumes().data_node(other.id, lost.slot).is_some_and(|node| Some(node) != lost.node)
+                && state.volumes().volume_names(other, lost.slot).iter().any(|name| own.contains(name))
         })
 }

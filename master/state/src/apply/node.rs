@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
-    state::{ClusterState, volume},
+    state::{ClusterState, volumes},
 };
 
 pub(super) fn register(
@@ -219,11 +219,11 @@ pub(super) fn delete(
     pool_nodes::on_node_removed(step, &node);
     lost_data::on_node_removed(step, &node);
     forget_instances(step, id);
-    let volumes = step.state.volumes_on(id);
+    let volumes = step.state.volumes().pinned_to(id);
     let given_up = if volumes.is_empty() {
         String::new()
     } else {
-        format!("; abandoned volumes: {}", volume::list(&volumes))
+        format!("; abandoned volumes: {}", volumes::list(&volumes))
     };
     let message = format!("node {} removed from the cluster{given_up}", node.description.name);
     step.drop_node(id);
@@ -342,11 +342,11 @@ mod tests {
         assert!(cluster.apply(register(Some(old))).outcome.is_err(), "it may be alive");
         cluster.judge(old, Liveness::Down);
         assert!(cluster.apply(register(None)).outcome.is_err(), "perhaps another machine");
-        cluster.state.homes.insert((service, Slot::Number(1)), old);
+        cluster.state.volumes.set_home((service, Slot::Number(1)), old);
         cluster.accept(register(Some(old)));
         cluster.settle();
         assert_eq!((cluster.state.node(old), &cluster.state.node(new).unwrap().labels), (None, &labels));
-        assert_eq!(cluster.state.homes.get(&(service, Slot::Number(1))), Some(&new));
+        assert_eq!(cluster.state.volumes().home(service, Slot::Number(1)), Some(new));
         let nodes: Vec<_> =
             cluster.state.instances_of(service).filter_map(|instance| instance.node).collect();
         assert_eq!(nodes.len(), 2, "one on each node");

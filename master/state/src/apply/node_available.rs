@@ -18,7 +18,7 @@ fn restart_deadlines(step: &mut ApplyContext<'_>, node: NodeId) {
     let state = &*step.state;
     let is_bound = |one: &Instance| {
         state.spec_of(one).is_some_and(|spec| spec.mode.is_per_node() || spec.data_group().next().is_some())
-            || !state.data_of(one).is_empty()
+            || !state.volumes().data_of(one).is_empty()
     };
     let live =
         state.instances_on(node).filter(|one| state.supports(Capability::RolloutContinuity) && one.is_live());

@@ -24,10 +24,10 @@ pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
         return;
     }
     step.state.update_releases(instance);
-    for mut new in step.state.data_of(instance) {
+    for mut new in step.state.volumes().data_of(instance) {
         let Some(service) = step.state.service(instance.service) else { return };
-        let owner = step.state.data_owner(service, instance.slot);
-        let mut records = step.state.data_records(service, instance.slot).to_vec();
+        let owner = step.state.volumes().data_owner(service, instance.slot);
+        let mut records = step.state.volumes().data_records(service, instance.slot).to_vec();
         let old = records.extract_if(.., |old| is_same(old, &new)).next();
         let is_news = new.origin.is_some() && old.as_ref().is_none_or(|old| old.origin != new.origin);
         if is_news && new.kind == DataKind::Volume {
@@ -44,7 +44,7 @@ pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
         }
         records.retain(|record| !step.state.has_expired(record, step.state.time));
         records.push(new);
-        step.state.data.insert(owner, records);
+        step.state.volumes.set_records(owner, records);
     }
 }
 
@@ -52,6 +52,7 @@ pub(super) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
 fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
     let (Some(node), Slot::Number(_)) = (instance.node, instance.slot) else { return };
     let key = (instance.service, instance.slot);
+    let home = step.state.volumes().home(instance.service, instance.slot);
     let has_written_files =
         step.state.spec_of(instance).into_iter().flat_map(|spec| spec.local_volumes()).any(|mount| {
             mount.options.files.is_some()
@@ -60,17 +61,20 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
     // A short job can finish before it is reported as running.
     let has_completed = step.state.supports(Capability::DataRecords)
         && (instance.observed.exit_code == Some(0) || has_written_files)
-        && !step.state.homes.contains_key(&key);
+        && home.is_none();
     let runs = (instance.observed.progress.phase.is_running() || has_completed) && !instance.lost;
-    if !runs || step.state.homes.get(&key) == Some(&node) || step.state.service(instance.service).is_none() {
+    if !runs || home == Some(node) || step.state.service(instance.service).is_none() {
         return;
     }
-    if step.state.has_volume_data(instance) {
+    if step.state.volumes().has_volume_data(instance) {
         // A recovery can adopt an instance that was restored on another node after the state was saved.
-        let former =
-            step.state.homes.insert(key, node).filter(|_| step.state.supports(Capability::VolumeIdentity));
-        if let Some((former, known)) = former.zip(step.state.backups.get_mut(&key)) {
-            let copies = &mut Arc::make_mut(known).former_copies;
+        let former = step
+            .state
+            .volumes
+            .set_home(key, node)
+            .filter(|_| step.state.supports(Capability::VolumeIdentity));
+        if let Some((former, known)) = former.zip(step.state.volumes.backups_mut(key)) {
+            let copies = &mut known.former_copies;
             copies.insert(former);
             copies.remove(&node);
         }
@@ -103,10 +107,11 @@ fn is_same(one: &DataRecord, other: &DataRecord) -> bool {
 /// A volume with a new origin was deleted outside Skein. Its backups must not be superseded by the empty one.
 fn detect_deletion(step: &mut ApplyContext<'_>, instance: &Instance, new: &mut DataRecord) {
     let is_creator = new.origin.as_ref().is_some_and(|origin| origin.starts_with(&instance.id.to_string()));
-    let mut known = step.state.data.values().flatten().filter(|old| is_same(old, new));
-    let was_deleted = known.any(|old| match old.origin {
-        Some(_) => old.origin != new.origin,
-        None => is_creator && old.used_at < instance.created_at,
+    let was_deleted = step.state.volumes().all_data().filter(|(_, old)| is_same(old, new)).any(|(_, old)| {
+        match old.origin {
+            Some(_) => old.origin != new.origin,
+            None => is_creator && old.used_at < instance.created_at,
+        }
     });
     if !was_deleted {
         return;
@@ -117,8 +122,11 @@ fn detect_deletion(step: &mut ApplyContext<'_>, instance: &Instance, new: &mut D
     if step.state.supports(Capability::BackupLineage) {
         step.state.diverge_volumes(new.node, |volume| *volume == new.source);
     }
-    for user in step.state.volume_users(new.node).remove(&new.source).unwrap_or_default() {
-        step.state.backups.get_mut(&user).into_iter().for_each(|backups| Arc::make_mut(backups).last = None);
+    let users = step.state.volumes().on_node(new.node).users(&new.source).to_vec();
+    for user in users {
+        if let Some(known) = step.state.volumes.backups_mut(user) {
+            known.last = None;
+        }
     }
     let (name, node) = (step.state.instance_name(instance), step.state.node_name(new.node));
     let message = format!(
@@ -142,12 +150,13 @@ pub(super) fn apply_marks(step: &mut ApplyContext<'_>, spec: &ServiceSpec) {
 
 /// Reports the bind mounts and anonymous volumes that a newly placed instance does not get from its predecessor.
 pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &Instance) {
-    let Some(service) = step.state.service(instance.service).filter(|_| !step.state.data.is_empty()) else {
+    let Some(service) = step.state.service(instance.service).filter(|_| step.state.volumes().has_records())
+    else {
         return;
     };
     let is_own =
         |record: &&DataRecord| matches!(instance.slot, Slot::Number(_)) || Some(record.node) == instance.node;
-    let records = || step.state.data_records(service, instance.slot).iter().filter(is_own);
+    let records = || step.state.volumes().data_records(service, instance.slot).iter().filter(is_own);
     let latest = records().map(|record| record.instance).max();
     let mut messages = Vec::new();
     for record in records().filter(|record| Some(record.instance) == latest) {
@@ -167,7 +176,7 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
                     && !step.state.has_expired(record, step.state.time) =>
             {
                 let expires = !step.state.supports(Capability::VolumeRelease)
-                    || step.state.released_volumes.contains_key(&(record.node, source.clone()));
+                    || step.state.volumes().is_released(record.node, source);
                 if expires {
                     format!(" for {} days", ANONYMOUS_RETENTION.as_secs() / 86_400)
                 } else {
@@ -189,11 +198,10 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
     let keeps_data = messages.is_empty() || keeps_host_path || service.spec.has_local_volumes();
     // Its backups are then dumps of what it has left. A restore that has moved it loads one.
     if !keeps_data && step.state.supports(Capability::BackupLineage) {
-        let known = step.state.backups.get_mut(&(instance.service, instance.slot));
-        known
-            .into_iter()
-            .filter(|known| !known.lacks_data())
-            .for_each(|known| Arc::make_mut(known).diverge());
+        let known = step.state.volumes.backups_mut((instance.service, instance.slot));
+        if let Some(known) = known.filter(|known| !known.lacks_data()) {
+            known.diverge();
+        }
     }
     if messages.is_empty() && step.state.supports(Capability::SharedHostPaths) {
         messages.extend(shared_paths_left_behind(step.state, instance));
@@ -207,10 +215,9 @@ pub(super) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, instance: &I
 fn shared_paths_left_behind(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let service = state.service(instance.service);
     let Some((service, spec)) = service.zip(state.spec_of(instance)) else { return Vec::new() };
-    let (own, prefix) = (state.data_owner(service, instance.slot), format!("{}_", spec.stack()));
+    let (own, prefix) = (state.volumes().data_owner(service, instance.slot), format!("{}_", spec.stack()));
     let describe = |path: &str| {
-        let project =
-            state.data.range((prefix.clone(), 0)..).take_while(|((name, _), _)| name.starts_with(&prefix));
+        let project = state.volumes().data_by_prefix(&prefix);
         let writers = project.filter(|(owner, _)| **owner == own || owner.0 != own.0 && owner.1 == 1);
         let written = writers.flat_map(|(_, records)| records).filter(|one| {
             one.kind == DataKind::BindMount

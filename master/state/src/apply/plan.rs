@@ -215,7 +215,7 @@ fn assign(instance: &mut Instance, node: NodeId, ports: &[PortBinding], devices:
 fn is_occupied(state: &ClusterState, service: ServiceId, slot: Slot, beside: Option<InstanceId>) -> bool {
     let mut others = state.instances_in(service, slot).filter(|other| Some(other.id) != beside);
     others.any(|other| other.occupies().is_some() && !other.lost)
-        || state.stopped_for(service, slot).is_some()
+        || state.volumes().stopped_for(service, slot).is_some()
 }
 
 fn fits(

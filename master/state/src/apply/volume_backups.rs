@@ -4,8 +4,6 @@
 //! `apply/plan` and the planner), so no container uses volumes that are being written. A stale copy of its volumes is
 //! tracked until it is deleted or replaced, even if its node is removed and rejoins.
 
-use std::sync::Arc;
-
 use skein_common::{
     NodeId, ServiceId,
     event::EventSeverity,
@@ -26,7 +24,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &VolumeCommand) -> App
     let Some(service) = step.state.service(id).cloned() else {
         return Err(Rejection::NotFound { kind: ObjectKind::Service, id: id.to_string() });
     };
-    let known = step.state.backups_of(id, slot);
+    let known = step.state.volumes().backups_of(id, slot);
     let next = follow(step, &service, slot, known.clone(), &command.change)?;
     let matters =
         |known: &ReplicaBackups| (known.stopped_for.clone(), known.former_copies.clone(), known.lacks_data());
@@ -134,7 +132,7 @@ fn settle(
 ) -> ReplicaBackups {
     let mut former_copies = known.former_copies;
     if matches!(slot, Slot::Number(_)) {
-        former_copies.extend(step.state.homes.insert((service.id, slot), node));
+        former_copies.extend(step.state.volumes.set_home((service.id, slot), node));
         former_copies.remove(&node);
     }
     let unread = known.stopped_for.as_ref().and_then(unread);
@@ -167,11 +165,7 @@ fn loaded(step: &mut ApplyContext<'_>, service: &Service, name: &str, problem: &
 }
 
 pub(super) fn put(step: &mut ApplyContext<'_>, service: ServiceId, slot: Slot, next: ReplicaBackups) {
-    if next == ReplicaBackups::default() {
-        step.state.backups.remove(&(service, slot));
-    } else {
-        step.state.backups.insert((service, slot), Arc::new(next));
-    }
+    step.state.volumes.set_backups((service, slot), next);
 }
 
 pub(super) fn failure(
@@ -247,16 +241,16 @@ mod tests {
         cluster.accept(fail("disk full"));
         cluster.pass(Duration::from_secs(60));
         cluster.accept(fail("no route"));
-        let known = cluster.state.backups_of(service, SLOT).failure.expect("it failed");
+        let known = cluster.state.volumes().backups_of(service, SLOT).failure.expect("it failed");
         assert_eq!((known.since, known.at, known.count), (EPOCH, EPOCH + Duration::from_secs(60), 2));
         assert_eq!(known.reason, "no route");
         cluster.accept(change(service, VolumeChange::BackedUp { at: EPOCH }));
         let expected = ReplicaBackups { last: Some(EPOCH), ..ReplicaBackups::default() };
-        assert_eq!(cluster.state.backups_of(service, SLOT), expected);
+        assert_eq!(cluster.state.volumes().backups_of(service, SLOT), expected);
         cluster.accept(CommandKind::DeleteService { id: service, expected: None });
         let finish = crate::command::Plan { finish: vec![service], ..crate::command::Plan::default() };
         cluster.accept(CommandKind::Plan(finish));
-        assert_eq!(cluster.state.backups_of(service, SLOT), ReplicaBackups::default());
+        assert_eq!(cluster.state.volumes().backups_of(service, SLOT), ReplicaBackups::default());
     }
 
     #[test]
@@ -268,11 +262,11 @@ mod tests {
         let cause = StopCause::Restore { backup, volumes, node, lost: None, problem };
         cluster.accept(change(service, VolumeChange::Stop { cause }));
         cluster.accept(change(service, VolumeChange::Release { home: Some(node) }));
-        let known = cluster.state.backups_of(service, SLOT);
+        let known = cluster.state.volumes().backups_of(service, SLOT);
         assert_eq!((known.unread.as_deref(), known.stopped_for.is_some()), (Some("b"), false));
         for (problem, lacks_data) in [("exit code 1", true), ("", false)] {
             cluster.accept(change(service, VolumeChange::Loaded { problem: problem.to_owned() }));
-            let known = cluster.state.backups_of(service, SLOT);
+            let known = cluster.state.volumes().backups_of(service, SLOT);
             assert_eq!((known.unread.as_deref(), known.lacks_data()), (None, lacks_data));
         }
     }
@@ -292,18 +286,21 @@ mod tests {
             change(service, VolumeChange::RestoreFailed { reason, unchanged })
         };
         cluster.accept(fail(false));
-        let cause = cluster.state.backups_of(service, SLOT).stopped_for.expect("it stays stopped");
+        let cause = cluster.state.volumes().backups_of(service, SLOT).stopped_for.expect("it stays stopped");
         let text =
             "its volumes were not restored: disk full; run skein volume restore again, or add --cancel";
         assert_eq!(cause.to_string(), text);
         assert!(cluster.apply(stop(&StopCause::Backup)).outcome.is_err(), "its volumes may be incomplete");
         cluster.accept(stop(&restore));
         cluster.accept(fail(true));
-        assert!(cluster.state.stopped_for(service, SLOT).is_some(), "the first failure has changed volumes");
+        assert!(
+            cluster.state.volumes().stopped_for(service, SLOT).is_some(),
+            "the first failure has changed volumes"
+        );
         cluster.accept(change(service, VolumeChange::Release { home: None }));
-        assert!(!cluster.state.backups_of(service, SLOT).lacks_data());
+        assert!(!cluster.state.volumes().backups_of(service, SLOT).lacks_data());
         cluster.accept(stop(&restore));
         cluster.accept(fail(true));
-        assert!(cluster.state.stopped_for(service, SLOT).is_none(), "it runs again");
+        assert!(cluster.state.volumes().stopped_for(service, SLOT).is_none(), "it runs again");
     }
 }

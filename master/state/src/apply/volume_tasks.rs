@@ -45,12 +45,12 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             let name = step.state.slot_name(&service, *slot);
             let message = format!("failed to restore {name}: {reason}; its data is unchanged");
             step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", &service, message);
-            let known = step.state.backups_of(service.id, *slot);
+            let known = step.state.volumes().backups_of(service.id, *slot);
             let failed_restore = Some(volume_backups::failure(step, known.failed_restore.as_ref(), reason));
             volume_backups::put(step, service.id, *slot, ReplicaBackups { failed_restore, ..known });
         }
         VolumeEffect::RestoreDismissed { service, slot } => {
-            let mut known = step.state.backups_of(*service, *slot);
+            let mut known = step.state.volumes().backups_of(*service, *slot);
             if known.lacks_data() && step.state.supports(Capability::BackupLineage) {
                 known.diverge();
             }
@@ -133,7 +133,8 @@ fn accept_volumes(step: &mut ApplyContext<'_>, node: NodeId, service: ServiceId,
     let Some(service) = state.service(service).filter(|_| state.supports(Capability::BackupLineage)) else {
         return;
     };
-    let (replica, volumes) = (state.data_owner(service, slot), state.saved_volumes(service, slot, node));
+    let (replica, volumes) =
+        (state.volumes().data_owner(service, slot), state.volumes().saved_volumes(service, slot, node));
     // The origin that a running container reports is current.
     let running = state.instances_on(node).filter(|one| one.observed.progress.phase.is_running());
     let reported = running.flat_map(|one| &one.observed.volumes);

@@ -74,7 +74,7 @@ fn a_state_loads() {
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(invariant::check(&loaded), []);
     let service = loaded.service_by_name("db").expect("it is stored").id;
-    let known = loaded.backups_of(service, Slot::Number(1));
+    let known = loaded.volumes().backups_of(service, Slot::Number(1));
     assert_eq!((known.last, known.failure.map(|failure| failure.count)), (Some(EPOCH), Some(1)));
     let problem =
         |cause: &StopCause| matches!(cause, StopCause::Restore { problem, .. } if problem == "disk full");
@@ -150,5 +150,5 @@ fn tasks_load() {
     expected.into_iter().for_each(|command| drop(cluster.accept(command.kind)));
     let bytes = golden("volume_state", 2, &rmp_serde::to_vec_named(&cluster.state).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
-    assert_eq!((loaded.volume_tasks(), loaded.retained_volumes.len()), (cluster.state.volume_tasks(), 1));
+    assert_eq!((loaded.volume_tasks(), loaded.volumes.retained().len()), (cluster.state.volume_tasks(), 1));
 }

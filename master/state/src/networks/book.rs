@@ -77,7 +77,7 @@ impl NetworkBook {
         let mut services = changed_keys(&before.services, &state.services);
         let mut instances = changed_keys(&before.instances, &state.instances);
         instances.extend(nodes.iter().flat_map(|node| state.instances_on(*node)).map(|instance| instance.id));
-        for (service, slot) in changed_keys(&before.backups, &state.backups) {
+        for (service, slot) in state.volumes().changed_backups(before.volumes()) {
             instances.extend(state.instances_in(service, slot).map(|instance| instance.id));
         }
         // A host name can contain a label, which changes without a rollout.

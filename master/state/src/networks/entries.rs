@@ -95,7 +95,7 @@ impl ClusterState {
             || instance.observed.progress.phase == InstancePhase::Draining
         {
             MemberState::Stopping
-        } else if instance.is_ready() && !self.lacks_data(instance.service, instance.slot) {
+        } else if instance.is_ready() && !self.volumes().lacks_data(instance.service, instance.slot) {
             MemberState::Serving
         } else if self.is_fallback(instance) {
             MemberState::Fallback

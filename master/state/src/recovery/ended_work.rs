@@ -95,7 +95,7 @@ impl RecoveryComparison {
                 });
                 volume.anonymous
                     && is_needed
-                    && state.all_data().all(|(_, record)| record.source != volume.name)
+                    && state.volumes().all_data().all(|(_, record)| record.source != volume.name)
             };
             let slot = if own.slot == 0 { Slot::Node(one.node) } else { Slot::Number(own.slot) };
             found.extend(one.observed.volumes.iter().filter(is_lost).map(|volume| RecoveryDifference {

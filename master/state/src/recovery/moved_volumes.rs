@@ -20,11 +20,11 @@ impl RecoveryComparison {
             held.iter().filter(|one| one.runs()).filter_map(|one| replica_of(state, one)).collect();
         let latest = self.latest_users(state, held);
         let has_left = |(replica, user): &(&Replica, &&HeldInstance)| {
-            state.home(replica.0, replica.1).is_some_and(|home| home != user.node)
+            state.volumes().home(replica.0, replica.1).is_some_and(|home| home != user.node)
         };
         let moved: Vec<_> = latest.iter().filter(has_left).map(|(replica, user)| (*replica, *user)).collect();
-        for (&replica @ (id, slot), &from) in state.homes.iter().filter(|_| !moved.is_empty()) {
-            if running.contains(&replica) || state.stopped_for(id, slot).is_some() {
+        for (replica @ (id, slot), from) in state.volumes().homes().filter(|_| !moved.is_empty()) {
+            if running.contains(&replica) || state.volumes().stopped_for(id, slot).is_some() {
                 continue;
             }
             let volumes = volumes_of(state, replica);
@@ -32,7 +32,7 @@ impl RecoveryComparison {
                 true => *other == replica,
                 false => {
                     other.1 == slot
-                        && state.home(other.0, slot) == Some(from)
+                        && state.volumes().home(other.0, slot) == Some(from)
                         && volumes_of(state, *other).iter().any(|name| volumes.contains(name))
                 }
             };
@@ -112,5 +112,5 @@ fn replica_of(state: &ClusterState, held: &HeldInstance) -> Option<Replica> {
 
 fn volumes_of(state: &ClusterState, (id, slot): Replica) -> Vec<String> {
     let service = state.service(id).filter(|service| !service.deleting && service.owner.is_none());
-    service.map(|service| state.volume_names(service, slot)).unwrap_or_default()
+    service.map(|service| state.volumes().volume_names(service, slot)).unwrap_or_default()
 }

@@ -334,7 +334,7 @@ fn a_rebuild_holds_every_replica_with_a_backup_policy() {
     remove_first_node(&mut restored);
     let (newer, web) = (restored.create(database("newer")), restored.create(replicated("web", 1)));
     finish_with(&mut restored, &[]);
-    let causes = [db, newer, web].map(|service| restored.state.stopped_for(service, FIRST));
+    let causes = [db, newer, web].map(|service| restored.state.volumes().stopped_for(service, FIRST));
     assert_eq!(causes.map(|cause| cause.is_some()), [true, true, false]);
     assert_eq!(invariant::check(&restored.state), []);
 }
@@ -348,9 +348,12 @@ fn a_replica_that_left_its_lost_node_after_the_backup_keeps_its_traffic() {
     now.settle();
     let mut restored = restore(&backup, &now);
     remove_first_node(&mut restored);
-    assert!(restored.state.lacks_data(db, FIRST));
+    assert!(restored.state.volumes().lacks_data(db, FIRST));
     finish_with(&mut restored, &held(&now));
-    assert!(!restored.state.lacks_data(db, FIRST) && restored.state.stopped_for(db, FIRST).is_none());
+    assert!(
+        !restored.state.volumes().lacks_data(db, FIRST)
+            && restored.state.volumes().stopped_for(db, FIRST).is_none()
+    );
 }
 
 #[test]
@@ -361,7 +364,7 @@ fn a_node_that_was_rolled_back_does_not_supersede_its_backups() {
     let node = cluster.node("n1");
     let drawn_from = cluster.state.node(node).unwrap().modified_revision;
     cluster.accept(CommandKind::Recovery(RecoveryCommand::ResetIncarnation { node, drawn_from }));
-    assert_eq!(cluster.state.backups_of(service, FIRST).last, None);
+    assert_eq!(cluster.state.volumes().backups_of(service, FIRST).last, None);
 }
 
 #[test]
@@ -417,7 +420,7 @@ fn stopped_replicas_follow_volumes_that_moved_after_the_backup() {
             "{shown:?}"
         );
         restored.accept(CommandKind::Recovery(comparison.finish()));
-        assert_eq!(services.map(|id| restored.state.home(id, FIRST)), [new, new, old].map(Some));
+        assert_eq!(services.map(|id| restored.state.volumes().home(id, FIRST)), [new, new, old].map(Some));
         assert_eq!(invariant::check(&restored.state), []);
     }
 }
@@ -573,5 +576,5 @@ fn a_rebuild_holds_a_service_that_got_its_volume_after_the_backup() {
     remove_first_node(&mut restored);
     restored.update(db, database("db"));
     finish_with(&mut restored, &[]);
-    assert!(restored.state.stopped_for(db, FIRST).is_some());
+    assert!(restored.state.volumes().stopped_for(db, FIRST).is_some());
 }

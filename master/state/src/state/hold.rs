@@ -60,7 +60,7 @@ impl ClusterState {
             service.wait().filter(|_| generation == service.generation || service.awaits_first_steps());
         // A command must not use its owner's volumes while they are being restored.
         let owner = service.purpose.and(service.owner).filter(|_| service.spec.has_local_volumes());
-        let cause = owner.into_iter().chain([service.id]).find_map(|id| self.stopped_for(id, slot));
+        let cause = owner.into_iter().chain([service.id]).find_map(|id| self.volumes().stopped_for(id, slot));
         wait.map(Hold::Waiting).into_iter().chain(cause.map(Hold::Volumes))
     }
 

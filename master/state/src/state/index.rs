@@ -10,7 +10,7 @@ use skein_common::{
     ConfigId, InstanceId, NodeId, Resources, ServiceId, Timestamp,
     config::Config,
     event::Event,
-    instance::{DesiredState, Instance, PortBinding, Slot},
+    instance::{DesiredState, Instance, PortBinding},
     node::Node,
     service::{AutoscaleMetric, Generation, PortPublishing, Protocol, Route, ServiceSpec},
 };
@@ -117,10 +117,7 @@ impl ClusterState {
         // Lost instances outlive their service, and must no longer count with its load.
         self.put_load(id, &ReplicaLoad::default());
         let service = self.services.remove(&id)?;
-        self.retain_volumes(&service);
-        self.forget_expired_data();
-        self.forget_homes(|owner, _| owner == id);
-        self.forget_backups(|owner, _| owner == id);
+        self.detach_volumes(&service);
         self.forget_demand(id, |_| true);
         self.sizes.remove(&id);
         self.unindex_service(&service);
@@ -136,25 +133,6 @@ impl ClusterState {
         let lost: Vec<_> = own.filter(|(_, history)| gone(history)).map(|(key, _)| key.clone()).collect();
         for key in lost {
             self.demand.remove(&key);
-        }
-    }
-
-    fn forget_homes(&mut self, gone: impl Fn(ServiceId, NodeId) -> bool) {
-        let lost: Vec<_> = self
-            .homes
-            .iter()
-            .filter(|((owner, _), home)| gone(*owner, **home))
-            .map(|(key, _)| *key)
-            .collect();
-        for key in lost {
-            self.homes.remove(&key);
-        }
-    }
-
-    fn forget_backups(&mut self, gone: impl Fn(ServiceId, Slot) -> bool) {
-        let lost: Vec<_> = self.backups.keys().filter(|(owner, slot)| gone(*owner, *slot)).copied().collect();
-        for key in lost {
-            self.backups.remove(&key);
         }
     }
 
@@ -233,41 +211,12 @@ impl ClusterState {
         }
     }
 
-    /// Assigns the local volumes of one node to another.
-    pub(crate) fn move_homes(&mut self, from: NodeId, to: NodeId) {
-        self.lose_volumes(from, Some(to));
-        let moved = self.slots_at_home(from);
-        self.homes.extend(moved.into_iter().map(|key| (key, to)));
-        let copies = self.backups.iter().filter(|(_, known)| known.former_copies.contains(&from));
-        let copies: Vec<_> = copies.map(|(key, _)| *key).collect();
-        for known in copies {
-            self.note_former_copy(known, to);
-        }
-    }
-
-    pub(crate) fn slots_at_home(&self, node: NodeId) -> Vec<(ServiceId, Slot)> {
-        self.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key).collect()
-    }
-
-    /// Only for slots with backups. Masters of earlier versions track neither backups nor stale copies.
-    fn note_former_copy(&mut self, slot: (ServiceId, Slot), node: NodeId) {
-        if let Some(known) = self.backups.get_mut(&slot) {
-            Arc::make_mut(known).former_copies.insert(node);
-        }
-    }
-
     /// The node's instances must have been deleted before.
     pub(crate) fn drop_node(&mut self, id: NodeId) -> Option<Arc<Node>> {
         let node = self.nodes.remove(&id)?;
         self.pressures.remove(&id);
         self.saved_revisions.remove(&id);
-        // The node's local volumes are lost. If it rejoins with them, they are stale.
-        for slot in self.slots_at_home(id) {
-            self.note_former_copy(slot, id);
-        }
-        self.lose_volumes(id, None);
-        self.forget_homes(|_, home| home == id);
-        self.forget_backups(|_, slot| slot == Slot::Node(id));
+        self.forget_volumes_on(id);
         self.index.nodes_by_name.remove(&node.description.name);
         node.network.blocks.iter().for_each(|block| _ = self.index.blocks.remove(block));
         Some(node)

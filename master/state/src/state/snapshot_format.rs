@@ -19,8 +19,7 @@ use skein_common::{
 use super::{
     ClusterSettings, ClusterState, CreatedNetwork, DemandHistory, RecordedRequest, Service, VolumeRecord,
     WrittenObjects,
-    data_release::VolumeRelease,
-    node_data::{DataOwner, DataRecord},
+    volumes::{DataOwner, DataRecord, VolumeLists, VolumeRelease, VolumeStore},
 };
 use crate::{
     access::AccessState,
@@ -132,6 +131,7 @@ impl From<ClusterState> for Stored {
             generation: *generation,
             spec: spec.clone(),
         });
+        let volumes = state.volumes.into_lists();
         Self {
             cluster_id: state.cluster_id,
             revision: state.revision,
@@ -147,7 +147,7 @@ impl From<ClusterState> for Stored {
             events: state.events.values().cloned().collect(),
             last_event: state.last_event,
             settings: state.settings,
-            homes: state.homes.iter().map(|((service, slot), node)| (*service, *slot, *node)).collect(),
+            homes: volumes.homes,
             requests: state.requests.iter().map(|(id, request)| (id.clone(), request.clone())).collect(),
             written: state.written,
             networks: state.created_networks.into_iter().collect(),
@@ -163,17 +163,17 @@ impl From<ClusterState> for Stored {
             access: state.access,
             owners: state.retained_owners.0.into_iter().collect(),
             level: state.level,
-            data: state.data.into_iter().collect(),
+            data: volumes.data,
             pulled_images: state.pulled_images.into_iter().collect(),
-            released_volumes: state.released_volumes.into_iter().collect(),
-            removed_mounts: state.removed_mounts.into_iter().collect(),
+            released_volumes: volumes.released_volumes,
+            removed_mounts: volumes.removed_mounts,
             deployments: state.deployments.values().flatten().cloned().collect(),
             handovers: state.handovers.into_iter().collect(),
             completed_versions: state.completed_versions.into_iter().collect(),
             removed_images: state.removed_images.into_iter().collect(),
             removals: state.removals.into_iter().collect(),
-            backups: state.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
-            retained_volumes: state.retained_volumes.iter().cloned().collect(),
+            backups: volumes.backups,
+            retained_volumes: volumes.retained_volumes,
             volume_tasks: state.volume_tasks.all().cloned().collect(),
             volume_sequence: Some(state.volume_tasks.sequence).filter(|sequence| *sequence > 0),
         }
@@ -197,6 +197,14 @@ impl From<Stored> for ClusterState {
             access: stored.access,
             level: stored.level,
             written: stored.written,
+            volumes: VolumeStore::from_lists(VolumeLists {
+                homes: stored.homes,
+                backups: stored.backups,
+                retained_volumes: stored.retained_volumes,
+                data: stored.data,
+                released_volumes: stored.released_volumes,
+                removed_mounts: stored.removed_mounts,
+            }),
             ..Self::default()
         };
         // Specs, sizes and nodes come first, because the indexes of instances refer to them.
@@ -212,12 +220,7 @@ impl From<Stored> for ClusterState {
         stored.services.into_iter().for_each(|service| state.put_service(service));
         stored.nodes.into_iter().for_each(|node| state.put_node(node));
         stored.instances.into_iter().for_each(|instance| state.put_instance(instance));
-        state.homes.extend(stored.homes.into_iter().map(|(service, slot, node)| ((service, slot), node)));
-        state.backups.extend(stored.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)));
-        state.data.extend(stored.data);
         state.pulled_images.extend(stored.pulled_images);
-        state.released_volumes.extend(stored.released_volumes);
-        state.removed_mounts.extend(stored.removed_mounts);
         for deployment in stored.deployments {
             state.deployments.entry(deployment.stack.clone()).or_default().push(deployment);
         }
@@ -225,7 +228,6 @@ impl From<Stored> for ClusterState {
         state.completed_versions.extend(stored.completed_versions);
         state.removed_images.extend(stored.removed_images);
         state.removals.extend(stored.removals);
-        state.retained_volumes.extend(stored.retained_volumes);
         state.volume_tasks.tasks.extend(stored.volume_tasks.into_iter().map(|task| (task.id, task)));
         state.volume_tasks.sequence = stored.volume_sequence.unwrap_or_default();
         let demand = stored.demand.into_iter();

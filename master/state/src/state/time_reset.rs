@@ -17,7 +17,7 @@ use skein_common::{
     pool::Pool,
 };
 
-use super::{ClusterState, DemandHistory, Service, volume_identity::VolumeRecord};
+use super::{ClusterState, DemandHistory, Service};
 use crate::{access::AccessState, alerts::AlertingState, capability::Capability};
 
 /// Smaller errors disappear within 100 minutes, because cluster time slows down while it is ahead.
@@ -136,15 +136,7 @@ impl ClusterState {
                 reset.past(one.finished_at.iter_mut().chain([&mut one.created_at]));
             }
         });
-        edit_shared(&mut self.backups, |known| {
-            reset.past(&mut known.last);
-            for failure in known.failure.iter_mut().chain(&mut known.failed_restore) {
-                reset.past([&mut failure.since, &mut failure.at]);
-            }
-        });
-        let retained = self.retained_volumes.clone().into_iter();
-        self.retained_volumes =
-            retained.map(|one| VolumeRecord { last: one.last.min(Some(now)), ..one }).collect();
+        self.volumes.limit_times(now);
         edit_shared(&mut self.volume_tasks.tasks, |task| {
             reset.period(&mut task.created_at, [&mut task.deadline]);
         });
@@ -152,7 +144,6 @@ impl ClusterState {
             reset.deadlines(host.failure.as_mut().map(|one| &mut one.retry_at));
         });
         edit_shared(&mut self.images, |image| reset.past([&mut image.pushed_at]));
-        edit(&mut self.data, |records| reset.past(records.iter_mut().map(|one| &mut one.used_at)));
         edit(&mut self.pressures, |one| reset.past(one.shortage.as_mut().map(|(_, since)| since)));
         self.limit_request_times(now);
         // A forecast depends on the time of day of each bucket.

@@ -89,8 +89,9 @@ pub fn last_oom_kill(instance: &Instance) -> Option<Timestamp> {
 /// Why a running instance receives no traffic although it may be ready.
 #[must_use]
 pub fn missing_data(state: &ClusterState, instance: &Instance) -> Option<&'static str> {
-    let is_cut_off =
-        instance.is_live() && instance.is_ready() && state.lacks_data(instance.service, instance.slot);
+    let is_cut_off = instance.is_live()
+        && instance.is_ready()
+        && state.volumes().lacks_data(instance.service, instance.slot);
     is_cut_off.then_some("no traffic until skein volume restore succeeds, or is run with --cancel")
 }
 

@@ -62,8 +62,7 @@ impl ClusterState {
         self.specs = filtered(&all.specs, |(id, _), _| own.contains(id));
         self.sizes = filtered(&all.sizes, |id, _| own.contains(id));
         self.demand = filtered(&all.demand, |(id, _), _| own.contains(id));
-        self.homes = filtered(&all.homes, |(id, _), _| own.contains(id));
-        self.backups = filtered(&all.backups, |(id, _), _| own.contains(id));
+        self.volumes.copy_replicas(&all.volumes, |id| own.contains(id));
         self.handovers = filtered(&all.handovers, |_, one| own.contains(&one.from) && own.contains(&one.to));
         self.volume_tasks.tasks = filtered(&all.volume_tasks.tasks, |_, task| scope.includes(&task.stack));
         own.iter().filter_map(|id| all.service(*id)).for_each(|service| self.put_service(service.clone()));
@@ -118,9 +117,7 @@ impl ClusterState {
             Some(service) => self.services.contains_key(&service.id),
             None => self.owns(NameKind::Backup, name),
         };
-        let data = filtered(&all.data, |(service, _), _| is_own(service));
-        let volumes = all.retained_volumes.iter().filter(|one| is_own(&one.service)).cloned().collect();
-        (self.data, self.retained_volumes) = (data, volumes);
+        self.volumes = self.volumes.clone().with_data_of(&all.volumes, is_own);
     }
 
     /// Omits receivers, routes and custom rules, which can refer to any stack.

@@ -72,7 +72,7 @@ async fn a_canceled_restore_and_a_failed_verification_are_recorded() {
     let expected = "a user canceled the task; the replica is out of service until you run skein volume \
                     restore again, or add --cancel";
     assert_eq!(restored.unwrap_err().message(), expected);
-    assert_eq!(master.store().snapshot().stopped_slots().count(), 1, "its data may have changed");
+    assert_eq!(master.store().snapshot().volumes().stopped_slots().count(), 1, "its data may have changed");
 
     repository.lock().unwrap().problem = Some(("verify", "a pack is missing"));
     volumes.verify_volume_backups(v1::VerifyVolumeBackupsRequest {}).await.unwrap();

@@ -141,7 +141,7 @@ impl SimCluster {
             one.node.is_none()
                 && one.not_before <= self.wall(0)
                 && (!service.is_waiting() || service.held_generation() == Some(one.generation))
-                && state.stopped_for(service.id, one.slot).is_none()
+                && state.volumes().stopped_for(service.id, one.slot).is_none()
                 && others.all(|other| other.occupies().is_none() || other.lost)
         };
         let forgotten = state.instances_of(service.id).filter(is_due).find(|one| {

@@ -36,7 +36,7 @@ impl SimCluster {
     pub(super) fn request_backup(&mut self, name: &str) -> Option<()> {
         let state = &self.raft.state;
         let service = state.service_by_name(name).filter(|service| service.spec.has_local_volumes())?.id;
-        let node = state.data_node(service, FIRST)?;
+        let node = state.volumes().data_node(service, FIRST)?;
         self.request_task(VolumeWork::Backup { service, slot: FIRST, fresh_start: false }, node)
     }
 
@@ -90,7 +90,7 @@ impl SimCluster {
         let planner = driver.tasks.planner(Arc::new(leader.state.clone()), agents.collect(), now);
         // Once the faults are over, the user accepts the data that a failed restore has left.
         let mut failed =
-            planner.state.stopped_slots().filter(|(.., cause)| self.calm && !cause.is_under_way());
+            planner.state.volumes().stopped_slots().filter(|(.., cause)| self.calm && !cause.is_under_way());
         let next = driver
             .tasks
             .next(&planner, Duration::from_millis(self.now), id)
@@ -181,7 +181,7 @@ impl SimCluster {
                         format!("{writer} uses {volume} during its restore"),
                     );
                 }
-                let home = self.raft.state.data_node(restore.service, restore.slot);
+                let home = self.raft.state.volumes().data_node(restore.service, restore.slot);
                 let from = self.nodes.iter().position(|node| Some(node.id) == home);
                 from.into_iter().for_each(|from| _ = self.nodes[from].stale.insert(volume.clone()));
                 self.nodes[node].stale.remove(volume);

@@ -107,7 +107,7 @@ impl SimCluster {
         let state = &self.raft.state;
         let owner = state.service(instance.service).and_then(|run| run.owner).unwrap_or(instance.service);
         instance.node.is_none()
-            && state.stopped_for(owner, instance.slot).is_some_and(|cause| !cause.is_under_way())
+            && state.volumes().stopped_for(owner, instance.slot).is_some_and(|cause| !cause.is_under_way())
     }
 
     /// Why this version of the service may have failed.
@@ -145,8 +145,8 @@ impl SimCluster {
                 failures.push((format!("{} is blocked by a dependency", old.spec.name), None));
             }
         }
-        for (id, slot, cause) in after.stopped_slots().filter(|(.., cause)| !cause.is_under_way()) {
-            let is_new = before.stopped_for(id, slot).is_none_or(StopCause::is_under_way);
+        for (id, slot, cause) in after.volumes().stopped_slots().filter(|(.., cause)| !cause.is_under_way()) {
+            let is_new = before.volumes().stopped_for(id, slot).is_none_or(StopCause::is_under_way);
             let Some(service) = after.service(id).filter(|_| is_new) else { continue };
             failures.push((
                 format!("{}.{slot}: {cause}", service.spec.name),

@@ -124,7 +124,7 @@ impl SimCluster {
             || service.is_stopped()
             || spec.mode.is_job()
             || spec.replicas().is_some_and(|replicas| slots.len() > replicas as usize)
-            || state.stopped_for(service.id, instance.slot).is_some()
+            || state.volumes().stopped_for(service.id, instance.slot).is_some()
             || self.user.has_drained(machine.id);
         let is_alone = || {
             live()

@@ -162,7 +162,8 @@ impl SimCluster {
             state.node(node.id).is_some()
                 && (self.has_awaited_run(node)
                     || is_precious(node)
-                        && (node.system.has_master || !state.data_on(node.id, state.time()).is_empty()))
+                        && (node.system.has_master
+                            || !state.volumes().data_on(node.id, state.time()).is_empty()))
         })?;
         let removal = CommandKind::DeleteNode { id: lost.id, expected: None, force: true };
         self.narrate(&format!("the user removes {}", lost.name));

@@ -41,9 +41,9 @@ fn specs_on(state: &ClusterState, node: NodeId) -> Vec<&ServiceSpec> {
 
 /// The replicas that keep their capacity on the node while they are stopped for a backup or restore.
 fn resuming(state: &ClusterState, node: NodeId) -> impl Iterator<Item = (Slot, &ServiceSpec)> {
-    state.stopped_slots().filter_map(move |(id, slot, cause)| {
+    state.volumes().stopped_slots().filter_map(move |(id, slot, cause)| {
         let target = match cause {
-            StopCause::Backup => state.data_node(id, slot)?,
+            StopCause::Backup => state.volumes().data_node(id, slot)?,
             StopCause::Restore { node, .. } => *node,
         };
         let has_left = state.instances_in(id, slot).all(|one| one.occupies() != Some(node));

@@ -16,7 +16,7 @@ impl SimCluster {
         let Some(master) = self.raft.leader else { return };
         let (state, term) = (self.raft.state.clone(), self.raft.term);
         let mut effects = Vec::new();
-        for (id, volume) in state.expired_volumes(self.master_time(master)) {
+        for (id, volume) in state.volumes().expired_volumes(self.master_time(master)) {
             let node = self.nodes.iter().position(|node| node.id == id);
             effects.extend(node.and_then(|node| self.delete_volume(node, &volume)));
         }

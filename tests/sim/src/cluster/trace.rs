@@ -50,9 +50,10 @@ pub fn format_state(state: &ClusterState) -> impl Iterator<Item = String> {
         format!("node {name} {}: {:?}, {:?}, {:?}", one.id, one.liveness, one.availability, one.withdrawn)
     });
     let services = state.services().map(|one| {
-        let slots = state.known_slots(one.id).into_iter();
-        let data: Vec<_> =
-            slots.map(|slot| (state.home(one.id, slot), state.backups_of(one.id, slot))).collect();
+        let slots = state.volumes().known_slots(one.id).into_iter();
+        let data: Vec<_> = slots
+            .map(|slot| (state.volumes().home(one.id, slot), state.volumes().backups_of(one.id, slot)))
+            .collect();
         format!(
             "service {} {}: generation {}, {:?}, {data:?}",
             one.spec.name, one.id, one.generation, one.rollout

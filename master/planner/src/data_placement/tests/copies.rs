@@ -38,7 +38,7 @@ fn backups_of_a_rolled_back_or_deleted_volume_still_hold_its_replica_when_the_no
         } else {
             roll_back(&mut cluster, node);
         }
-        assert_eq!(cluster.state.backups_of(db.service, FIRST).last, None);
+        assert_eq!(cluster.state.volumes().backups_of(db.service, FIRST).last, None);
         cluster.accept(CommandKind::DeleteNode { id: node, expected: None, force: true });
         assert_eq!(node_of(&mut cluster, db.service), None);
     }
@@ -52,10 +52,10 @@ fn a_rollback_of_the_node_suspends_the_backups_of_a_removed_service() {
     roll_back(&mut cluster, node);
     let again = cluster.create(mounting("db", &["data"]));
     assert_eq!(node_of(&mut cluster, again), Some(node));
-    let known = cluster.state.backups_of(again, FIRST);
+    let known = cluster.state.volumes().backups_of(again, FIRST);
     assert_eq!((known.last, known.diverged), (None, true));
     back_up(&mut cluster, again);
-    assert!(!cluster.state.backups_of(again, FIRST).diverged);
+    assert!(!cluster.state.volumes().backups_of(again, FIRST).diverged);
 }
 
 #[test]
@@ -65,10 +65,10 @@ fn a_rollback_of_the_node_suspends_the_backups_of_a_service_that_only_reads_proj
     spec.container.mounts[0].options.files = Some(String::new());
     let web = cluster.create(spec);
     let node = node_of(&mut cluster, web).unwrap();
-    assert_eq!(cluster.state.home(web, FIRST), None);
+    assert_eq!(cluster.state.volumes().home(web, FIRST), None);
     back_up(&mut cluster, web);
     roll_back(&mut cluster, node);
-    assert_eq!(cluster.state.backups_of(web, FIRST).last, None);
+    assert_eq!(cluster.state.volumes().backups_of(web, FIRST).last, None);
 }
 
 #[test]
@@ -177,7 +177,8 @@ fn the_replica_that_survived_a_scale_down_is_not_replaced_by_one_with_older_data
         spec.placement.max_replicas_per_node = Some(1);
         let db = cluster.create(spec);
         cluster.settle();
-        let [first, second] = [1, 2].map(|slot| cluster.state.home(db, Slot::Number(slot)).unwrap());
+        let [first, second] =
+            [1, 2].map(|slot| cluster.state.volumes().home(db, Slot::Number(slot)).unwrap());
         cluster.set_availability(first, Availability::Drained);
         cluster.settle();
         cluster.scale(db, 1);
@@ -204,7 +205,7 @@ fn a_removed_service_returns_to_the_replica_that_ran_last() {
         spec.placement.max_replicas_per_node = Some(1);
         let db = cluster.create(ServiceSpec { mode: replicated("", 2).mode, ..spec.clone() });
         cluster.settle();
-        let first = cluster.state.home(db, FIRST).unwrap();
+        let first = cluster.state.volumes().home(db, FIRST).unwrap();
         if is_scaled_down {
             cluster.set_availability(first, Availability::Drained);
             cluster.settle();

@@ -103,8 +103,8 @@ impl QueuedInstance {
         };
         let service = state.service(self.service).filter(|_| follows);
         let former_copies = match service {
-            Some(service) if pinned.is_none() => state.stale_copies(service, self.slot),
-            Some(service) => state.former_copies(service.id, self.slot),
+            Some(service) if pinned.is_none() => state.volumes().stale_copies(service, self.slot),
+            Some(service) => state.volumes().former_copies(service.id, self.slot),
             None => BTreeSet::new(),
         };
         let others = state.instances_in(self.service, self.slot).filter(|other| other.has_failed());
@@ -180,7 +180,10 @@ impl<'a> PlanDraft<'a> {
             (
                 Reverse(group.priority),
                 !group.spec.mode.is_per_node(),
-                group.waiting.iter().all(|waiting| self.state.home(waiting.service, waiting.slot).is_none()),
+                group
+                    .waiting
+                    .iter()
+                    .all(|waiting| self.state.volumes().home(waiting.service, waiting.slot).is_none()),
                 group.waiting.iter().map(|waiting| waiting.since).min(),
             )
         });
@@ -327,13 +330,19 @@ impl<'a> PlanDraft<'a> {
     fn volume_task_of_sharer(&self, waiting: &QueuedInstance) -> Option<&'a StopCause> {
         let state = self.state;
         let service = state.service(waiting.service).filter(|service| service.spec.has_local_volumes())?;
-        let own = state.volume_names(service, waiting.slot);
-        let node = state.data_node(service.id, waiting.slot);
-        state.stopped_slots().filter(|(.., cause)| cause.is_under_way()).find_map(|(id, slot, cause)| {
-            let is_there = node.is_none() || node == state.data_node(id, slot);
-            let shares = state.volume_names(state.service(id)?, slot).iter().any(|name| own.contains(name));
-            (is_there && shares).then_some(cause)
-        })
+        let own = state.volumes().volume_names(service, waiting.slot);
+        let node = state.volumes().data_node(service.id, waiting.slot);
+        state.volumes().stopped_slots().filter(|(.., cause)| cause.is_under_way()).find_map(
+            |(id, slot, cause)| {
+                let is_there = node.is_none() || node == state.volumes().data_node(id, slot);
+                let shares = state
+                    .volumes()
+                    .volume_names(state.service(id)?, slot)
+                    .iter()
+                    .any(|name| own.contains(name));
+                (is_there && shares).then_some(cause)
+            },
+        )
     }
 
     fn place(&mut self, scheduler: &mut Scheduler<'a>, crowd: &PendingGroup<'a>) {

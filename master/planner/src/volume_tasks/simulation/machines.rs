@@ -142,7 +142,7 @@ impl Simulation {
         let state = &self.cluster.state;
         let partial = self.machines.values().filter(|one| one.volume.is_some_and(|data| data.is_partial));
         let mut running = partial.flat_map(|one| &one.running).filter_map(|id| state.instance(*id));
-        let serves = running.any(|one| one.is_live() && !state.lacks_data(one.service, one.slot));
+        let serves = running.any(|one| one.is_live() && !state.volumes().lacks_data(one.service, one.slot));
         let is_loading = self.tasks().active().any(|task| task.step == TaskStep::Loading);
         if serves && !is_loading { Err(Violation::UsedPartialData) } else { Ok(()) }
     }

@@ -48,7 +48,7 @@ impl Simulation {
             self.cluster.create(self.spec.clone());
             return Ok(());
         };
-        let home = state.data_node(service, SLOT).unwrap_or(node);
+        let home = state.volumes().data_node(service, SLOT).unwrap_or(node);
         match self.random.below(14) {
             0 | 1 => self.restore(node)?,
             2 | 3 => self.restore(home)?,
@@ -68,7 +68,10 @@ impl Simulation {
             // Masters of version 0.2 do not track volumes.
             _ if !self.replicates() => {}
             10 => drop(self.cluster.accept(CommandKind::DeleteService { id: service, expected: None })),
-            11 if !is_shared && !self.is_dump() && state.backups_of(service, SLOT).last.is_some() => {
+            11 if !is_shared
+                && !self.is_dump()
+                && state.volumes().backups_of(service, SLOT).last.is_some() =>
+            {
                 self.cluster
                     .create(ServiceSpec { backup: Some(Box::default()), ..with_volumes("web", &["data"]) });
             }
@@ -99,13 +102,15 @@ impl Simulation {
     /// `skein volume restore --cancel`, for the replicas whose restore the masters report as failed.
     fn accept_data(&mut self) -> Checked {
         let state = self.cluster.state.clone();
-        for service in state.services().filter(|one| state.backups_of(one.id, SLOT).incomplete) {
+        for service in state.services().filter(|one| state.volumes().backups_of(one.id, SLOT).incomplete) {
             let Ok(next) = self.planner().accept_data((service.id, SLOT)) else { continue };
             // Masters of version 0.2 treat this as a fresh start.
             self.wants_everything |= !self.replicates();
             self.commit(next)?;
-            if let Some(data) =
-                state.data_node(service.id, SLOT).and_then(|home| self.machine(home).volume.as_mut())
+            if let Some(data) = state
+                .volumes()
+                .data_node(service.id, SLOT)
+                .and_then(|home| self.machine(home).volume.as_mut())
             {
                 data.is_partial = false;
             }
@@ -118,8 +123,8 @@ impl Simulation {
         self.accept_data()?;
         self.settle()?;
         let state = &self.cluster.state;
-        let is_stuck = state.pending().any(|one| state.home(one.service, SLOT).is_some())
-            || state.stopped_slots().count() > 0;
+        let is_stuck = state.pending().any(|one| state.volumes().home(one.service, SLOT).is_some())
+            || state.volumes().stopped_slots().count() > 0;
         if is_stuck || self.tasks().active().count() > 0 { Err(Violation::NeverResumed) } else { Ok(()) }
     }
 

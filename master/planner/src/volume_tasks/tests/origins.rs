@@ -4,7 +4,7 @@ use super::*;
 use crate::data_placement::tests::report_volume;
 
 fn origin_of(leader: &Leader, service: &str) -> Option<String> {
-    leader.0.state.all_data().find(|(owner, _)| *owner == service).unwrap().1.origin.clone()
+    leader.0.state.volumes().all_data().find(|(owner, _)| *owner == service).unwrap().1.origin.clone()
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn a_backup_fails_if_its_volume_turns_out_to_be_new_after_the_opening() {
         leader.0.pass(Duration::from_secs(1));
         report_volume(&mut leader.0, service, false, "b.1");
         leader.complete(TaskStep::Saving);
-        assert_eq!(leader.0.state.backups_of(service, SLOT).last.is_some(), fresh_start);
+        assert_eq!(leader.0.state.volumes().backups_of(service, SLOT).last.is_some(), fresh_start);
     }
 }
 
@@ -77,7 +77,7 @@ fn a_fresh_start_does_not_accept_the_volume_for_another_service() {
     leader.0.scale(db, 1);
     leader.settle();
     report_volume(&mut leader.0, db, false, "b.1");
-    assert!(leader.0.state.backups_of(web, SLOT).diverged);
+    assert!(leader.0.state.volumes().backups_of(web, SLOT).diverged);
 }
 
 #[test]

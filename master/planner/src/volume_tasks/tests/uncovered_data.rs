@@ -115,7 +115,10 @@ fn a_database_with_a_host_path_fails_over_only_with_its_dump() {
     leader.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
     leader.settle();
     leader.complete(TaskStep::Loading);
-    assert_eq!((leader.runs_on(db), leader.0.state.backups_of(db, SLOT).last), (Some(target), Some(EPOCH)));
+    assert_eq!(
+        (leader.runs_on(db), leader.0.state.volumes().backups_of(db, SLOT).last),
+        (Some(target), Some(EPOCH))
+    );
 }
 
 #[test]
@@ -178,7 +181,7 @@ fn a_new_anonymous_volume_suspends_dumps_unless_a_host_path_remains() {
         leader.0.update(db, with_image(spec, "skein-sample:2"));
         leader.settle();
         assert!(leader.has_event("starts without its data in /image"));
-        assert_eq!(leader.0.state.backups_of(db, SLOT).last.is_some(), has_host_path);
+        assert_eq!(leader.0.state.volumes().backups_of(db, SLOT).last.is_some(), has_host_path);
     }
 }
 
@@ -232,7 +235,7 @@ fn a_backup_names_the_data_that_it_omits() {
     leader.complete(TaskStep::Opening);
     leader.complete(TaskStep::Saving);
     assert!(leader.has_event("the backup does not contain /data/base"));
-    let known = leader.0.state.backups_of(db, SLOT);
+    let known = leader.0.state.volumes().backups_of(db, SLOT);
     assert!(known.last.is_some() && known.failure.is_some() && leader.runs_on(db).is_some());
 }
 
@@ -251,7 +254,7 @@ fn a_host_path_fails_no_backup_but_is_missed_unless_it_has_logs_or_the_volumes_a
         leader.complete(TaskStep::Saving);
         assert!(leader.planner().tasks.all().all(|task| task.step != TaskStep::Failed), "{path}");
         let state = &leader.0.state;
-        let missing = state.missing_from_backups(state.service_by_name("db").unwrap(), SLOT);
+        let missing = state.volumes().missing_from_backups(state.service_by_name("db").unwrap(), SLOT);
         assert_eq!(!missing.is_empty(), is_missed, "{path}");
     }
 }
@@ -294,7 +297,7 @@ fn a_failover_leaves_neither_a_host_path_nor_a_second_volume_of_a_dump_behind() 
         let home = leader.runs_on(service).unwrap();
         leader.0.judge(home, Liveness::Down);
         let (mut backup, volumes) =
-            (snapshot().source(), leader.0.state.volume_users(home).into_keys().collect());
+            (snapshot().source(), leader.0.state.volumes().on_node(home).used().cloned().collect());
         backup.volumes.retain(|_| !is_dump);
         let (backup, path) = (Some(backup), String::new());
         let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: Some(home) };

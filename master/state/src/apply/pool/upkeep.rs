@@ -185,7 +185,7 @@ pub(super) fn interrupt(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &Pool
 
 pub(super) fn repair(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<()> {
     let node = step.state.node(pool.nodes.get(&one.node)?.node?)?;
-    if node.liveness != Liveness::Down || !step.state.data_on(node.id, step.state.time).is_empty() {
+    if node.liveness != Liveness::Down || !step.state.volumes().data_on(node.id, step.state.time).is_empty() {
         return None;
     }
     discard(step, pool, one)?;

@@ -3,7 +3,7 @@
 use skein_common::service::{Mount, MountKind};
 
 use super::*;
-use crate::{command::RecoveryCommand, state::volume};
+use crate::{command::RecoveryCommand, state::volumes};
 
 #[test]
 fn node_registration_checks_incarnation_and_name() {
@@ -188,6 +188,6 @@ fn a_node_lists_only_its_own_volumes() {
     cluster.create(db);
     cluster.settle();
     let nodes = [cluster.node("n1"), cluster.add_node(node("n2"))];
-    let listed = nodes.map(|node| volume::list(&cluster.state.volumes_on(node)));
+    let listed = nodes.map(|node| volumes::list(&cluster.state.volumes().pinned_to(node)));
     assert_eq!(listed, ["data of db.1", ""]);
 }

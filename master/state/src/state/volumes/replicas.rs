@@ -6,7 +6,7 @@
 //!
 //! See `apply/observe` for when a slot becomes pinned, and `scheduler` in `master/planner` for placement.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use skein_common::{
     InstanceId, NodeId, ServiceId,
@@ -15,8 +15,9 @@ use skein_common::{
     service::{BackupMethod, Mount},
 };
 
-use super::{ClusterState, Service};
+use super::VolumeIndex;
 use crate::{
+    state::{ClusterState, Service},
     volume_backups::{ReplicaBackups, StopCause},
     volume_tasks::VolumeTasks,
 };
@@ -32,22 +33,32 @@ pub struct SlotVolumes {
     pub is_waiting: bool,
 }
 
-impl ClusterState {
+impl<'a> VolumeIndex<'a> {
+    /// The node with the local volumes of the slot.
     #[must_use]
-    pub const fn volume_tasks(&self) -> &VolumeTasks {
-        &self.volume_tasks
+    pub fn home(self, service: ServiceId, slot: Slot) -> Option<NodeId> {
+        self.store.homes.get(&(service, slot)).copied()
+    }
+
+    /// Every slot that is pinned, with its node.
+    pub(crate) fn homes(self) -> impl Iterator<Item = ((ServiceId, Slot), NodeId)> {
+        self.store.homes.iter().map(|(replica, node)| (*replica, *node))
+    }
+
+    pub(crate) fn slots_at_home(self, node: NodeId) -> Vec<(ServiceId, Slot)> {
+        self.store.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key).collect()
     }
 
     /// All slots whose data is on this node only, ordered by name.
     #[must_use]
-    pub fn volumes_on(&self, node: NodeId) -> Vec<SlotVolumes> {
-        let tied = self.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key);
+    pub fn pinned_to(self, node: NodeId) -> Vec<SlotVolumes> {
+        let tied = self.store.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key);
         let of_slot = |(service, slot)| {
-            let service = self.service(service).filter(|service| service.spec.has_local_volumes())?;
-            let wanted = self.instances_in(service.id, slot).filter(|instance| instance.is_live());
+            let service = self.state.service(service).filter(|service| service.spec.has_local_volumes())?;
+            let wanted = self.state.instances_in(service.id, slot).filter(|instance| instance.is_live());
             let wanted: Vec<_> = wanted.collect();
             Some(SlotVolumes {
-                instance: self.slot_name(service, slot),
+                instance: self.state.slot_name(service, slot),
                 volumes: self.local_volumes(service, slot, node, |_| true),
                 is_waiting: !wanted.is_empty() && wanted.iter().all(|i| i.node.is_none()),
             })
@@ -60,7 +71,7 @@ impl ClusterState {
     /// The volumes that a backup of the slot contains, by their names in the node's engine. Empty if the backup is the
     /// output of a command.
     #[must_use]
-    pub fn saved_volumes(&self, service: &Service, slot: Slot, node: NodeId) -> Vec<String> {
+    pub fn saved_volumes(self, service: &Service, slot: Slot, node: NodeId) -> Vec<String> {
         let policy = service.spec.backup.as_deref();
         if policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. })) {
             return Vec::new();
@@ -69,44 +80,27 @@ impl ClusterState {
         self.local_volumes(service, slot, node, |mount| named.is_empty() || named.contains(&mount.source))
     }
 
-    /// The slots whose data is in the volumes of the node, by the name of the volume.
-    #[must_use]
-    pub fn volume_users(&self, node: NodeId) -> BTreeMap<String, Vec<(ServiceId, Slot)>> {
-        let tied = self.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key);
-        let global = self.services().filter(|service| service.spec.mode.is_per_node());
-        let of_node = global
-            .map(|service| (service.id, Slot::Node(node)))
-            .filter(|(service, slot)| self.instances_in(*service, *slot).next().is_some());
-        let mut users: BTreeMap<String, Vec<_>> = BTreeMap::new();
-        for (id, slot) in tied.chain(of_node) {
-            let Some(service) = self.service(id) else { continue };
-            for volume in self.local_volumes(service, slot, node, |_| true) {
-                users.entry(volume).or_default().push((id, slot));
-            }
-        }
-        users
-    }
-
     /// The nodes with a stale copy of the slot's volumes.
     #[must_use]
-    pub fn former_copies(&self, service: ServiceId, slot: Slot) -> BTreeSet<NodeId> {
-        let known = self.backups.get(&(service, slot));
+    pub fn former_copies(self, service: ServiceId, slot: Slot) -> BTreeSet<NodeId> {
+        let known = self.store.backups.get(&(service, slot));
         known.map(|known| known.former_copies.clone()).unwrap_or_default()
     }
 
     /// The nodes on which a replica would find a stale copy of its volumes, whichever replica has left it there.
     #[must_use]
-    pub fn stale_copies(&self, service: &Service, slot: Slot) -> BTreeSet<NodeId> {
+    pub fn stale_copies(self, service: &Service, slot: Slot) -> BTreeSet<NodeId> {
         let own = if service.spec.mode.is_per_node() { Vec::new() } else { self.volume_names(service, slot) };
         let moved =
-            self.backups.iter().filter(|(_, known)| !own.is_empty() && !known.former_copies.is_empty());
+            self.store.backups.iter().filter(|(_, known)| !own.is_empty() && !known.former_copies.is_empty());
         let sharers = moved.filter(|((id, slot), _)| {
-            self.service(*id)
+            self.state
+                .service(*id)
                 .is_some_and(|other| self.volume_names(other, *slot).iter().any(|name| own.contains(name)))
         });
         // Earlier versions have placed replicas on such copies.
         let is_unused = |node: &NodeId| {
-            self.node(*node).is_some() && self.volume_users(*node).keys().all(|name| !own.contains(name))
+            self.state.node(*node).is_some() && self.on_node(*node).used().all(|name| !own.contains(name))
         };
         let nodes: BTreeSet<_> = sharers.flat_map(|(_, known)| known.former_copies.iter().copied()).collect();
         nodes.into_iter().filter(is_unused).chain(self.former_copies(service.id, slot)).collect()
@@ -114,10 +108,10 @@ impl ClusterState {
 
     /// The slots with a stale copy on this node, each with the names of its volumes.
     #[must_use]
-    pub fn former_copies_on(&self, node: NodeId) -> Vec<(ServiceId, Slot, Vec<String>)> {
-        let there = self.backups.iter().filter(|(_, known)| known.former_copies.contains(&node));
+    pub fn former_copies_on(self, node: NodeId) -> Vec<(ServiceId, Slot, Vec<String>)> {
+        let there = self.store.backups.iter().filter(|(_, known)| known.former_copies.contains(&node));
         let with_names = |(service, slot)| {
-            let volumes = self.local_volumes(self.service(service)?, slot, node, |_| true);
+            let volumes = self.local_volumes(self.state.service(service)?, slot, node, |_| true);
             Some((service, slot, volumes))
         };
         there.filter_map(|(key, _)| with_names(*key)).collect()
@@ -125,49 +119,56 @@ impl ClusterState {
 
     /// The backup record of a slot.
     #[must_use]
-    pub fn backups_of(&self, service: ServiceId, slot: Slot) -> ReplicaBackups {
-        self.backups.get(&(service, slot)).map(|known| ReplicaBackups::clone(known)).unwrap_or_default()
+    pub fn backups_of(self, service: ServiceId, slot: Slot) -> ReplicaBackups {
+        self.store.backups.get(&(service, slot)).map(|known| ReplicaBackups::clone(known)).unwrap_or_default()
     }
 
     /// Whether the slot's data has yet to be restored from a backup.
     #[must_use]
-    pub fn lacks_data(&self, service: ServiceId, slot: Slot) -> bool {
-        self.backups.get(&(service, slot)).is_some_and(|known| known.lacks_data())
+    pub fn lacks_data(self, service: ServiceId, slot: Slot) -> bool {
+        self.store.backups.get(&(service, slot)).is_some_and(|known| known.lacks_data())
     }
 
     /// Why the masters keep the slot stopped, if they do.
     #[must_use]
-    pub fn stopped_for(&self, service: ServiceId, slot: Slot) -> Option<&StopCause> {
-        self.backups.get(&(service, slot))?.stopped_for.as_ref()
+    pub fn stopped_for(self, service: ServiceId, slot: Slot) -> Option<&'a StopCause> {
+        self.store.backups.get(&(service, slot))?.stopped_for.as_ref()
     }
 
     /// All slots that the masters keep stopped.
-    pub fn stopped_slots(&self) -> impl Iterator<Item = (ServiceId, Slot, &StopCause)> {
-        self.backups.iter().filter_map(|((service, slot), known)| {
+    pub fn stopped_slots(self) -> impl Iterator<Item = (ServiceId, Slot, &'a StopCause)> {
+        self.store.backups.iter().filter_map(|((service, slot), known)| {
             let cause = known.stopped_for.as_ref()?;
             Some((*service, *slot, cause))
         })
     }
 
     /// All running slots that have yet to load a backup.
-    pub fn unread_slots(&self) -> impl Iterator<Item = (ServiceId, Slot)> {
+    pub fn unread_slots(self) -> impl Iterator<Item = (ServiceId, Slot)> {
         let waits = |known: &ReplicaBackups| known.unread.is_some() && known.stopped_for.is_none();
-        self.backups.iter().filter(move |(_, known)| waits(known)).map(|(key, _)| *key)
+        self.store.backups.iter().filter(move |(_, known)| waits(known)).map(|(key, _)| *key)
     }
 
     pub(super) fn local_volumes(
-        &self,
+        self,
         service: &Service,
         slot: Slot,
         node: NodeId,
         is_wanted: impl Fn(&Mount) -> bool,
     ) -> Vec<String> {
-        let Some(node) = self.node(node) else { return Vec::new() };
+        let Some(node) = self.state.node(node) else { return Vec::new() };
         // The names of volumes do not depend on the instance, because instances are replaced.
         let instance = InstanceId::from_random(1);
         let names = PlaceholderValues { node, service: service.id, spec: &service.spec, instance, slot };
         let local = service.spec.local_volumes().filter(|mount| is_wanted(mount));
         local.map(|mount| names.fill(&mount.source)).collect()
+    }
+}
+
+impl ClusterState {
+    #[must_use]
+    pub const fn volume_tasks(&self) -> &VolumeTasks {
+        &self.volume_tasks
     }
 }
 

@@ -9,8 +9,11 @@ use skein_common::{
     service::{BackupMethod, ServiceSpec},
 };
 
-use super::{ClusterState, DataKind, DataRecord, Service};
-use crate::capability::Capability;
+use super::{DataRecord, VolumeIndex};
+use crate::{
+    capability::Capability,
+    state::{ClusterState, DataKind, Service},
+};
 
 /// Whether the path is for logs, caches or temporary files.
 #[must_use]
@@ -27,10 +30,10 @@ pub fn is_inside_saved_volume(spec: &ServiceSpec, data: &DataRecord) -> bool {
         && saved.any(|mount| Path::new(&data.target).starts_with(&mount.target))
 }
 
-impl ClusterState {
+impl<'a> VolumeIndex<'a> {
     /// Everything that the replica has written to since its last start.
     #[must_use]
-    pub fn data_in_use(&self, service: &Service, slot: Slot) -> Vec<&DataRecord> {
+    pub fn data_in_use(self, service: &Service, slot: Slot) -> Vec<&'a DataRecord> {
         let home = self.data_node(service.id, slot);
         let records = self.data_records(service, slot).iter().filter(|one| Some(one.node) == home);
         let latest = records.clone().map(|one| one.instance).max();
@@ -40,14 +43,14 @@ impl ClusterState {
     /// The data outside named volumes that a user must expect in the replica's backups. A service that lists its volumes,
     /// or that version 0.4 has backed up, expects only what appears to be inside one of them.
     #[must_use]
-    pub fn missing_from_backups(&self, service: &Service, slot: Slot) -> Vec<&DataRecord> {
+    pub fn missing_from_backups(self, service: &Service, slot: Slot) -> Vec<&'a DataRecord> {
         let policy = service.spec.backup.as_deref();
         let is_dump = policy.is_some_and(|policy| matches!(policy.method, BackupMethod::Dump { .. }));
-        if is_dump || !(self.supports(Capability::BackupCoverage) && service.spec.has_local_volumes()) {
+        if is_dump || !(self.state.supports(Capability::BackupCoverage) && service.spec.has_local_volumes()) {
             return Vec::new();
         }
         let expects_all =
-            policy.is_none_or(|policy| policy.volumes.is_empty()) && !self.is_legacy_service(service);
+            policy.is_none_or(|policy| policy.volumes.is_empty()) && !self.state.is_legacy_service(service);
         let mut data = self.data_in_use(service, slot);
         data.retain(|one| {
             one.kind != DataKind::Volume
@@ -56,7 +59,9 @@ impl ClusterState {
         });
         data
     }
+}
 
+impl ClusterState {
     /// Whether this may be a rehearsal of a rebuild, whose original still saves volume backups under the same ID. Any
     /// node that has returned from before the restore shows that it is not.
     #[must_use]

@@ -9,9 +9,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
 
-use super::{ClusterState, DataRecord, Service};
+use super::{DataRecord, VolumeIndex};
 use crate::{
     capability::Capability,
+    state::{ClusterState, Service},
     volume_backups::{ReplicaBackups, StopCause},
     volume_tasks::TaskStep,
 };
@@ -53,51 +54,50 @@ impl VolumeRecord {
     }
 }
 
-impl ClusterState {
-    /// The volumes with current data on this node whose services do not exist.
-    pub fn retained_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &VolumeRecord> {
-        self.retained_volumes.iter().filter(move |record| record.home == Some(node))
-    }
-
+impl VolumeIndex<'_> {
     /// The nodes on which removed services have left one of these volumes of a slot.
-    pub fn retained_homes(&self, slot: Slot, volumes: &[String]) -> impl Iterator<Item = NodeId> {
-        let records = self.retained_volumes.iter().filter(|record| volumes.contains(&record.volume));
+    pub fn retained_homes(self, slot: Slot, volumes: &[String]) -> impl Iterator<Item = NodeId> {
+        let records = self.store.retained_volumes.iter().filter(|record| volumes.contains(&record.volume));
         records.filter(move |record| record.replica_slot() == Some(slot)).filter_map(|record| record.home)
     }
 
     /// The names of all local volumes of a slot. Placeholders refer to its node, or to any node if it has none.
     #[must_use]
-    pub fn volume_names(&self, service: &Service, slot: Slot) -> Vec<String> {
-        let node = self.data_node(service.id, slot).or_else(|| self.nodes.keys().next().copied());
+    pub fn volume_names(self, service: &Service, slot: Slot) -> Vec<String> {
+        let node = self.data_node(service.id, slot).or_else(|| self.state.nodes.keys().next().copied());
         node.map(|node| self.local_volumes(service, slot, node, |_| true)).unwrap_or_default()
     }
 
     /// The node on which the slot runs, or else the one that has its volumes.
     #[must_use]
-    pub fn data_node(&self, service: ServiceId, slot: Slot) -> Option<NodeId> {
+    pub fn data_node(self, service: ServiceId, slot: Slot) -> Option<NodeId> {
         if let Slot::Node(node) = slot {
             return Some(node);
         }
-        let placed = self.instances_in(service, slot).filter(|one| one.is_live() && one.node.is_some());
+        let placed = self.state.instances_in(service, slot).filter(|one| one.is_live() && one.node.is_some());
         let latest = placed.max_by_key(|one| (one.is_ready(), one.created_revision));
         latest.and_then(|one| one.node).or_else(|| self.home(service, slot))
     }
 
     /// The slots of a service that have an instance, a node or a backup record.
     #[must_use]
-    pub fn known_slots(&self, id: ServiceId) -> BTreeSet<Slot> {
+    pub fn known_slots(self, id: ServiceId) -> BTreeSet<Slot> {
         let (first, is_own) = ((id, Slot::Number(0)), |key: &(ServiceId, Slot)| key.0 == id);
-        let homes = self.homes.range(first..).map(|(key, _)| *key).take_while(is_own);
-        let records = self.backups.range(first..).map(|(key, _)| *key).take_while(is_own);
-        homes.chain(records).map(|(_, slot)| slot).chain(self.instances_of(id).map(|one| one.slot)).collect()
+        let homes = self.store.homes.range(first..).map(|(key, _)| *key).take_while(is_own);
+        let records = self.store.backups.range(first..).map(|(key, _)| *key).take_while(is_own);
+        homes
+            .chain(records)
+            .map(|(_, slot)| slot)
+            .chain(self.state.instances_of(id).map(|one| one.slot))
+            .collect()
     }
 
-    fn volume_records(&self, service: &Service, slot: Slot) -> Vec<VolumeRecord> {
+    fn volume_records(self, service: &Service, slot: Slot) -> Vec<VolumeRecord> {
         let known = self.backups_of(service.id, slot);
         let home = self.data_node(service.id, slot);
         let is_written =
             matches!(known.stopped_for, Some(StopCause::Restore { node, .. }) if Some(node) == home);
-        let mut loads = self.volume_tasks.active().filter(|task| task.step == TaskStep::Loading);
+        let mut loads = self.state.volume_tasks.active().filter(|task| task.step == TaskStep::Loading);
         let is_loaded = loads.any(|task| task.work.replica() == Some((service.id, slot)));
         let record = |volume| VolumeRecord {
             volume,
@@ -111,10 +111,12 @@ impl ClusterState {
         };
         self.volume_names(service, slot).into_iter().map(record).collect()
     }
+}
 
+impl ClusterState {
     fn retain(&mut self, record: VolumeRecord) {
         if record.home.is_some() || !record.former_copies.is_empty() {
-            self.retained_volumes.insert(record);
+            self.volumes.retained_volumes.insert(record);
         }
     }
 
@@ -123,9 +125,10 @@ impl ClusterState {
         is_affected: impl Fn(&VolumeRecord) -> bool,
         change: impl Fn(&mut VolumeRecord),
     ) {
-        let affected: Vec<_> = self.retained_volumes.iter().filter(|one| is_affected(one)).cloned().collect();
+        let affected: Vec<_> =
+            self.volumes.retained_volumes.iter().filter(|one| is_affected(one)).cloned().collect();
         for mut record in affected {
-            self.retained_volumes.remove(&record);
+            self.volumes.retained_volumes.remove(&record);
             change(&mut record);
             self.retain(record);
         }
@@ -137,8 +140,11 @@ impl ClusterState {
             && service.owner.is_none()
             && service.spec.has_local_volumes()
         {
-            for slot in self.known_slots(service.id) {
-                self.volume_records(service, slot).into_iter().for_each(|record| self.retain(record));
+            for slot in self.volumes().known_slots(service.id) {
+                self.volumes()
+                    .volume_records(service, slot)
+                    .into_iter()
+                    .for_each(|record| self.retain(record));
             }
         }
     }
@@ -159,21 +165,26 @@ impl ClusterState {
             let slot =
                 record.replica_slot().filter(|_| (record.slot == 0) == service.spec.mode.is_per_node());
             let node = record.home.or_else(|| self.nodes.keys().next().copied());
-            let names = slot.zip(node).map(|(slot, node)| self.local_volumes(service, slot, node, |_| true));
+            let names = slot
+                .zip(node)
+                .map(|(slot, node)| self.volumes().local_volumes(service, slot, node, |_| true));
             names.is_some_and(|names| names.contains(&record.volume))
         };
         // Running services without backups may use one name for unrelated data on several nodes, such as a cache.
-        let running =
-            self.backups.iter().filter(|((id, _), _)| *id != service.id).flat_map(|((id, slot), known)| {
-                let records = self.service(*id).map(|other| self.volume_records(other, *slot));
+        let running = self.volumes.backups.iter().filter(|((id, _), _)| *id != service.id).flat_map(
+            |((id, slot), known)| {
+                let records = self.service(*id).map(|other| self.volumes().volume_records(other, *slot));
                 records.into_iter().flatten().map(|record| (record, known.stopped_for.clone()))
-            });
-        let retained = self.retained_volumes.iter().map(|record| (record.clone(), None));
+            },
+        );
+        let retained = self.volumes.retained_volumes.iter().map(|record| (record.clone(), None));
         let mut found: Vec<_> = running.chain(retained).filter(|(record, _)| is_mounted(record)).collect();
         found.sort_by_key(|(record, _)| record.service != service.spec.name);
         let slots: BTreeSet<_> = found.iter().filter_map(|(record, _)| record.replica_slot()).collect();
         for slot in slots {
-            if self.home(service.id, slot).is_none() && !self.backups.contains_key(&(service.id, slot)) {
+            if self.volumes().home(service.id, slot).is_none()
+                && !self.volumes.backups.contains_key(&(service.id, slot))
+            {
                 let of_slot = found.iter().filter(|(record, _)| record.replica_slot() == Some(slot));
                 self.inherit_slot(service, slot, of_slot.cloned().collect());
             }
@@ -202,17 +213,18 @@ impl ClusterState {
         known.stopped_for = found.iter().filter_map(|(_, cause)| cause.as_ref()).find(is_written).cloned();
         if let Some(node) = home {
             if matches!(slot, Slot::Number(_)) {
-                self.homes.insert((service.id, slot), node);
+                self.volumes.homes.insert((service.id, slot), node);
             }
-            let saved = Some(self.saved_volumes(service, slot, node)).filter(|saved| !saved.is_empty());
-            let volumes = saved.unwrap_or_else(|| self.volume_names(service, slot));
+            let saved =
+                Some(self.volumes().saved_volumes(service, slot, node)).filter(|saved| !saved.is_empty());
+            let volumes = saved.unwrap_or_else(|| self.volumes().volume_names(service, slot));
             let last =
                 |name: &String| own().filter(|one| one.volume == *name).filter_map(|one| one.last).max();
             known.last = volumes.iter().map(last).min().flatten();
             known.diverged = known.last.is_none() && own().any(|one| one.diverged);
             known.incomplete = found.iter().any(|(record, _)| record.incomplete);
             // A dump is loaded by a running container, which `incomplete` keeps from receiving traffic.
-            if known.incomplete && !self.saved_volumes(service, slot, node).is_empty() {
+            if known.incomplete && !self.volumes().saved_volumes(service, slot, node).is_empty() {
                 let (backup, problem) = (String::new(), "an earlier restore did not finish".to_owned());
                 known.stopped_for.get_or_insert(StopCause::Restore {
                     backup,
@@ -223,15 +235,16 @@ impl ClusterState {
                 });
             }
         }
-        own().for_each(|record| drop(self.retained_volumes.remove(record)));
+        own().for_each(|record| drop(self.volumes.retained_volumes.remove(record)));
         if known != ReplicaBackups::default() {
-            self.backups.insert((service.id, slot), Arc::new(known));
+            self.volumes.backups.insert((service.id, slot), Arc::new(known));
         }
     }
 
     /// Follows a slot whose data is about to be declared complete, on the node `to` or where it is.
     pub(crate) fn settle_retained(&mut self, service: &Service, slot: Slot, to: Option<NodeId>) {
-        let (from, names) = (self.data_node(service.id, slot), self.volume_names(service, slot));
+        let (from, names) =
+            (self.volumes().data_node(service.id, slot), self.volumes().volume_names(service, slot));
         if let Some(node) = to.or(from) {
             let is_same =
                 |one: &VolumeRecord| one.replica_slot() == Some(slot) && names.contains(&one.volume);
@@ -243,16 +256,20 @@ impl ClusterState {
     /// read them, and those that are removed.
     pub(crate) fn diverge_volumes(&mut self, node: NodeId, is_selected: impl Fn(&String) -> bool) {
         let is_recorded = |volume: &String| {
-            self.data.values().flatten().any(|record| record.node == node && record.source == *volume)
+            self.volumes.data.values().flatten().any(|record| record.node == node && record.source == *volume)
         };
         let is_affected = |(id, slot): &(ServiceId, Slot)| {
-            let volumes = self.service(*id).map(|service| self.volume_names(service, *slot));
+            let volumes = self.service(*id).map(|service| self.volumes().volume_names(service, *slot));
             volumes.iter().flatten().filter(|volume| is_selected(volume)).any(|volume| {
-                self.data_node(*id, *slot).map_or_else(|| is_recorded(volume), |own| own == node)
+                self.volumes().data_node(*id, *slot).map_or_else(|| is_recorded(volume), |own| own == node)
             })
         };
-        for replica in Vec::from_iter(self.backups.keys().copied().filter(is_affected)) {
-            self.backups.get_mut(&replica).into_iter().for_each(|known| Arc::make_mut(known).diverge());
+        for replica in Vec::from_iter(self.volumes.backups.keys().copied().filter(is_affected)) {
+            self.volumes
+                .backups
+                .get_mut(&replica)
+                .into_iter()
+                .for_each(|known| Arc::make_mut(known).diverge());
         }
         self.change_retained(
             |one| one.home == Some(node) && is_selected(&one.volume),
@@ -261,7 +278,7 @@ impl ClusterState {
     }
 
     pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
-        self.released_volumes.remove(&(node, volume.to_owned()));
+        self.volumes.released_volumes.remove(&(node, volume.to_owned()));
         self.change_data(|_, record| record.node == node && record.source == volume, |_| None);
         self.change_retained(
             |one| one.volume == volume,
@@ -287,10 +304,10 @@ impl ClusterState {
             |_, record| record.node == node,
             |record| Some(DataRecord { node: successor?, ..record }),
         );
-        self.released_volumes =
-            self.released_volumes.clone().into_iter().filter(|((on, _), _)| *on != node).collect();
-        for key in self.slots_at_home(node) {
-            if let Some(known) = self.backups.get_mut(&key) {
+        self.volumes.released_volumes =
+            self.volumes.released_volumes.clone().into_iter().filter(|((on, _), _)| *on != node).collect();
+        for key in self.volumes().slots_at_home(node) {
+            if let Some(known) = self.volumes.backups.get_mut(&key) {
                 Arc::make_mut(known).last = None;
             }
         }

@@ -14,8 +14,13 @@ use skein_common::{
     service::{Generation, Mount, MountKind, ServiceSpec},
 };
 
-use super::{ClusterState, Service};
-use crate::{capability::Capability, data_locations::DataKind, owners::has_prefix};
+use super::VolumeIndex;
+use crate::{
+    capability::Capability,
+    data_locations::DataKind,
+    owners::has_prefix,
+    state::{ClusterState, Service},
+};
 
 /// A service's name and a replica's number, which is 0 for a global service. Unlike IDs, it survives a redeployment.
 pub(crate) type DataOwner = (String, u32);
@@ -72,36 +77,20 @@ fn holds_data(instance: &Instance, mount: &Mount) -> bool {
     mount.is_node_local() && (mount.options.files.is_none() || is_written())
 }
 
-impl ClusterState {
-    /// Whether to record that the node's agent has saved this revision. An agent can be ahead of restored masters.
-    #[must_use]
-    pub fn needs_saved_revision(&self, node: NodeId, saved: Revision) -> bool {
-        self.supports(Capability::SnapshotDetection)
-            && saved <= self.revision
-            && saved > self.saved_revisions.get(&node).copied().unwrap_or_default()
-            && self.data.values().flatten().any(|record| record.node == node)
-    }
-
-    /// Whether an agent that knows only this revision has lost one that it had saved. Agents before version 0.5 report
-    /// none.
-    #[must_use]
-    pub fn is_rolled_back(&self, node: NodeId, seen: Revision) -> bool {
-        seen != Revision::default() && self.saved_revisions.get(&node).is_some_and(|saved| seen < *saved)
-    }
-
+impl<'a> VolumeIndex<'a> {
     /// All data on the node, most urgent first.
     #[must_use]
-    pub fn data_on(&self, node: NodeId, now: Timestamp) -> Vec<NodeData> {
+    pub fn data_on(self, node: NodeId, now: Timestamp) -> Vec<NodeData> {
         let mut found = BTreeMap::new();
         // The sources overlap. Each is more authoritative than the ones after it.
         let mut add = |kind, source, (service, slot): DataOwner, need| {
             let slot = if slot == 0 { Slot::Node(node) } else { Slot::Number(slot) };
-            found.entry((kind, source, self.named(&service, slot))).or_insert(need);
+            found.entry((kind, source, self.state.named(&service, slot))).or_insert(need);
         };
         for instance in
-            self.instances_on(node).filter(|instance| instance.occupies().is_some() && !instance.lost)
+            self.state.instances_on(node).filter(|instance| instance.occupies().is_some() && !instance.lost)
         {
-            let Some(service) = self.service(instance.service) else { continue };
+            let Some(service) = self.state.service(instance.service) else { continue };
             for record in self.data_of(instance) {
                 add(record.kind, record.source, self.data_owner(service, instance.slot), DataNeed::InUse);
             }
@@ -110,12 +99,13 @@ impl ClusterState {
         let stale =
             self.former_copies_on(node).into_iter().map(|(id, slot, _)| (id, slot, DataNeed::LeftBehind));
         for (id, slot, need) in homes.chain(stale) {
-            let Some(service) = self.service(id) else { continue };
+            let Some(service) = self.state.service(id) else { continue };
             for volume in self.local_volumes(service, slot, node, |_| true) {
                 add(DataKind::Volume, volume, self.data_owner(service, slot), need);
             }
         }
         for one in self
+            .store
             .retained_volumes
             .iter()
             .filter(|one| one.home == Some(node) || one.former_copies.contains(&node))
@@ -123,16 +113,19 @@ impl ClusterState {
             let need = if one.home == Some(node) { DataNeed::Removed } else { DataNeed::LeftBehind };
             add(DataKind::Volume, one.volume.clone(), (one.service.clone(), one.slot), need);
         }
-        for (owner, records) in &self.data {
+        for (owner, records) in &self.store.data {
             for record in
-                records.iter().filter(|record| record.node == node && !self.has_expired(record, now))
+                records.iter().filter(|record| record.node == node && !self.state.has_expired(record, now))
             {
                 add(record.kind, record.source.clone(), owner.clone(), self.need_of(owner, record));
             }
         }
-        let is_spare = |id: &NodeId| *id != node && self.node(*id).is_some_and(|other| other.is_durable());
-        for image in
-            self.images().filter(|image| image.holders.contains(&node) && !image.holders.iter().any(is_spare))
+        let is_spare =
+            |id: &NodeId| *id != node && self.state.node(*id).is_some_and(|other| other.is_durable());
+        for image in self
+            .state
+            .images()
+            .filter(|image| image.holders.contains(&node) && !image.holders.iter().any(is_spare))
         {
             found.insert(
                 (DataKind::Image, image.spec.name.clone(), image.spec.stack.clone()),
@@ -148,8 +141,8 @@ impl ClusterState {
     }
 
     /// The host paths that a stack's services have written, and that those no longer mount.
-    pub fn removed_paths<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a DataRecord> {
-        self.data.iter().flat_map(move |(owner, records)| {
+    pub fn removed_paths(self, stack: &'a str) -> impl Iterator<Item = &'a DataRecord> {
+        self.store.data.iter().flat_map(move |(owner, records)| {
             records.iter().filter(move |record| {
                 // The name is ambiguous: `shop_2_db` may belong to `shop` or to `shop_2`.
                 let is_in_stack =
@@ -163,8 +156,10 @@ impl ClusterState {
 
     /// The data that a placed instance has on its node.
     #[must_use]
-    pub fn data_of(&self, instance: &Instance) -> Vec<DataRecord> {
-        let (Some(names), Some(service)) = (self.names_of(instance), self.service(instance.service)) else {
+    pub fn data_of(self, instance: &Instance) -> Vec<DataRecord> {
+        let (Some(names), Some(service)) =
+            (self.state.names_of(instance), self.state.service(instance.service))
+        else {
             return Vec::new();
         };
         let reported = &instance.observed.volumes;
@@ -186,43 +181,62 @@ impl ClusterState {
             generation: names.spec.container.volume_generation(instance.generation),
             // A command borrows its owner's data, so it does not decide which copy is the latest.
             instance: if service.purpose.is_some() { Revision::default() } else { instance.created_revision },
-            used_at: self.time,
+            used_at: self.state.time,
             recreated_at: None,
-            stack: (kind == DataKind::BindMount && self.supports(Capability::SharedHostPaths))
+            stack: (kind == DataKind::BindMount && self.state.supports(Capability::SharedHostPaths))
                 .then(|| service.spec.stack().to_owned()),
         };
         mounts.chain(anonymous).filter(|(.., target)| service.spec.protects(target)).map(record).collect()
     }
 
     /// Whether the instance binds its replica to the node's volumes.
-    pub(crate) fn has_volume_data(&self, instance: &Instance) -> bool {
-        self.spec_of(instance).is_some_and(|spec| {
+    pub(crate) fn has_volume_data(self, instance: &Instance) -> bool {
+        self.state.spec_of(instance).is_some_and(|spec| {
             spec.local_volumes().any(|mount| spec.backup.is_some() || holds_data(instance, mount))
         })
     }
 
     /// Every place where the replica has stored data.
     #[must_use]
-    pub fn data_records(&self, service: &Service, slot: Slot) -> &[DataRecord] {
-        self.data.get(&self.data_owner(service, slot)).map(Vec::as_slice).unwrap_or_default()
+    pub fn data_records(self, service: &Service, slot: Slot) -> &'a [DataRecord] {
+        self.store.data.get(&self.data_owner(service, slot)).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// The records of each replica of the service with this name, which need not exist.
-    pub fn data_by_name(&self, service: &str) -> impl Iterator<Item = (u32, &[DataRecord])> {
-        let own = self.data.range((service.to_owned(), 0)..=(service.to_owned(), u32::MAX));
+    pub fn data_by_name(self, service: &str) -> impl Iterator<Item = (u32, &'a [DataRecord])> {
+        let own = self.store.data.range((service.to_owned(), 0)..=(service.to_owned(), u32::MAX));
         own.map(|((_, slot), records)| (*slot, records.as_slice()))
     }
 
     /// Every record, with the name of its service.
-    pub fn all_data(&self) -> impl Iterator<Item = (&str, &DataRecord)> {
-        self.data.iter().flat_map(|((name, _), records)| records.iter().map(move |one| (name.as_str(), one)))
+    pub fn all_data(self) -> impl Iterator<Item = (&'a str, &'a DataRecord)> {
+        self.store
+            .data
+            .iter()
+            .flat_map(|((name, _), records)| records.iter().map(move |one| (name.as_str(), one)))
+    }
+
+    /// Whether any replica has stored data.
+    pub(crate) fn has_records(self) -> bool {
+        !self.store.data.is_empty()
+    }
+
+    /// The records of the services whose names start with this prefix.
+    pub(crate) fn data_by_prefix(
+        self,
+        prefix: &str,
+    ) -> impl Iterator<Item = (&'a DataOwner, &'a Vec<DataRecord>)> {
+        self.store
+            .data
+            .range((prefix.to_owned(), 0)..)
+            .take_while(move |((name, _), _)| name.starts_with(prefix))
     }
 
     /// An instance whose container may have one of these volumes open.
     #[must_use]
-    pub fn instance_using(&self, node: NodeId, volumes: &[String]) -> Option<&Instance> {
-        self.instances_on(node).map(AsRef::as_ref).filter(|one| one.occupies().is_some()).find(|one| {
-            self.names_of(one).is_some_and(|names| {
+    pub fn instance_using(self, node: NodeId, volumes: &[String]) -> Option<&'a Instance> {
+        self.state.instances_on(node).map(AsRef::as_ref).filter(|one| one.occupies().is_some()).find(|one| {
+            self.state.names_of(one).is_some_and(|names| {
                 names.spec.container.mounts.iter().any(|mount| volumes.contains(&names.fill(&mount.source)))
             })
         })
@@ -230,19 +244,26 @@ impl ClusterState {
 
     /// The latest data that a new instance of this generation would find again on its node.
     #[must_use]
-    pub fn latest_data(&self, service: &Service, generation: Generation, slot: Slot) -> Option<&DataRecord> {
-        let spec = self.spec(service.id, generation)?;
-        let records =
-            self.data_records(service, slot).iter().filter(|record| !self.has_expired(record, self.time));
+    pub fn latest_data(
+        self,
+        service: &Service,
+        generation: Generation,
+        slot: Slot,
+    ) -> Option<&'a DataRecord> {
+        let spec = self.state.spec(service.id, generation)?;
+        let records = self
+            .data_records(service, slot)
+            .iter()
+            .filter(|record| !self.state.has_expired(record, self.state.time));
         records
             .filter(|record| record.is_mounted_by(service, generation, spec))
             .max_by_key(|record| record.instance)
     }
 
     /// The anonymous volumes with the replica's data on the instance's node, by their paths in the container.
-    pub(crate) fn anonymous_volumes_of(&self, instance: &Instance) -> BTreeMap<String, String> {
-        let service = self.service(instance.service).filter(|service| service.owner.is_none());
-        let Some((service, spec)) = service.zip(self.spec_of(instance)) else { return BTreeMap::new() };
+    pub(crate) fn anonymous_volumes_of(self, instance: &Instance) -> BTreeMap<String, String> {
+        let service = self.state.service(instance.service).filter(|service| service.owner.is_none());
+        let Some((service, spec)) = service.zip(self.state.spec_of(instance)) else { return BTreeMap::new() };
         let is_own = |record: &&DataRecord| {
             record.kind == DataKind::AnonymousVolume
                 && Some(record.node) == instance.node
@@ -254,13 +275,15 @@ impl ClusterState {
     }
 
     /// A run stores data on behalf of its owner.
-    pub(crate) fn data_owner(&self, service: &Service, slot: Slot) -> DataOwner {
-        let service = service.owner.and_then(|owner| self.service(owner)).map_or(service, AsRef::as_ref);
+    pub(crate) fn data_owner(self, service: &Service, slot: Slot) -> DataOwner {
+        let service =
+            service.owner.and_then(|owner| self.state.service(owner)).map_or(service, AsRef::as_ref);
         (service.spec.name.clone(), if let Slot::Number(number) = slot { number } else { 0 })
     }
 
-    fn need_of(&self, owner: &DataOwner, record: &DataRecord) -> DataNeed {
+    fn need_of(self, owner: &DataOwner, record: &DataRecord) -> DataNeed {
         let mut others = self
+            .store
             .data
             .get(owner)
             .into_iter()
@@ -268,7 +291,7 @@ impl ClusterState {
             .filter(|other| owner.1 > 0 || other.node == record.node);
         let is_superseded =
             others.any(|other| other.target == record.target && other.instance > record.instance);
-        match self.service_by_name(&owner.0) {
+        match self.state.service_by_name(&owner.0) {
             _ if is_superseded => DataNeed::LeftBehind,
             Some(service) if record.is_mounted_by(service, service.generation, &service.spec) => {
                 DataNeed::Stopped
@@ -277,6 +300,24 @@ impl ClusterState {
             _ => DataNeed::Removed,
         }
     }
+}
+
+impl ClusterState {
+    /// Whether to record that the node's agent has saved this revision. An agent can be ahead of restored masters.
+    #[must_use]
+    pub fn needs_saved_revision(&self, node: NodeId, saved: Revision) -> bool {
+        self.supports(Capability::SnapshotDetection)
+            && saved <= self.revision
+            && saved > self.saved_revisions.get(&node).copied().unwrap_or_default()
+            && self.volumes.data.values().flatten().any(|record| record.node == node)
+    }
+
+    /// Whether an agent that knows only this revision has lost one that it had saved. Agents before version 0.5 report
+    /// none.
+    #[must_use]
+    pub fn is_rolled_back(&self, node: NodeId, seen: Revision) -> bool {
+        seen != Revision::default() && self.saved_revisions.get(&node).is_some_and(|saved| seen < *saved)
+    }
 
     /// Replaces or deletes the records that match.
     pub(crate) fn change_data(
@@ -284,13 +325,13 @@ impl ClusterState {
         matches: impl Fn(&DataOwner, &DataRecord) -> bool,
         change: impl Fn(DataRecord) -> Option<DataRecord>,
     ) {
-        for (owner, records) in &self.data.clone() {
+        for (owner, records) in &self.volumes.data.clone() {
             if records.iter().any(|record| matches(owner, record)) {
                 let next =
                     |record: DataRecord| if matches(owner, &record) { change(record) } else { Some(record) };
                 let records: Vec<_> = records.iter().cloned().filter_map(next).collect();
-                self.data.remove(owner);
-                self.data.extend((!records.is_empty()).then(|| (owner.clone(), records)));
+                self.volumes.data.remove(owner);
+                self.volumes.data.extend((!records.is_empty()).then(|| (owner.clone(), records)));
             }
         }
     }

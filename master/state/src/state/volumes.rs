@@ -1,0 +1,138 @@
+//! The index of volumes and other stored data: where each copy is, who uses it, and which backup it descends from.
+//!
+//! Invariant: the stored collections are private to this module. [`VolumeIndex`] borrows them, so nothing is rebuilt
+//! after a write.
+//!
+//! | Question | Module |
+//! |---|---|
+//! | Where are a replica's volumes, stale copies and backups? | `replicas` |
+//! | Who uses a volume of a node, and when was it saved? | `on_node` |
+//! | Which data, including host paths, would be lost with a node? | `records` |
+//! | What does a volume keep when its service is removed? | `identity` |
+//! | When does an anonymous volume expire? | `releases` |
+//! | Which data do backups omit? | `backup_gaps` |
+
+mod backup_gaps;
+mod identity;
+mod on_node;
+mod records;
+mod releases;
+mod replicas;
+mod updates;
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
+use skein_common::{NodeId, ServiceId, instance::Slot, service::Mount};
+
+pub use self::{
+    backup_gaps::{is_dispensable, is_inside_saved_volume},
+    identity::VolumeRecord,
+    on_node::NodeVolumes,
+    records::{DataNeed, DataRecord, NodeData},
+    replicas::SlotVolumes,
+};
+pub(crate) use self::{records::DataOwner, releases::VolumeRelease, replicas::list};
+use super::ClusterState;
+use crate::volume_backups::ReplicaBackups;
+
+/// Answers every query about stored data.
+#[derive(Debug, Clone, Copy)]
+pub struct VolumeIndex<'a> {
+    state: &'a ClusterState,
+    store: &'a VolumeStore,
+}
+
+/// The replicated records behind the index.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(crate) struct VolumeStore {
+    /// The node with the local volumes of a slot. It is the node on which the slot last ran with such volumes.
+    homes: OrdMap<(ServiceId, Slot), NodeId>,
+    /// Backups of the volumes of replicas that have any, or should have.
+    backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
+    /// The volumes of deleted services, and volumes that were restored for a service that does not exist yet.
+    retained_volumes: OrdSet<VolumeRecord>,
+    /// Where replicas have stored data. Empty without `Capability::DataRecords`.
+    data: OrdMap<DataOwner, Vec<DataRecord>>,
+    /// When each anonymous volume was released. Empty without `Capability::VolumeRelease`, like `removed_mounts`.
+    released_volumes: OrdMap<(NodeId, String), VolumeRelease>,
+    /// By the name of the service.
+    removed_mounts: OrdMap<String, Vec<Mount>>,
+}
+
+/// The records as a snapshot lists them.
+pub(super) struct VolumeLists {
+    pub homes: Vec<(ServiceId, Slot, NodeId)>,
+    pub backups: Vec<(ServiceId, Slot, Arc<ReplicaBackups>)>,
+    pub retained_volumes: Vec<VolumeRecord>,
+    pub data: Vec<(DataOwner, Vec<DataRecord>)>,
+    pub released_volumes: Vec<((NodeId, String), VolumeRelease)>,
+    pub removed_mounts: Vec<(String, Vec<Mount>)>,
+}
+
+impl ClusterState {
+    #[must_use]
+    pub const fn volumes(&self) -> VolumeIndex<'_> {
+        VolumeIndex { state: self, store: &self.volumes }
+    }
+}
+
+impl<'a> VolumeIndex<'a> {
+    /// The replicas whose backup records differ from an earlier state's. Unchanged parts of the map are skipped.
+    pub(crate) fn changed_backups(self, before: Self) -> impl Iterator<Item = (ServiceId, Slot)> + 'a {
+        before.store.backups.diff(&self.store.backups).map(|item| match item {
+            DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => *key,
+        })
+    }
+}
+
+impl VolumeStore {
+    /// Takes the nodes and backups of the selected services' replicas from `all`.
+    pub(crate) fn copy_replicas(&mut self, all: &Self, is_own: impl Fn(&ServiceId) -> bool) {
+        let homes = all.homes.iter().filter(|((id, _), _)| is_own(id));
+        self.homes = homes.map(|(replica, node)| (*replica, *node)).collect();
+        let backups = all.backups.iter().filter(|((id, _), _)| is_own(id));
+        self.backups = backups.map(|(replica, known)| (*replica, known.clone())).collect();
+    }
+
+    /// Takes the records that outlive the services with the selected names from `all`.
+    pub(crate) fn with_data_of(self, all: &Self, is_own: impl Fn(&str) -> bool) -> Self {
+        let data = all.data.iter().filter(|((service, _), _)| is_own(service));
+        let retained = all.retained_volumes.iter().filter(|one| is_own(&one.service));
+        Self {
+            data: data.map(|(owner, records)| (owner.clone(), records.clone())).collect(),
+            retained_volumes: retained.cloned().collect(),
+            ..self
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn retained(&self) -> &OrdSet<VolumeRecord> {
+        &self.retained_volumes
+    }
+
+    pub(super) fn into_lists(self) -> VolumeLists {
+        VolumeLists {
+            homes: self.homes.iter().map(|((service, slot), node)| (*service, *slot, *node)).collect(),
+            backups: self.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
+            retained_volumes: self.retained_volumes.iter().cloned().collect(),
+            data: self.data.into_iter().collect(),
+            released_volumes: self.released_volumes.into_iter().collect(),
+            removed_mounts: self.removed_mounts.into_iter().collect(),
+        }
+    }
+
+    pub(super) fn from_lists(lists: VolumeLists) -> Self {
+        Self {
+            homes: lists.homes.into_iter().map(|(service, slot, node)| ((service, slot), node)).collect(),
+            backups: lists.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)).collect(),
+            retained_volumes: lists.retained_volumes.into_iter().collect(),
+            data: lists.data.into_iter().collect(),
+            released_volumes: lists.released_volumes.into_iter().collect(),
+            removed_mounts: lists.removed_mounts.into_iter().collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
