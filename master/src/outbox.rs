@@ -53,13 +53,13 @@ pub fn outbox<T>(length: usize) -> (Outbox<T>, OutboxStream<T>) {
 }
 
 impl<T: Send> Outbox<T> {
-    /// Queues a message, waiting at most `patience` for capacity.
-    pub async fn send(&self, message: T, patience: Duration) -> Result<(), NotQueued> {
+    /// Queues a message, waiting at most `send_timeout` for capacity.
+    pub async fn send(&self, message: T, send_timeout: Duration) -> Result<(), NotQueued> {
         match self.queue.try_send(Box::new(message)) {
             Ok(()) => Ok(()),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(NotQueued::Gone),
             Err(mpsc::error::TrySendError::Full(message)) => {
-                self.queue.send_timeout(message, patience).await.map_err(|error| match error {
+                self.queue.send_timeout(message, send_timeout).await.map_err(|error| match error {
                     mpsc::error::SendTimeoutError::Timeout(_) => NotQueued::Slow,
                     mpsc::error::SendTimeoutError::Closed(_) => NotQueued::Gone,
                 })

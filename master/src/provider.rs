@@ -39,7 +39,7 @@ const MAX_MACHINES: usize = 10_000;
 /// Maximum length of a name or an id.
 const MAX_NAME: usize = 253;
 /// Maximum number of machines of one pool that are created or deleted concurrently.
-const MOST_AT_ONCE: usize = 8;
+const MAX_CONCURRENT: usize = 8;
 
 /// Why a call to a provider failed.
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +117,7 @@ async fn for_each_node<'a>(
     call: &'a ProviderCall,
     operation: impl Fn(&'a PoolNode) -> BoxFuture<'a, Result<(), ProviderError>>,
 ) -> NodeFailures {
-    let (mut failures, mut parts) = (NodeFailures::new(), call.nodes.chunks(MOST_AT_ONCE));
+    let (mut failures, mut parts) = (NodeFailures::new(), call.nodes.chunks(MAX_CONCURRENT));
     while let Some(part) = parts.next() {
         let running: Vec<_> = part.iter().map(&operation).collect();
         let results = join_all(running).await;

@@ -77,12 +77,12 @@ pub struct ApiLimits {
     /// Concurrent watches.
     pub watches: usize,
     /// How long a watch's reader may leave its queue full.
-    pub watch_patience: Duration,
+    pub watch_send_timeout: Duration,
 }
 
 impl Default for ApiLimits {
     fn default() -> Self {
-        Self { request_bytes: REQUEST_BYTES, watches: 4096, watch_patience: Duration::from_secs(10) }
+        Self { request_bytes: REQUEST_BYTES, watches: 4096, watch_send_timeout: Duration::from_secs(10) }
     }
 }
 
@@ -418,7 +418,13 @@ impl BoundMaster {
 
     fn watch_spawner(&self, store: &Store, tracker: &TaskTracker, stop: &CancellationToken) -> WatchSpawner {
         let limits = &self.config.limits;
-        WatchSpawner::new(store.clone(), limits.watches, limits.watch_patience, tracker.clone(), stop.clone())
+        WatchSpawner::new(
+            store.clone(),
+            limits.watches,
+            limits.watch_send_timeout,
+            tracker.clone(),
+            stop.clone(),
+        )
     }
 
     fn leader_config(

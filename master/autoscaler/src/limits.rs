@@ -12,7 +12,7 @@ use skein_master_state::scaling_decision::{Burst, LimitKind, ScalingReason};
 
 use super::{
     Decision, DecisionInput,
-    quantity::{self, MOST},
+    quantity::{self, MAX_PROPOSAL},
 };
 
 /// Factor by which a burst may scale up within 15 seconds.
@@ -134,8 +134,8 @@ impl<'a> ReplicaLimiter<'a> {
             count(most)
         });
         match rules.select {
-            RateSelect::Max => limits.max().unwrap_or(MOST),
-            RateSelect::Min => limits.min().unwrap_or(MOST),
+            RateSelect::Max => limits.max().unwrap_or(MAX_PROPOSAL),
+            RateSelect::Min => limits.min().unwrap_or(MAX_PROPOSAL),
             RateSelect::Disabled => 0,
         }
     }
@@ -158,7 +158,7 @@ impl<'a> ReplicaLimiter<'a> {
         match rules.select {
             RateSelect::Max => limits.min().unwrap_or(0),
             RateSelect::Min => limits.max().unwrap_or(0),
-            RateSelect::Disabled => MOST,
+            RateSelect::Disabled => MAX_PROPOSAL,
         }
     }
 
@@ -197,7 +197,7 @@ impl<'a> ReplicaLimiter<'a> {
 }
 
 fn count(number: i64) -> u32 {
-    u32::try_from(number.clamp(0, i64::from(quantity::MOST))).unwrap_or(MOST)
+    u32::try_from(number.clamp(0, i64::from(quantity::MAX_PROPOSAL))).unwrap_or(MAX_PROPOSAL)
 }
 
 impl Decision {

@@ -1,12 +1,12 @@
 //! Ratios and counts: the floating-point arithmetic of a decision.
 //!
 //! Invariant: results are never NaN, negative or infinite, except after a division by zero. Counts are at most
-//! [`MOST`].
+//! [`MAX_PROPOSAL`].
 
 use skein_common::service::AutoscalePolicy;
 
 /// Upper limit of all proposals (Kubernetes' counts are `i32`).
-pub const MOST: u32 = i32::MAX as u32;
+pub const MAX_PROPOSAL: u32 = i32::MAX as u32;
 /// Compensates for rounding errors: 1.1 × 10 must give 11, not 12.
 const SLACK: f64 = 1e-9;
 
@@ -20,7 +20,7 @@ pub fn float(number: u64) -> f64 {
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 pub fn ceil(number: f64) -> u32 {
     let slack = SLACK * number.abs().max(1.0);
-    (number - slack).ceil().clamp(0.0, f64::from(MOST)) as u32
+    (number - slack).ceil().clamp(0.0, f64::from(MAX_PROPOSAL)) as u32
 }
 
 /// Converts to thousandths, the unit of targets.

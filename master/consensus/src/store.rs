@@ -67,7 +67,7 @@ pub(crate) use membership::MembershipChange;
 pub use membership::MembershipError;
 pub(crate) use propose::ProposeAttempt;
 pub use propose::UpgradeBlocker;
-pub use propose::{LEADER_PATIENCE, ProposeError};
+pub use propose::{LEADER_TIMEOUT, ProposeError};
 pub use raft_server::RaftServer;
 pub use read::ReadError;
 pub use state_comparison::{ReplaceStateError, StateComparison};

@@ -4,16 +4,18 @@
 //! new leader. A new leader gives every node that is not Down one grace period, because agents need time to find it.
 //!
 //! **Dead machines.** A node is Down sooner if its heartbeat is overdue and other nodes report that its machine has
-//! stopped responding (`witnesses`). This applies only while too few nodes are overdue for the brake to engage.
+//! stopped responding (`witnesses`). This applies only while too few nodes are overdue for the circuit breaker to
+//! engage.
 //!
-//! **The brake.** When many nodes become unresponsive within a minute (default: more than max(2, 20 %)), it is more
-//! likely that this master cannot reach them than that they all failed. The leader holds them at Unknown and does not
-//! reschedule their instances. A held node is released when it sends a heartbeat. All held nodes are released once
-//! enough have returned that the rest may really have failed; the rest are marked Down after one more grace period. An
-//! operator who knows that a node is dead can remove it (`DeleteNode` with force), and a pool can mark it as Down.
+//! **The circuit breaker.** When many nodes become unresponsive within a minute (default: more than max(2, 20 %)), it
+//! is more likely that this master cannot reach them than that they all failed. The leader holds them at Unknown and
+//! does not reschedule their instances. A held node is released when it sends a heartbeat. All held nodes are released
+//! once enough have returned that the rest may really have failed; the rest are marked Down after one more grace
+//! period. An operator who knows that a node is dead can remove it (`DeleteNode` with force), and a pool can mark it as
+//! Down.
 //!
-//! Nodes stop responding at slightly different times. The brake therefore counts all late nodes, not only those about
-//! to be marked Down: by the time the first of many is due, the others are already late.
+//! Nodes stop responding at slightly different times. The circuit breaker therefore counts all late nodes, not only
+//! those about to be marked Down: by the time the first of many is due, the others are already late.
 //!
 //! Invariant: this module is pure. `now` is a monotonic time, measured from any fixed point.
 //!
@@ -59,12 +61,12 @@ pub struct LivenessConfig {
     pub uses_witnesses: bool,
     /// Grace period that a new leader grants to nodes that are not Down; longer in large clusters.
     pub grace: Duration,
-    /// The brake engages when more than this many nodes …
-    pub brake_nodes: u32,
+    /// The circuit breaker engages when more than this many nodes …
+    pub mass_failure_nodes: u32,
     /// … and more than this percentage of the live nodes …
-    pub brake_percent: u32,
+    pub mass_failure_percent: u32,
     /// … become unresponsive within this time.
-    pub brake_window: Duration,
+    pub mass_failure_window: Duration,
 }
 
 impl Default for LivenessConfig {
@@ -76,9 +78,9 @@ impl Default for LivenessConfig {
             down_after: Duration::from_secs(10),
             uses_witnesses: true,
             grace: Duration::from_secs(10),
-            brake_nodes: 2,
-            brake_percent: 20,
-            brake_window: Duration::from_secs(60),
+            mass_failure_nodes: 2,
+            mass_failure_percent: 20,
+            mass_failure_window: Duration::from_secs(60),
         }
     }
 }
@@ -109,8 +111,8 @@ impl LivenessConfig {
 
     /// How many nodes may become unresponsive together and still be considered dead.
     fn max_plausible_failures(&self, alive: usize) -> usize {
-        let share = alive.saturating_mul(usize::try_from(self.brake_percent).unwrap_or(100)) / 100;
-        share.max(usize::try_from(self.brake_nodes).unwrap_or(usize::MAX))
+        let share = alive.saturating_mul(usize::try_from(self.mass_failure_percent).unwrap_or(100)) / 100;
+        share.max(usize::try_from(self.mass_failure_nodes).unwrap_or(usize::MAX))
     }
 }
 
@@ -149,14 +151,14 @@ pub struct LivenessEvaluation {
     pub verdicts: Vec<LivenessChange>,
     /// When the next timeout expires. The reports of witnesses can take effect sooner.
     pub wake_at: Option<Duration>,
-    /// Nodes the brake holds at Unknown.
+    /// The overdue nodes that stay `Unknown` instead of being marked down, because too many have failed together.
     pub held: Vec<NodeId>,
 }
 
 impl LivenessEvaluation {
-    /// Whether the brake is engaged.
+    /// Whether the circuit breaker is engaged.
     #[must_use]
-    pub fn braked(&self) -> bool {
+    pub fn is_mass_failure(&self) -> bool {
         !self.held.is_empty()
     }
 }
@@ -233,7 +235,7 @@ impl FailureDetector {
     pub fn judge(&mut self, state: &ClusterState, now: Duration) -> LivenessEvaluation {
         self.sync_with_state(state, now);
         self.confirm_deaths(state, now);
-        self.brake(state, now);
+        self.detect_mass_failure(state, now);
         let mut judgement =
             LivenessEvaluation { held: self.held.iter().copied().collect(), ..LivenessEvaluation::default() };
         for (id, watched) in &self.nodes {
@@ -273,8 +275,8 @@ impl FailureDetector {
         }
     }
 
-    /// Ends the wait for overdue nodes whose machines are silent. A mass failure is not yet visible to the brake at this
-    /// point, so every overdue node counts as failed. That also covers a leader that is new or behind.
+    /// Ends the wait for overdue nodes whose machines are silent. A mass failure is not yet visible to the circuit
+    /// breaker at this point, so every overdue node counts as failed. That also covers a leader that is new or behind.
     fn confirm_deaths(&mut self, state: &ClusterState, now: Duration) {
         let confirmed = self.reports.confirmed(state, now);
         if confirmed.is_empty() {
@@ -302,12 +304,12 @@ impl FailureDetector {
 
     /// A node that was already Down when this leader took over is not a recent failure.
     fn is_recent_failure(&self, watched: &TrackedNode, now: Duration) -> bool {
-        now.saturating_sub(watched.unknown_at) < self.config.brake_window
+        now.saturating_sub(watched.unknown_at) < self.config.mass_failure_window
             && watched.unknown_at < watched.down_at
     }
 
     /// Holds nodes that become unresponsive together, and releases them when only a few remain.
-    fn brake(&mut self, state: &ClusterState, now: Duration) {
+    fn detect_mass_failure(&mut self, state: &ClusterState, now: Duration) {
         let given_up = |id: &NodeId| state.node(*id).is_some_and(|node| node.liveness == Liveness::Down);
         let silent: Vec<_> = self.nodes.iter().filter(|(_, watched)| watched.unknown_at <= now).collect();
         let fresh: BTreeSet<NodeId> = silent
@@ -332,17 +334,21 @@ impl FailureDetector {
 
     /// The return of one node suggests that the others may follow. They get another grace period before they are Down.
     fn release(&mut self, now: Duration) {
-        let patient_until = now + self.config.grace(self.nodes.len());
+        let wait_until = now + self.config.grace(self.nodes.len());
         for id in mem::take(&mut self.held) {
             if let Some(watched) = self.nodes.get_mut(&id) {
-                watched.down_at = watched.down_at.max(patient_until);
+                watched.down_at = watched.down_at.max(wait_until);
             }
         }
     }
 
-    /// When this node's failure no longer counts as recent. Only relevant while the brake is engaged.
+    /// When this node's failure no longer counts as recent. Only relevant while the circuit breaker is engaged.
     fn forgotten_at(&self, watched: TrackedNode) -> Duration {
-        if self.held.is_empty() { watched.down_at } else { watched.unknown_at + self.config.brake_window }
+        if self.held.is_empty() {
+            watched.down_at
+        } else {
+            watched.unknown_at + self.config.mass_failure_window
+        }
     }
 
     fn conclude(&self, node: &Node, watched: TrackedNode, now: Duration) -> (Liveness, String) {

@@ -126,7 +126,7 @@ struct EvaluationInput {
 
 impl EvaluationInput {
     fn read(wire: v1::EvaluateRequest) -> Result<Self, Violations> {
-        let mut door = EvaluateFieldReader::default();
+        let mut reader = EvaluateFieldReader::default();
         let policy = wire.policy.map(AutoscalePolicy::try_from);
         let policy = policy.unwrap_or_else(|| {
             let mut found = Violations::default();
@@ -134,11 +134,11 @@ impl EvaluationInput {
             Err(found)
         });
         let policy = policy.unwrap_or_else(|found| {
-            door.found.0.extend(found.0);
+            reader.found.0.extend(found.0);
             AutoscalePolicy::new(1)
         });
         let policy = policy.with_default_target(&ResourceRequirements::default()).into_owned();
-        door.now = door.time("now", wire.now).unwrap_or_else(clock::now);
+        reader.now = reader.time("now", wire.now).unwrap_or_else(clock::now);
         for (field, length, most) in [
             ("instances", wire.instances.len(), MAX_INSTANCES),
             ("demand", wire.demand.len(), MAX_DEMAND),
@@ -146,25 +146,25 @@ impl EvaluationInput {
             ("changes", wire.changes.len(), MAX_PAST),
         ] {
             if length > most {
-                door.found.add(field, format!("has {length} entries; the limit is {most}"));
+                reader.found.add(field, format!("has {length} entries; the limit is {most}"));
             }
         }
-        let start_up = door.span("start_up", wire.start_up).unwrap_or(DEFAULT_START_UP);
-        let instances = door.instances(&policy, wire.instances);
+        let start_up = reader.span("start_up", wire.start_up).unwrap_or(DEFAULT_START_UP);
+        let instances = reader.instances(&policy, wire.instances);
         let there = instances.iter().filter(|one| one.state != SampleState::Ending).count();
         let is_told = wire.current > 0 || wire.scaled_to_zero;
         let current = if is_told { wire.current } else { u32::try_from(there).unwrap_or(u32::MAX) };
         let asked = Self {
             current,
             asleep: wire.scaled_to_zero || policy.min == 0,
-            signals: signals(instances, door.metrics(&policy, wire.metrics), current),
-            memory: door.memory(wire.wishes, wire.changes, wire.burst),
-            foreseen: door.foreseen(&policy, wire.demand, start_up),
-            now: door.now,
-            readiness_delay: door.span("readiness_delay", wire.readiness_delay).unwrap_or(READINESS_DELAY),
+            signals: signals(instances, reader.metrics(&policy, wire.metrics), current),
+            memory: reader.memory(wire.wishes, wire.changes, wire.burst),
+            foreseen: reader.foreseen(&policy, wire.demand, start_up),
+            now: reader.now,
+            readiness_delay: reader.span("readiness_delay", wire.readiness_delay).unwrap_or(READINESS_DELAY),
             policy,
         };
-        door.found.into_result(asked)
+        reader.found.into_result(asked)
     }
 
     fn answer(&self) -> v1::EvaluateResponse {

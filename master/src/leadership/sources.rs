@@ -181,9 +181,9 @@ async fn get(tunnel: Option<DuplexStream>, url: String) -> Result<bytes::Bytes, 
 /// Converts a finite, non-negative number to thousandths.
 fn milli(number: f64) -> Result<u64, MetricSourceError> {
     /// The largest value whose thousandths still fit into 64 bits.
-    const MOST: f64 = 9.0e15;
-    if !(0.0..=MOST).contains(&number) {
-        return Err(MetricSourceError(format!("{number} is not a number from 0 to {MOST}")));
+    const MAX_VALUE: f64 = 9.0e15;
+    if !(0.0..=MAX_VALUE).contains(&number) {
+        return Err(MetricSourceError(format!("{number} is not a number from 0 to {MAX_VALUE}")));
     }
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     let milli = (number * 1000.0).round() as u64;

@@ -13,7 +13,7 @@ mod restricted_calls;
 use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::access::{Caller, Digest, Role, User};
-use skein_master_consensus::store::{LEADER_PATIENCE, Store};
+use skein_master_consensus::store::{LEADER_TIMEOUT, Store};
 use skein_master_state::access::AccessState;
 use skein_proto::{Method, v1::Access};
 use skein_security::{TokenPurpose, TokenText};
@@ -322,7 +322,7 @@ impl AccessCheck {
             (Some(user), None) => return Ok(user),
             // A master that cannot apply its log must respond before the client gives up.
             (Some(_), Some(method)) if LEADERLESS.contains(&method.path) => {
-                let _unconfirmed = timeout(LEADER_PATIENCE, self.store.linearize()).await;
+                let _unconfirmed = timeout(LEADER_TIMEOUT, self.store.linearize()).await;
             }
             (Some(_), Some(_)) => {
                 self.store.linearize().await.map_err(|_| AccessError::Unconfirmed)?;

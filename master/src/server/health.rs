@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use skein_master_consensus::store::{LEADER_PATIENCE, Leadership, leaderless};
+use skein_master_consensus::store::{LEADER_TIMEOUT, Leadership, leaderless};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -19,7 +19,7 @@ pub async fn report(
     stop: CancellationToken,
 ) {
     tokio::select! {
-        () = follow(&health, services, leadership, LEADER_PATIENCE) => {}
+        () = follow(&health, services, leadership, LEADER_TIMEOUT) => {}
         () = stop.cancelled() => {}
     }
 }
@@ -28,7 +28,7 @@ async fn follow(
     health: &HealthReporter,
     services: &[&str],
     mut leadership: watch::Receiver<Leadership>,
-    patience: Duration,
+    max_wait: Duration,
 ) {
     loop {
         set(health, services, ServingStatus::NotServing).await;
@@ -36,7 +36,7 @@ async fn follow(
             return;
         }
         set(health, services, ServingStatus::Serving).await;
-        leaderless(leadership.clone(), patience).await;
+        leaderless(leadership.clone(), max_wait).await;
     }
 }
 
@@ -70,13 +70,13 @@ mod tests {
         let (serving, not_serving) = (ServingStatus::Serving as i32, ServingStatus::NotServing as i32);
         tokio::spawn(report(health, &["api"], leadership, CancellationToken::new()));
         let began = Instant::now();
-        let (election, moment) = (LEADER_PATIENCE / 2, Duration::from_millis(1));
+        let (election, moment) = (LEADER_TIMEOUT / 2, Duration::from_millis(1));
         for (leader_id, after, expected) in [
             (None, moment, not_serving),
             (Some(1), moment, serving),
             (None, election, serving),
             (Some(2), moment, serving),
-            (None, LEADER_PATIENCE + moment, not_serving),
+            (None, LEADER_TIMEOUT + moment, not_serving),
             (Some(2), moment, serving),
         ] {
             leader.send_replace(led_by(leader_id));

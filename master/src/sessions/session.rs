@@ -239,8 +239,8 @@ impl<'a> Session<'a> {
         &mut self,
         inbound: &mut SessionRequestStream,
     ) -> Result<(), SessionCloseReason> {
-        let patience = self.interval * MISSED;
-        let silence = sleep_until((self.last_heard + patience).into());
+        let max_wait = self.interval * MISSED;
+        let silence = sleep_until((self.last_heard + max_wait).into());
         let key_replaced = self.key_replaced();
         let reconnect = sleep(Duration::ZERO);
         let mut has_old_masters = false;
@@ -264,18 +264,18 @@ impl<'a> Session<'a> {
                 () = &mut reconnect, if has_old_masters => {
                     return self.send(Message::Redirect(redirect(&self.context.store))).await;
                 }
-                // Fires once per `patience`, and is not reset by every message, because there are thousands of
+                // Fires once per `max_wait`, and is not reset by every message, because there are thousands of
                 // sessions.
                 () = &mut silence => {
-                    if self.last_heard.elapsed() >= patience {
-                        return Err(SessionError::Silent { silence: patience }.into());
+                    if self.last_heard.elapsed() >= max_wait {
+                        return Err(SessionError::Silent { silence: max_wait }.into());
                     }
                     // Only a new session updates the masters that the agent fails over to, and its node's role.
                     if !has_old_masters && self.context.store.api_addresses() != self.masters {
                         has_old_masters = true;
                         reconnect.as_mut().reset((Instant::now() + self.reconnect_jitter()).into());
                     }
-                    silence.as_mut().reset((self.last_heard + patience).into());
+                    silence.as_mut().reset((self.last_heard + max_wait).into());
                 }
             }
         }

@@ -420,7 +420,7 @@ pub enum RebalanceStep {
 }
 
 /// Maximum number of missed due times that are counted.
-pub const MOST_PASSED: u32 = 1_000;
+pub const MAX_PASSED: u32 = 1_000;
 
 /// Handles a due time. One command marks it in the owner and creates the run, so a failover can neither lose a due time
 /// nor run it twice. Skipped when the owner has changed since.

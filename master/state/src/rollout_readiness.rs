@@ -23,7 +23,7 @@ use crate::{
 /// How long a process without a check must run to show that it does not crash at startup.
 pub const STARTUP_PERIOD: Duration = Duration::from_secs(1);
 /// Bounds the work for each new instance of a large service.
-const MOST_INSPECTED: usize = 1024;
+const MAX_INSPECTED: usize = 1024;
 
 /// The policy that the service's rollout follows.
 #[must_use]
@@ -113,7 +113,7 @@ fn listened(state: &ClusterState, service: &Service) -> Option<(BTreeSet<u16>, R
     if service.spec.networking.uses_host() {
         return None;
     }
-    let reports = state.instances_of(service.id).take(MOST_INSPECTED).filter_map(|one| {
+    let reports = state.instances_of(service.id).take(MAX_INSPECTED).filter_map(|one| {
         let has_stopped = one.observed.progress.phase.is_terminal();
         let ports =
             one.observed.listened.as_ref().filter(|_| has_stopped && one.generation >= rollout.from)?;

@@ -122,7 +122,7 @@ async fn event_watch_starts_at_the_current_revision() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_consumer_is_disconnected_with_a_resume_revision() {
     let cluster = MasterTestCluster::start_with(1, |config| {
-        config.limits.watch_patience = Duration::from_millis(100);
+        config.limits.watch_send_timeout = Duration::from_millis(100);
         config.limits.watches = 1;
     })
     .await;

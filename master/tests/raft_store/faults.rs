@@ -118,15 +118,15 @@ async fn member_that_cannot_receive_does_not_depose_the_leader() {
     let mut cluster = StoreTestCluster::start(3).await;
     let leader = cluster.leader().await;
     let (deaf, other) = cluster.two_others(leader);
-    for door in [LinkState::Shut, LinkState::Stuck] {
+    for link_state in [LinkState::Shut, LinkState::Stuck] {
         let term = cluster.store(leader).status().term;
-        cluster.set_link_state(deaf, door).await;
+        cluster.set_link_state(deaf, link_state).await;
         let mut leadership = cluster.store(deaf).leadership();
         leadership.wait_for(|seen| seen.leader_id.is_none()).await.unwrap();
         // It requests votes repeatedly. The others can still reach their leader, and reject the pre-vote before any
         // term is incremented.
         let deafened = Instant::now();
-        let mut number = 1000 * (door as u64 + 1);
+        let mut number = 1000 * (link_state as u64 + 1);
         while deafened.elapsed() < Duration::from_secs(5) {
             cluster.write(number..number + 1).await;
             number += 1;
@@ -135,7 +135,7 @@ async fn member_that_cannot_receive_does_not_depose_the_leader() {
         let count = cluster.store(leader).snapshot().node_count();
         cluster.until(deaf, |state| state.node_count() == count).await;
         for node in [leader, other, deaf] {
-            assert_eq!(cluster.store(node).status().term, term, "{door:?}");
+            assert_eq!(cluster.store(node).status().term, term, "{link_state:?}");
         }
     }
     cluster.stop().await;

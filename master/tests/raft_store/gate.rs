@@ -29,22 +29,22 @@ pub const ONE_WAY: Duration = Duration::from_millis(100);
 pub struct FaultProxy {
     outside: SocketAddr,
     inside: SocketAddr,
-    door: watch::Sender<LinkState>,
+    link_state: watch::Sender<LinkState>,
     accepting: Option<JoinHandle<()>>,
 }
 
 impl FaultProxy {
     /// Forwards connections from `outside` to `inside`.
     pub fn new(outside: TcpListener, inside: SocketAddr) -> Self {
-        let (door, seen) = watch::channel(LinkState::Open);
+        let (link_state, seen) = watch::channel(LinkState::Open);
         let address = outside.local_addr().unwrap();
         let accepting = Some(tokio::spawn(accept(outside, inside, seen)));
-        Self { outside: address, inside, door, accepting }
+        Self { outside: address, inside, link_state, accepting }
     }
 
-    pub async fn set(&mut self, door: LinkState) {
-        self.door.send_replace(door);
-        if door == LinkState::Shut {
+    pub async fn set(&mut self, link_state: LinkState) {
+        self.link_state.send_replace(link_state);
+        if link_state == LinkState::Shut {
             if let Some(accepting) = self.accepting.take() {
                 accepting.abort();
                 let _ = accepting.await;
@@ -53,19 +53,19 @@ impl FaultProxy {
             let listener =
                 retry_until_some("the port is free", async || TcpListener::bind(self.outside).await.ok())
                     .await;
-            self.accepting = Some(tokio::spawn(accept(listener, self.inside, self.door.subscribe())));
+            self.accepting = Some(tokio::spawn(accept(listener, self.inside, self.link_state.subscribe())));
         }
     }
 }
 
-async fn accept(outside: TcpListener, inside: SocketAddr, door: watch::Receiver<LinkState>) {
+async fn accept(outside: TcpListener, inside: SocketAddr, link_state: watch::Receiver<LinkState>) {
     while let Ok((caller, _)) = outside.accept().await {
-        tokio::spawn(pass(caller, inside, door.clone()));
+        tokio::spawn(pass(caller, inside, link_state.clone()));
     }
 }
 
-async fn pass(mut caller: TcpStream, inside: SocketAddr, mut door: watch::Receiver<LinkState>) {
-    let began = *door.borrow();
+async fn pass(mut caller: TcpStream, inside: SocketAddr, mut link_state: watch::Receiver<LinkState>) {
+    let began = *link_state.borrow();
     if matches!(began, LinkState::Open | LinkState::Distant) {
         let Ok(mut master) = TcpStream::connect(inside).await else { return };
         let _ = (caller.set_nodelay(true), master.set_nodelay(true));
@@ -82,11 +82,11 @@ async fn pass(mut caller: TcpStream, inside: SocketAddr, mut door: watch::Receiv
         };
         tokio::select! {
             () = copy => return,
-            _ = door.wait_for(|door| *door != began) => {}
+            _ = link_state.wait_for(|link_state| *link_state != began) => {}
         }
     }
     // Both connections stay open, and no data passes.
-    let _ = door.wait_for(|door| *door != LinkState::Stuck).await;
+    let _ = link_state.wait_for(|link_state| *link_state != LinkState::Stuck).await;
 }
 
 /// Copies data with added latency, without limiting throughput.

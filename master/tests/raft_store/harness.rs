@@ -247,8 +247,8 @@ impl StoreTestCluster {
     }
 
     /// Sets the state of the proxy in front of the master.
-    pub async fn set_link_state(&mut self, node: usize, door: LinkState) {
-        self.nodes[node].gate.set(door).await;
+    pub async fn set_link_state(&mut self, node: usize, link_state: LinkState) {
+        self.nodes[node].gate.set(link_state).await;
     }
 
     /// The formation that calls between the members carry.

@@ -17,7 +17,7 @@ const DAY_MINUTES: usize = 1_440;
 const STABLE: usize = 5;
 const TOLERANCE: f64 = 0.1;
 /// Upper limit for the growth factor taken from yesterday.
-const GROWTH_MOST: f64 = 3.0;
+const MAX_GROWTH: f64 = 3.0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BaselineScaler {
@@ -55,7 +55,7 @@ impl BaselineScaler {
             Self::YesterdaysGrowth => {
                 let then = step - day;
                 let around: f64 = demand[then - 2..=then + 2].iter().sum::<f64>() / 5.0;
-                if around > 0.0 { now.max(now * (most(then) / around).min(GROWTH_MOST)) } else { now }
+                if around > 0.0 { now.max(now * (most(then) / around).min(MAX_GROWTH)) } else { now }
             }
         }
     }

@@ -10,7 +10,7 @@ const TERMS: usize = 2 + 2 * SEASONS.len();
 /// Forgetting factor for each sample. With one sample per minute, half is forgotten after a day.
 const FORGETS: f64 = 0.000_5;
 /// Limit for terms and changes, relative to the scale of the demand.
-const MOST: f64 = 4.0;
+const MAX_TERM: f64 = 4.0;
 /// Forgetting is suspended above this total variance. Otherwise constant demand would inflate the covariance, and the
 /// next change would have an arbitrarily large effect.
 const LEAST_SURE: f64 = 1e4;
@@ -47,18 +47,18 @@ pub fn terms(samples: &DemandSamples, ahead: usize, scale: f64) -> Terms {
             (terms[2 + 2 * index], terms[3 + 2 * index]) = (then - around, around - now);
         }
     }
-    terms.map(|term| (term / scale).clamp(-MOST, MOST))
+    terms.map(|term| (term / scale).clamp(-MAX_TERM, MAX_TERM))
 }
 
 impl Regression {
     /// The predicted change, relative to the scale.
     pub fn change(&self, terms: &Terms) -> f64 {
-        dot(&self.weights, terms).clamp(-MOST, MOST)
+        dot(&self.weights, terms).clamp(-MAX_TERM, MAX_TERM)
     }
 
     /// Updates the model with the change that followed these terms.
     pub fn learn(&mut self, terms: &Terms, change: f64) {
-        let error = change.clamp(-MOST, MOST) - dot(&self.weights, terms);
+        let error = change.clamp(-MAX_TERM, MAX_TERM) - dot(&self.weights, terms);
         let unsure: f64 = (0..TERMS).map(|term| self.covariance[term][term]).sum();
         let keeps = if unsure > LEAST_SURE { 1.0 } else { 1.0 - FORGETS };
         let gain = self.covariance.map(|row| dot(&row, terms));

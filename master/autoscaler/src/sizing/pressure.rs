@@ -63,8 +63,8 @@ impl PressureWatch {
             && stored.shortage.is_none()
             && transient.warming > 0
             && total.cpu_millis.saturating_sub(transient.warming) <= limit;
-        let patience = if is_warm_up { WARM_UP_WHILE_READY + OVERLOADED_AFTER } else { OVERLOADED_AFTER };
-        let shortage = self.0.filter(|(_, since)| now.since(*since) >= patience);
+        let max_wait = if is_warm_up { WARM_UP_WHILE_READY + OVERLOADED_AFTER } else { OVERLOADED_AFTER };
+        let shortage = self.0.filter(|(_, since)| now.since(*since) >= max_wait);
         let step = allocatable.percent(if shortage.is_some() { 2 } else { 5 });
         let overhead = Resources::from_fn(|kind| {
             let (old, new) = (stored.overhead.get(kind), measured.get(kind));

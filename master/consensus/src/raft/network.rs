@@ -211,12 +211,12 @@ struct AppendResponseStream {
 impl AppendResponseStream {
     async fn next(&mut self) -> Result<Option<AppendResult<TypeConfig>>, Unreachable<TypeConfig>> {
         // A heartbeat is the only request of its stream, and openraft sends the next one only after it has finished.
-        let (patience, mut overdue) = match self.lane {
+        let (max_wait, mut overdue) = match self.lane {
             TrafficClass::Control => (ANSWER_TIMEOUT, true),
             TrafficClass::Log | TrafficClass::Snapshot => (APPEND_TIMEOUT, false),
         };
         let message = loop {
-            match tokio::time::timeout(patience, self.answers.message()).await {
+            match tokio::time::timeout(max_wait, self.answers.message()).await {
                 Ok(message) => break message,
                 // The latest request may have been sent late in this wait, so wait once more.
                 Err(_) if overdue => {

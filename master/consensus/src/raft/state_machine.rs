@@ -40,7 +40,7 @@ use crate::meter::CommandMeter;
 /// Maximum number of entries that are applied before their results are published.
 const PUBLISH_EVERY: usize = 1024;
 /// Delay before writing a snapshot to a full disk is retried.
-const SPACE_PATIENCE: Duration = Duration::from_secs(10);
+const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Only a new leader takes the inherited state. On the other masters, it would keep replaced objects in memory.
 const INHERITED_FOR: Duration = Duration::from_secs(10);
 
@@ -345,7 +345,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
                 // The log still contains everything in the snapshot, so waiting is safe.
                 Err(SnapshotError::Io { file, source }) if source.kind() == io::ErrorKind::StorageFull => {
                     tracing::error!(file = %file.display(), "not enough disk space for a snapshot; waiting");
-                    tokio::time::sleep(SPACE_PATIENCE).await;
+                    tokio::time::sleep(FULL_DISK_RETRY_DELAY).await;
                 }
                 Err(error) => {
                     self.fatal.call(&format!("failed to write a snapshot: {error}"));

@@ -31,7 +31,7 @@ const RETURN_WITHIN: Duration = Duration::from_millis(2);
 /// Fewer concurrent callers are not worth waiting for.
 const FEWEST_AWAITED: usize = 4;
 /// Beyond this size, the fixed cost of a batch is negligible.
-const MOST_AWAITED: usize = 32;
+const MAX_AWAITED: usize = 32;
 
 pub(super) type RaftWriteResult =
     Result<WriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
@@ -109,7 +109,7 @@ async fn next_batch(
     answered: usize,
 ) -> Option<(Vec<Proposal>, Vec<oneshot::Sender<RaftWriteResult>>)> {
     let concurrent = answered + waiting.len();
-    let awaited = if concurrent < FEWEST_AWAITED { 0 } else { concurrent.min(MOST_AWAITED) };
+    let awaited = if concurrent < FEWEST_AWAITED { 0 } else { concurrent.min(MAX_AWAITED) };
     let deadline = Instant::now() + RETURN_WITHIN;
     let (mut proposals, mut callers) = (Vec::new(), Vec::new());
     let (mut next, mut bytes) = (Some(waiting.recv().await?), 0);

@@ -22,7 +22,7 @@ use crate::raft::{
 };
 
 /// Counted from the exit, so a cluster without a quorum delays no later caller.
-const SUCCESSOR_PATIENCE: Duration = Duration::from_millis(500);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 
 type RaftResult<T> = Result<T, Fatal<TypeConfig>>;
 
@@ -40,7 +40,7 @@ impl Store {
         let Some((term, since)) = self.0.contact.exit() else { return };
         let mut leadership = self.leadership();
         let elected = leadership.wait_for(|seen| seen.term > term && seen.leader_id.is_some());
-        let _ = timeout(SUCCESSOR_PATIENCE.saturating_sub(since), elected).await;
+        let _ = timeout(SUCCESSOR_TIMEOUT.saturating_sub(since), elected).await;
     }
 
     /// Runs until the store is stopped. `leadership.rs` reports it if Raft fails.

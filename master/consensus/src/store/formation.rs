@@ -87,12 +87,12 @@ impl ClusterBootstrap {
         let members: BTreeMap<u64, MemberNode> =
             self.masters.iter().map(|master| (member_id(&master.name), master.clone())).collect();
         let Some(rank) = members.keys().position(|id| id == self.raft.node_id()) else { return };
-        let patience = self.timing.election_max_ms * 2 * u64::try_from(rank).unwrap_or(u64::MAX);
+        let max_wait = self.timing.election_max_ms * 2 * u64::try_from(rank).unwrap_or(u64::MAX);
         let ready = async {
             if !self.admission.is_open() {
                 self.wait_until_all_empty(&members).await;
             }
-            tokio::time::sleep(Duration::from_millis(patience)).await;
+            tokio::time::sleep(Duration::from_millis(max_wait)).await;
         };
         tokio::select! {
             () = stop.cancelled() => return,

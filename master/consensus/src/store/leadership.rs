@@ -162,16 +162,16 @@ mod tests {
     async fn brief_election_does_not_count_as_leaderless() {
         let led_by = |leader_id| Leadership { leader_id, ..Leadership::default() };
         let (sender, leadership) = watch::channel(led_by(Some(1)));
-        let (patience, second) = (Duration::from_secs(10), Duration::from_secs(1));
+        let (max_wait, second) = (Duration::from_secs(10), Duration::from_secs(1));
         let began = Instant::now();
         let lost = tokio::spawn(async move {
-            leaderless(leadership, patience).await;
+            leaderless(leadership, max_wait).await;
             began.elapsed()
         });
         for leader in [None, Some(2), None] {
             tokio::time::sleep(9 * second).await;
             sender.send_replace(led_by(leader));
         }
-        assert_eq!(lost.await.unwrap(), 3 * 9 * second + patience);
+        assert_eq!(lost.await.unwrap(), 3 * 9 * second + max_wait);
     }
 }

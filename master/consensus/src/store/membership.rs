@@ -21,7 +21,7 @@ use tonic::Request;
 
 use super::{
     Store, StoreInner,
-    propose::{LEADER_PATIENCE, TRY_AGAIN},
+    propose::{LEADER_TIMEOUT, TRY_AGAIN},
 };
 use crate::raft::{
     MemberNode, StoredMembership, TypeConfig, member_id,
@@ -82,7 +82,7 @@ impl Store {
     async fn wait_for_membership(&self, is_so: impl Fn(&StoredMembership) -> bool + Send) {
         let is_so = move |metrics: &openraft::RaftMetrics<TypeConfig>| is_so(&metrics.membership_config);
         // A master that is partitioned, or was itself removed, may never receive it.
-        let _ = self.0.raft.wait(Some(LEADER_PATIENCE)).metrics(is_so, "a change of the members").await;
+        let _ = self.0.raft.wait(Some(LEADER_TIMEOUT)).metrics(is_so, "a change of the members").await;
     }
 
     /// Transfers leadership to this voter, or to the one with the longest log. Returns the new leader, as far as this
@@ -96,13 +96,13 @@ impl Store {
             leads.is_some() && (seen.leader_id != before || leads == to)
         });
         // The new leader may have reached all masters but this one.
-        let _ = tokio::time::timeout(LEADER_PATIENCE, is_done).await;
+        let _ = tokio::time::timeout(LEADER_TIMEOUT, is_done).await;
         Ok(self.0.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone()))
     }
 
     fn change(&self, change: MembershipChange) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
-            let mut patience = Instant::now() + LEADER_PATIENCE;
+            let mut deadline = Instant::now() + LEADER_TIMEOUT;
             let mut delay = TRY_AGAIN;
             let mut unknown = None;
             loop {
@@ -119,20 +119,20 @@ impl Store {
                     // where it stopped.
                     Err(MembershipError::Unknown(reason))
                         if !matches!(change, MembershipChange::Lead(_))
-                            && (unknown.is_none() || Instant::now() < patience) =>
+                            && (unknown.is_none() || Instant::now() < deadline) =>
                     {
                         if unknown.is_none() {
-                            patience = Instant::now() + ELECTION;
+                            deadline = Instant::now() + ELECTION;
                         }
                         unknown = Some(reason);
                     }
-                    Err(MembershipError::NoLeader) if Instant::now() < patience => {}
+                    Err(MembershipError::NoLeader) if Instant::now() < deadline => {}
                     Err(MembershipError::NoLeader) => {
                         return Err(unknown.map_or(MembershipError::NoLeader, MembershipError::Unknown));
                     }
                     result => return result,
                 }
-                self.0.wait_before_retry(&mut delay, patience).await;
+                self.0.wait_before_retry(&mut delay, deadline).await;
             }
         })
     }
@@ -216,7 +216,7 @@ impl StoreInner {
                 let is_listed = |metrics: &openraft::RaftMetrics<TypeConfig>| {
                     metrics.membership_config.get_node(&id).is_some()
                 };
-                let _ = self.raft.wait(Some(LEADER_PATIENCE)).metrics(is_listed, "a new learner").await;
+                let _ = self.raft.wait(Some(LEADER_TIMEOUT)).metrics(is_listed, "a new learner").await;
             }
             // A master announces its own addresses (`leadership::announce`).
             Some(known) if *known != master => {
@@ -356,8 +356,8 @@ impl StoreInner {
             let answering = rest.iter().filter(|voter| answers(metrics, voter)).count();
             metrics.heartbeat.is_none() || answering > rest.len() / 2
         };
-        let patience = Duration::from_millis(self.current_timing().election_max_ms);
-        match self.raft.wait(Some(patience)).metrics(quorum, "a quorum without the removed master").await {
+        let deadline = Duration::from_millis(self.current_timing().election_max_ms);
+        match self.raft.wait(Some(deadline)).metrics(quorum, "a quorum without the removed master").await {
             Ok(metrics) if metrics.heartbeat.is_some() => Ok(()),
             Ok(_) => Err(MembershipError::NoLeader),
             Err(_) => {

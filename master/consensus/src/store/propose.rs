@@ -28,15 +28,15 @@ use crate::{
 };
 
 /// How long to wait for a leader, which is usually the length of an election.
-pub const LEADER_PATIENCE: Duration = Duration::from_millis(1500);
+pub const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long an accepted command may take before its outcome counts as unknown.
-const OUTCOME_PATIENCE: Duration = Duration::from_secs(10);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Initial retry delay, unless something else triggers a retry first. It backs off exponentially, because thousands of
 /// callers may be waiting.
 pub(super) const TRY_AGAIN: Duration = Duration::from_millis(25);
 const TRY_AGAIN_MAX: Duration = Duration::from_millis(200);
 /// How long a follower that forwarded a command waits until it has applied the command itself.
-const APPLIED_PATIENCE: Duration = Duration::from_millis(500);
+const APPLIED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a command was not committed, or may not have been.
 #[derive(Debug, thiserror::Error)]
@@ -92,8 +92,8 @@ impl Store {
         // The semaphore is never closed. Waiting is bounded, because every command in flight has a timeout.
         let _permit = self.0.proposals.acquire().await;
         let inner = &*self.0;
-        let mut patience = Instant::now() + LEADER_PATIENCE;
-        inner.wait_for_leader(patience).await;
+        let mut deadline = Instant::now() + LEADER_TIMEOUT;
+        inner.wait_for_leader(deadline).await;
         let proposal = Proposal::encode(Command { at: self.now(), ..command }, self.snapshot().level())?;
         if proposal.bytes().len() > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { bytes: proposal.bytes().len() });
@@ -108,20 +108,20 @@ impl Store {
                 ProposeAttempt::Unknown { reason } if repeatable => {
                     if unknown.is_none() {
                         // Wait as long as for a new command, because there may be an election now.
-                        patience = Instant::now() + LEADER_PATIENCE;
+                        deadline = Instant::now() + LEADER_TIMEOUT;
                     }
                     unknown = Some(reason);
                 }
                 ProposeAttempt::Unknown { reason } => return Err(ProposeError::OutcomeUnknown { reason }),
             }
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 let leader = inner.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone());
                 return Err(match unknown {
                     Some(reason) => ProposeError::OutcomeUnknown { reason },
                     None => ProposeError::NoLeader { leader },
                 });
             }
-            inner.wait_before_retry(&mut delay, patience).await;
+            inner.wait_before_retry(&mut delay, deadline).await;
         }
     }
 }
@@ -183,7 +183,7 @@ impl StoreInner {
             () = self.lost(self.identity.id()) => {
                 return ProposeAttempt::Unknown { reason: "the leader lost its quorum".to_owned() };
             }
-            () = tokio::time::sleep(OUTCOME_PATIENCE) => {
+            () = tokio::time::sleep(OUTCOME_TIMEOUT) => {
                 return ProposeAttempt::Unknown { reason: "timed out waiting for a quorum".to_owned() };
             }
         };
@@ -214,7 +214,7 @@ impl StoreInner {
         let Some(peer) = self.peer(leader) else { return ProposeAttempt::NotProposed { leader: None } };
         let mut client = peer.client(TrafficClass::Log);
         let mut request = Request::new(v1::ProposeRequest { command });
-        request.set_timeout(OUTCOME_PATIENCE);
+        request.set_timeout(OUTCOME_TIMEOUT);
         let answer = tokio::select! {
             answer = client.propose(request) => answer,
             () = self.lost(leader) => {
@@ -252,7 +252,7 @@ impl StoreInner {
         };
         let revision = Revision(committed.revision);
         // The caller reads on this master next, and should see its own write.
-        let _ = tokio::time::timeout(APPLIED_PATIENCE, self.applied(revision)).await;
+        let _ = tokio::time::timeout(APPLIED_TIMEOUT, self.applied(revision)).await;
         ProposeAttempt::Committed(CommittedCommand { revision, outcome })
     }
 

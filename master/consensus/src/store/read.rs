@@ -21,7 +21,7 @@ use tonic::Request;
 
 use super::{
     Store, StoreInner,
-    propose::{LEADER_PATIENCE, TRY_AGAIN},
+    propose::{LEADER_TIMEOUT, TRY_AGAIN},
 };
 use crate::raft::network::peers::{Peer, TrafficClass};
 
@@ -29,7 +29,7 @@ use crate::raft::network::peers::{Peer, TrafficClass};
 mod tests;
 
 /// A linearizable read fails if the follower does not catch up within this time.
-const APPLY_PATIENCE: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why this master's state cannot be confirmed as current.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -48,20 +48,20 @@ impl Store {
     pub fn linearize(&self) -> BoxFuture<'_, Result<Revision, ReadError>> {
         Box::pin(async move {
             let inner = &*self.0;
-            let patience = Instant::now() + LEADER_PATIENCE;
+            let deadline = Instant::now() + LEADER_TIMEOUT;
             let mut delay = TRY_AGAIN;
             let index = loop {
-                let asked = tokio::time::timeout_at(patience, inner.read_index()).await;
+                let asked = tokio::time::timeout_at(deadline, inner.read_index()).await;
                 if let Ok(Some(index)) = asked {
                     break index;
                 }
-                if Instant::now() >= patience {
+                if Instant::now() >= deadline {
                     let leader = inner.leadership.borrow().leader.as_ref().map(|leader| leader.name.clone());
                     return Err(ReadError::NoLeader { leader });
                 }
-                inner.wait_before_retry(&mut delay, patience).await;
+                inner.wait_before_retry(&mut delay, deadline).await;
             };
-            match tokio::time::timeout(APPLY_PATIENCE, inner.applied(Revision(index))).await {
+            match tokio::time::timeout(APPLY_TIMEOUT, inner.applied(Revision(index))).await {
                 Ok(Some(revision)) => Ok(revision),
                 Ok(None) | Err(_) => {
                     Err(ReadError::Lagging { applied: *inner.published.applied.borrow(), index })

@@ -12,7 +12,7 @@ use futures_util::{future::BoxFuture, future::join_all};
 use skein_master_state::{Command, FeatureLevel, command::required_level};
 use tokio::time::timeout;
 
-use super::{ProposeError, Store, StoreInner, UpgradeBlocker, propose::LEADER_PATIENCE};
+use super::{ProposeError, Store, StoreInner, UpgradeBlocker, propose::LEADER_TIMEOUT};
 use crate::raft::version::MasterVersion;
 
 /// Timeout for querying a master's version. `skein cluster status` waits one second in total.
@@ -113,7 +113,7 @@ impl StoreInner {
     async fn formed(&self) {
         let mut applied = self.published.applied.clone();
         let is_formed = applied.wait_for(|_| self.published.state.load().cluster_id().is_some());
-        let _ = timeout(LEADER_PATIENCE, is_formed).await;
+        let _ = timeout(LEADER_TIMEOUT, is_formed).await;
     }
 }
 

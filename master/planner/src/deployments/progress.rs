@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// On how many nodes a path or an image must be missing before a deployment fails.
-const MOST_NODES_TRIED: usize = 3;
+const MAX_NODES_TRIED: usize = 3;
 /// An agent takes a port up to 15 seconds after it was freed, and withdraws its warning only then.
 const PORT_FREED_WITHIN: Duration = Duration::from_secs(22);
 
@@ -323,7 +323,7 @@ fn tolerated_failure(state: &ClusterState, service: &Service) -> Option<String> 
 /// A missing path or image that enough nodes have reported. Further attempts would not find it.
 fn known_failure(state: &ClusterState, service: &Service) -> Option<String> {
     let current = || state.instances_of(service.id).filter(|one| state.is_current(one));
-    let enough = u32::try_from(state.nodes().take(MOST_NODES_TRIED).count()).ok()?;
+    let enough = u32::try_from(state.nodes().take(MAX_NODES_TRIED).count()).ok()?;
     let retry = current().find(|one| one.is_live() && one.node.is_none() && one.failures >= enough.max(1))?;
     let last = current()
         .filter(|one| one.slot == retry.slot && one.has_failed())

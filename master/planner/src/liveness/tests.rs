@@ -151,7 +151,7 @@ fn grace_period_may_exceed_the_down_timeout() {
 }
 
 #[test]
-fn brake_holds_nodes_at_unknown_after_a_mass_failure() {
+fn circuit_breaker_holds_nodes_at_unknown_after_a_mass_failure() {
     for (nodes, alive, then) in [
         // Up to two nodes, or up to a fifth, are considered dead.
         (3, 1, "RDD"),
@@ -169,12 +169,12 @@ fn brake_holds_nodes_at_unknown_after_a_mass_failure() {
         let heard: Vec<_> = names.iter().map(String::as_str).collect();
         let judgement = leader.run(&heard, 1, 300);
         assert_eq!(leader.picture(), then);
-        assert_eq!(judgement.braked(), then.contains('U'));
+        assert_eq!(judgement.is_mass_failure(), then.contains('U'));
     }
 }
 
 #[test]
-fn brake_detects_staggered_failures() {
+fn circuit_breaker_detects_staggered_failures() {
     let mut leader = TestLeader::new(5);
     // Four nodes behind one switch, whose last heartbeats were up to 2 s apart.
     for (name, last) in [("n2", 0), ("n3", 1), ("n4", 1), ("n5", 2)] {
@@ -185,7 +185,7 @@ fn brake_detects_staggered_failures() {
 }
 
 #[test]
-fn brake_is_released_when_enough_nodes_return() {
+fn circuit_breaker_is_released_when_enough_nodes_return() {
     let mut leader = TestLeader::new(6);
     leader.run(&["n1"], 1, 100);
     assert_eq!(leader.picture(), "RUUUUU");
@@ -195,7 +195,7 @@ fn brake_is_released_when_enough_nodes_return() {
     assert_eq!(leader.picture(), "RRUUUU");
     let judgement = leader.run(&["n1", "n2", "n3", "n4"], 111, 115);
     assert_eq!(leader.picture(), "RRRRUU", "the last ones may be on their way");
-    assert!(!judgement.braked());
+    assert!(!judgement.is_mass_failure());
     leader.run(&["n1", "n2", "n3", "n4"], 116, 122);
     assert_eq!(leader.picture(), "RRRRDD", "few enough to be believed");
 }
@@ -221,7 +221,7 @@ fn a_node_that_a_pool_marks_as_down_leaves_the_hold() {
 }
 
 #[test]
-fn brake_allows_two_node_failures_per_minute() {
+fn circuit_breaker_allows_two_node_failures_per_minute() {
     let mut leader = TestLeader::new(6);
     leader.run(&["n1", "n2", "n3", "n4", "n5"], 1, 20);
     leader.run(&["n1", "n2", "n3", "n4"], 21, 40);
@@ -232,7 +232,7 @@ fn brake_allows_two_node_failures_per_minute() {
 }
 
 #[test]
-fn brake_stays_engaged_after_a_leader_change() {
+fn circuit_breaker_stays_engaged_after_a_leader_change() {
     let mut leader = TestLeader::new(6);
     leader.run(&["n1"], 1, 60);
     leader.liveness = TestLeader::begin(&leader.cluster, s(1_000));
@@ -311,7 +311,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn long_dead_nodes_do_not_raise_the_brake_threshold() {
+fn long_dead_nodes_do_not_raise_the_circuit_breaker_threshold() {
     let mut leader = TestLeader::new(20);
     for number in 11..=20 {
         let id = leader.cluster.node(&format!("n{number}"));

@@ -72,12 +72,12 @@ impl Delistings {
     }
 
     fn is_confirmed(&self, pool: &Pool, node: &Node, listing: &ProviderListing) -> bool {
-        let patience = if self.once_listed.contains(&node.id) {
+        let max_wait = if self.once_listed.contains(&node.id) {
             GONE_AFTER
         } else {
             pool.spec.pace.repair_after().unwrap_or(PoolPace::DEFAULT_REPAIR_AFTER).max(GONE_AFTER)
         };
-        self.since.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + patience)
+        self.since.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + max_wait)
     }
 
     /// Whether the node has been responding for a while, although its provider reports it as gone.
@@ -140,8 +140,8 @@ fn presence(
         return record.vanished.then_some(PoolChange::Reappear);
     }
     // A list that has been wrong proves little, so the node gets as much time as one whose machine is listed.
-    let patience = if delistings.is_disproved(node) { pool.spec.pace.repair_after()? } else { CONFIRM_AFTER };
-    (!record.vanished && listing.at >= node.liveness_at + patience).then_some(PoolChange::Vanish)
+    let max_wait = if delistings.is_disproved(node) { pool.spec.pace.repair_after()? } else { CONFIRM_AFTER };
+    (!record.vanished && listing.at >= node.liveness_at + max_wait).then_some(PoolChange::Vanish)
 }
 
 fn is_permitted(

@@ -16,7 +16,7 @@ use super::{follow::Delistings, step};
 use crate::disruption::Purpose;
 
 /// More failures than this have a common cause, which new machines would not remove.
-const MOST_PER_HOUR: u32 = 3;
+const MAX_PER_HOUR: u32 = 3;
 
 /// Returns the next repair, or why a due one is impossible. `unsure` is why no node may be removed now.
 pub(super) fn next(
@@ -55,8 +55,8 @@ pub(super) fn next(
                 && !node.is_under_maintenance(now)
         };
         let Some(after) = pool.spec.pace.repair_after().filter(is_due) else { continue };
-        let limit = (pool.recent(PoolActionKind::Repaired, now) >= MOST_PER_HOUR)
-            .then(|| format!("{MOST_PER_HOUR} nodes were repaired within an hour"));
+        let limit = (pool.recent(PoolActionKind::Repaired, now) >= MAX_PER_HOUR)
+            .then(|| format!("{MAX_PER_HOUR} nodes were repaired within an hour"));
         if let Some(why) = blocker(Purpose::Deletion).or(limit).as_deref().or(unsure) {
             outcome = Err(format!(
                 "node {name} is down, but is not replaced because {why}; to give it up, run skein node rm {name} --force"

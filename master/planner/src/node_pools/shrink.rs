@@ -20,9 +20,9 @@ use super::{
 use crate::disruption::{Blocker, Obstacle, Purpose};
 
 /// Maximum number of concurrent node removals per pool.
-const MOST_LEAVING: u32 = 5;
+const MAX_LEAVING: u32 = 5;
 /// Maximum number of nodes tried in one pass.
-const MOST_TRIED: usize = 32;
+const MAX_TRIED: usize = 32;
 /// Time for draining and deleting a machine before its next billing period starts.
 const BILLING_MARGIN: Duration = Duration::from_mins(5);
 
@@ -103,7 +103,7 @@ pub(super) fn idle(
     let before = trial.unplaced().len();
     let mut room: BTreeMap<PoolId, u32> = BTreeMap::new();
     let mut idle = Vec::new();
-    for one in candidates.into_iter().take(MOST_TRIED) {
+    for one in candidates.into_iter().take(MAX_TRIED) {
         let room = room.entry(one.pool.id).or_insert_with(|| removable_count(one.pool, now, one.at_once));
         let headroom = if one.at_once { 0 } else { one.pool.spec.pace.headroom_percent() };
         if *room == 0 || !load::leaves_headroom(&trial.dry_run.state, one.id, headroom, now) {
@@ -169,7 +169,7 @@ fn surplus(pool: &Pool, now: Timestamp) -> u32 {
 
 fn removable_count(pool: &Pool, now: Timestamp, at_once: bool) -> u32 {
     let leaving = pool.count(|phase| matches!(phase, PoolPhase::Cordoned | PoolPhase::Draining));
-    let room = pool.room_to_shrink(now).min(MOST_LEAVING.saturating_sub(leaving));
+    let room = pool.room_to_shrink(now).min(MAX_LEAVING.saturating_sub(leaving));
     if at_once { room.min(surplus(pool, now)) } else { room }
 }
 

@@ -14,7 +14,7 @@ use skein_master_state::{
 use super::{GrowthPlan, ProviderListing, ProviderListings, shrink};
 use crate::orchestrator::dry_run::DryRun;
 
-const MOST_PASSES: usize = 16;
+const MAX_PASSES: usize = 16;
 
 /// What the pools would do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub fn simulate(
             stops: false,
         })?;
     }
-    for _ in 0..MOST_PASSES {
+    for _ in 0..MAX_PASSES {
         if dry_run.pass().plan.is_empty() {
             break;
         }

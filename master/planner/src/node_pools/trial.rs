@@ -22,7 +22,7 @@ use crate::orchestrator::{dry_run::DryRun, stranded_by_load};
 /// How long a new node may take to set up its network, and how long a fault must last.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(60);
 /// Plans have a size limit, so placing everything may take several passes.
-const MOST_PASSES: usize = 16;
+const MAX_PASSES: usize = 16;
 
 #[derive(Debug, Clone)]
 pub(super) struct PlacementTrial {
@@ -147,7 +147,7 @@ impl PlacementTrial {
 
     /// Places every instance that fits somewhere.
     pub(super) fn place(&mut self) {
-        for _ in 0..MOST_PASSES {
+        for _ in 0..MAX_PASSES {
             let plan = self.dry_run.pass().plan;
             let placed = plan.create.iter().any(|new| new.placed.is_some()) || !plan.place.is_empty();
             if !placed && plan.create.is_empty() {

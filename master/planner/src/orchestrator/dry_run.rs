@@ -22,7 +22,7 @@ use super::{PlanDraft, PlanScope, PlannerOutput, rebalance};
 use crate::scheduler::RebalanceMove;
 
 /// Maximum number of planner passes in a dry run.
-const MOST_PASSES: usize = 10_000;
+const MAX_PASSES: usize = 10_000;
 /// Number of planner passes over a restored state: enough to notice that the planner cannot work with it.
 const RESTORE_PASSES: usize = 10;
 
@@ -118,7 +118,7 @@ impl DryRun {
 
     /// Alternates between planner and agents until neither has anything left to do.
     pub fn settle(&mut self) {
-        self.settle_within(MOST_PASSES);
+        self.settle_within(MAX_PASSES);
     }
 
     fn settle_within(&mut self, passes: usize) {
@@ -178,7 +178,7 @@ pub fn moves(
     dry_run.command(CommandKind::ConfigureCluster { expected: None, config: config.into() })?;
     dry_run.command(CommandKind::Rebalance { goal, service })?;
     let mut moves = Vec::new();
-    for _ in 0..MOST_PASSES {
+    for _ in 0..MAX_PASSES {
         let before = dry_run.state.clone();
         let shifts = rebalance::next(&before, dry_run.now);
         let planned = dry_run.pass().plan;

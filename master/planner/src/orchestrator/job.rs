@@ -32,7 +32,7 @@ use super::{
 };
 
 /// Maximum number of nodes listed in a job's result.
-const MOST_NAMED: usize = 10;
+const MAX_NAMED: usize = 10;
 
 pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
     let service = slots.service;
@@ -160,8 +160,8 @@ fn skipped_nodes(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> String {
     missed.sort();
     let all = missed.len();
     let nodes = if all == 1 { "node" } else { "nodes" };
-    let more = if all > MOST_NAMED { format!(" and {} more", all - MOST_NAMED) } else { String::new() };
-    missed.truncate(MOST_NAMED);
+    let more = if all > MAX_NAMED { format!(" and {} more", all - MAX_NAMED) } else { String::new() };
+    missed.truncate(MAX_NAMED);
     format!("{all} {nodes} skipped: {}{more}", missed.join(", "))
 }
 

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// How long a run waits for services that are not settled, and for nodes that do not respond.
-const PATIENCE: Duration = Duration::from_secs(300);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The state of services and moves, as their instances show it.
 struct RebalanceSurvey<'a> {
@@ -67,11 +67,11 @@ pub(super) fn advance(draft: &mut PlanDraft<'_>, scope: &PlanScope) {
 fn advance_run(draft: &mut PlanDraft<'_>, run: &RebalanceRun, config: &RebalanceConfig) {
     let survey = survey(draft.state, draft.now, run.service);
     let shifts = select_moves(draft.state, run, config, &survey);
-    let patient_until = run.started_at + PATIENCE;
+    let wait_until = run.started_at + SETTLE_TIMEOUT;
     let active = shifts.iter().filter(|shift| begin(draft, shift)).count();
     if active == 0 && survey.moving == 0 {
-        if survey.unsettled && patient_until > draft.now {
-            draft.wake(patient_until);
+        if survey.unsettled && wait_until > draft.now {
+            draft.wake(wait_until);
         } else {
             draft.conclude_rebalance(RebalanceStep::End { began: Some(run.started_at) });
         }
@@ -136,7 +136,7 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Reba
         let mut party = ServiceInstances {
             service: service.id,
             spec: held.unwrap_or(&service.spec),
-            seats: Vec::new(),
+            replicas: Vec::new(),
             budget: 0,
             relief_budget: 0,
         };
@@ -156,14 +156,14 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Reba
             let (movable, may_restart) = (ruling == Some(Ruling::Allow), ruling == Some(Ruling::Restart));
             let is_sized = state.settings().config.sizing.enabled();
             let size = if is_sized { state.expected_size(last) } else { service.spec.resources.reservation };
-            party.seats.push(MoveCandidate { instance: last.id, node, movable, may_restart, size });
+            party.replicas.push(MoveCandidate { instance: last.id, node, movable, may_restart, size });
         }
         survey.moving += moving;
         if only.is_none_or(|only| only == service.id) {
             party.relief_budget = relief_budget(service, moving);
             party.budget = if is_complete(service, ready) { party.relief_budget } else { 0 };
-            if ready < party.seats.len() + homeless {
-                party.seats.iter_mut().for_each(|seat| seat.may_restart = false);
+            if ready < party.replicas.len() + homeless {
+                party.replicas.iter_mut().for_each(|replica| replica.may_restart = false);
             }
             survey.unsettled |= is_unsettled(service, ready + homeless);
         }

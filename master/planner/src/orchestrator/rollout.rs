@@ -173,7 +173,7 @@ fn make_room_for_successors<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSl
             continue;
         }
         let others = slots.live().filter(|other| other.slot != slot && draft.state.is_serving(other)).count();
-        let due = successor.created_at + stranded::PATIENCE;
+        let due = successor.created_at + stranded::PLACEMENT_TIMEOUT;
         if due > draft.now {
             draft.wake(due);
         } else if others >= usize::try_from(least).unwrap_or(usize::MAX) {

@@ -16,7 +16,7 @@ use skein_common::{
     service::{ConcurrencyPolicy, CronCalendar, JobPhase, Schedule, ScheduleState, ServiceSpec},
 };
 use skein_master_state::{
-    command::{JobStep, JobVerdict, MOST_PASSED},
+    command::{JobStep, JobVerdict, MAX_PASSED},
     state::Service,
 };
 
@@ -87,7 +87,7 @@ fn is_outdated(run: &Service, service: &Service) -> bool {
 fn count(calendar: &CronCalendar, first: Timestamp, due: Timestamp) -> u32 {
     let mut passed = 0;
     let mut at = Some(first);
-    while let Some(time) = at.filter(|time| *time < due && passed < MOST_PASSED) {
+    while let Some(time) = at.filter(|time| *time < due && passed < MAX_PASSED) {
         passed += 1;
         at = calendar.after(time);
     }

@@ -25,7 +25,7 @@ use super::{
 
 /// An instance that has waited this long for a node will not get one soon. Lower-priority instances preempted for it
 /// have stopped by then (Docker's default grace period is 10 s).
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a rollout is in progress and the instance has waited this long solely for a node.
 pub(super) fn has_no_room(
@@ -49,7 +49,7 @@ pub(super) fn has_no_room(
     let waits_since = pending.created_at.max(pending.not_before).max(ended.unwrap_or_default());
     // The release from that wait changes the rollout.
     let released_at = (pending.generation == rollout.generation).then_some(rollout.changed_at);
-    let due = waits_since.max(released_at.unwrap_or_default()) + PATIENCE;
+    let due = waits_since.max(released_at.unwrap_or_default()) + PLACEMENT_TIMEOUT;
     if due > draft.now {
         draft.wake(due);
     }

@@ -12,7 +12,7 @@ use super::{
 };
 
 /// Number of node names given for each reason.
-const MOST_EXAMPLES: usize = 5;
+const MAX_EXAMPLES: usize = 5;
 
 /// How the scheduler evaluates the nodes for an instance.
 #[derive(Debug, Clone, PartialEq)]
@@ -172,7 +172,7 @@ fn note(removed: &mut BTreeMap<FilterReason, FilteredNodes>, refusal: FilterReas
     let entry =
         removed.entry(refusal).or_insert_with(|| FilteredNodes { reason, nodes: 0, examples: Vec::new() });
     entry.nodes += 1;
-    if entry.examples.len() < MOST_EXAMPLES {
+    if entry.examples.len() < MAX_EXAMPLES {
         entry.examples.push(name.to_owned());
     }
 }

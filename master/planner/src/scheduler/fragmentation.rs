@@ -20,7 +20,7 @@ use super::{
 };
 
 /// Rarer classes barely affect the expected value.
-const MOST_CLASSES: usize = 150;
+const MAX_CLASSES: usize = 150;
 /// Classes that need many devices get slightly more weight, because they are the first to become unschedulable.
 const SIZE_EXPONENT: f64 = 0.25;
 /// Ties go to the emptier node, so that identical instances do not pile up where they cannot grow.
@@ -62,7 +62,7 @@ impl WorkloadMix {
         let (plain, generic): (Vec<_>, Vec<_>) = counts.into_iter().partition(is_plain);
         let mut classes = Vec::new();
         for mut counts in [plain, generic] {
-            counts.truncate(MOST_CLASSES);
+            counts.truncate(MAX_CLASSES);
             let weight = |asks: &[DeviceDemand], count| share(count, 1) * size(asks).powf(SIZE_EXPONENT);
             let total: f64 = counts.iter().map(|((_, _, asks), count)| weight(asks, *count)).sum();
             classes.extend(counts.into_iter().map(|((cpu_millis, memory_bytes, asks), count)| {

@@ -25,7 +25,7 @@ use super::{
 const FEW: usize = 6;
 
 /// How many of the emptiest nodes are tried before all nodes are scanned.
-const MOST_TRIES: usize = 64;
+const MAX_TRIES: usize = 64;
 
 /// Added for a node whose measured load leaves too little capacity. It outweighs the strategy, but not a preference.
 const OVERLOAD_COST: f64 = 1_000.0;
@@ -146,7 +146,7 @@ impl Scheduler<'_> {
         if work.need.strategy != PlacementStrategy::Spread || !work.warm.is_empty() || measured {
             return None;
         }
-        let emptiest = self.fleet.emptiest().take(MOST_TRIES);
+        let emptiest = self.fleet.emptiest().take(MAX_TRIES);
         emptiest.map(|position| position as usize).find(|position| {
             work.eligible.contains(*position)
                 && self.fleet.same[*position] == 0

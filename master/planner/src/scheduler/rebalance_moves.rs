@@ -33,7 +33,7 @@ use super::{
 pub struct ServiceInstances<'a> {
     pub service: ServiceId,
     pub spec: &'a ServiceSpec,
-    pub seats: Vec<MoveCandidate>,
+    pub replicas: Vec<MoveCandidate>,
     /// How many instances may be moved now.
     pub budget: usize,
     /// The same for moves off overloaded nodes.
@@ -71,7 +71,7 @@ pub struct RebalanceMove {
 }
 
 /// How many sources, and how many targets for each, are tried for one move that evens out the load.
-const MOST_TRIES: usize = 32;
+const MAX_TRIES: usize = 32;
 const LIGHT: Resources = Resources { cpu_millis: 100, memory_bytes: 256 << 20 };
 
 /// A service while its moves are chosen.
@@ -80,8 +80,8 @@ struct ServiceMoves<'a> {
     work: GroupContext<'a>,
     keys: Vec<SpreadKey>,
     /// Instance, position, movable.
-    seats: Vec<(InstanceId, usize, bool)>,
-    /// In the order of `seats`.
+    replicas: Vec<(InstanceId, usize, bool)>,
+    /// In the order of `replicas`.
     sizes: Vec<Resources>,
     /// Instances of the service on each node.
     same: BTreeMap<usize, u32>,
@@ -97,7 +97,7 @@ struct SpreadKey {
 
 /// A possible move.
 struct FoundMove {
-    seat: usize,
+    replica: usize,
     to: usize,
     gain_percent: u32,
     reason: String,
@@ -160,9 +160,9 @@ impl<'a> Scheduler<'a> {
             there: vec![0; nodes],
         };
         for service in services {
-            for seat in &service.seats {
-                if let Some(position) = self.fleet.position(seat.node) {
-                    field.add(position, service.spec, seat.size);
+            for replica in &service.replicas {
+                if let Some(position) = self.fleet.position(replica.node) {
+                    field.add(position, service.spec, replica.size);
                 }
             }
         }
@@ -178,28 +178,28 @@ impl<'a> Scheduler<'a> {
         if work.need.strategy == PlacementStrategy::Spread && !keys.contains(&TopologyKey::Node) {
             keys.push(TopologyKey::Node);
         }
-        let (seats, sizes): (Vec<_>, Vec<_>) = service
-            .seats
+        let (replicas, sizes): (Vec<_>, Vec<_>) = service
+            .replicas
             .iter()
-            .filter_map(|seat| {
-                Some(((seat.instance, self.fleet.position(seat.node)?, seat.movable), seat.size))
+            .filter_map(|replica| {
+                Some(((replica.instance, self.fleet.position(replica.node)?, replica.movable), replica.size))
             })
             .collect();
         let mut same = BTreeMap::new();
-        seats.iter().for_each(|(_, position, _)| *same.entry(*position).or_default() += 1);
+        replicas.iter().for_each(|(_, position, _)| *same.entry(*position).or_default() += 1);
         let keys = keys.into_iter().map(|key| {
             let domains = match &key {
                 TopologyKey::Node => None,
                 TopologyKey::Label(label) => Some(self.fleet.domains(label)),
             };
             let mut key = SpreadKey { key, domains, count: BTreeMap::new() };
-            for (_, position, _) in &seats {
+            for (_, position, _) in &replicas {
                 *key.count.entry(key.domain(*position)).or_default() += 1;
             }
             key
         });
         let keys = keys.collect();
-        ServiceMoves { spec: service.spec, work, keys, seats, sizes, same, budget: service.budget }
+        ServiceMoves { spec: service.spec, work, keys, replicas, sizes, same, budget: service.budget }
     }
 
     /// Whether all hard rules allow the instance to go there.
@@ -225,23 +225,23 @@ impl<'a> Scheduler<'a> {
             return None;
         }
         let mut sources: BTreeMap<usize, usize> = BTreeMap::new();
-        for (number, (_, position, movable)) in side.seats.iter().enumerate() {
+        for (number, (_, position, movable)) in side.replicas.iter().enumerate() {
             if *movable {
                 sources.entry(*position).or_insert(number);
             }
         }
         let mut best: Option<(Vec<i64>, u32, u32, FoundMove)> = None;
-        for (from, seat) in sources {
+        for (from, replica) in sources {
             let loaded = self.load(field, from, Resources::ZERO);
             for to in side.work.eligible.positions.iter().map(|position| *position as usize) {
                 let Some(key) = side.improves(from, to).filter(|_| allows(from, to)) else { continue };
                 let changes: Vec<i64> = side.keys.iter().map(|key| key.change(from, to)).collect();
                 // Among equal moves, prefer the fullest source, then the emptiest target.
-                let rank = (changes, u32::MAX - loaded, self.load(field, to, side.sizes[seat]));
+                let rank = (changes, u32::MAX - loaded, self.load(field, to, side.sizes[replica]));
                 let known = best.as_ref().map(|(changes, full, load, _)| (changes, *full, *load));
                 if known.is_some_and(|known| known <= (&rank.0, rank.1, rank.2))
                     || !self.admits(side, from, to)
-                    || !self.fits(field, to, side.sizes[seat])
+                    || !self.fits(field, to, side.sizes[replica])
                 {
                     continue;
                 }
@@ -249,7 +249,7 @@ impl<'a> Scheduler<'a> {
                 let gain_percent = u32::try_from(gain.saturating_mul(100)).unwrap_or(u32::MAX);
                 if gain_percent >= min_gain_percent {
                     let reason = side.describe_spread(key, from, to);
-                    best = Some((rank.0, rank.1, rank.2, FoundMove { seat, to, gain_percent, reason }));
+                    best = Some((rank.0, rank.1, rank.2, FoundMove { replica, to, gain_percent, reason }));
                 }
             }
         }
@@ -267,14 +267,14 @@ impl<'a> Scheduler<'a> {
         let mut by_load: Vec<usize> =
             (0..self.fleet.rooms.len()).filter(|n| self.is_eligible_for_moves(*n)).collect();
         by_load.sort_by_key(|n| (Reverse(self.load(field, *n, there)), *n));
-        for from in by_load.iter().copied().take(MOST_TRIES) {
+        for from in by_load.iter().copied().take(MAX_TRIES) {
             let targets = by_load.iter().rev().copied();
             if let Some(found) = self.relieve(sides, field, pace, from, targets, false) {
                 return Some(found);
             }
         }
         by_load.sort_by_key(|n| (Reverse(field.light[*n]), Reverse(self.load(field, *n, there)), *n));
-        for from in by_load.iter().copied().take(MOST_TRIES) {
+        for from in by_load.iter().copied().take(MAX_TRIES) {
             let targets = by_load.iter().rev().copied();
             if let Some(found) = self.relieve(sides, field, pace, from, targets, true) {
                 return Some(found);
@@ -298,8 +298,8 @@ impl<'a> Scheduler<'a> {
             if side.budget == 0 || side.work.need.strategy != PlacementStrategy::Spread {
                 continue;
             }
-            let mut seats = side.seats.iter().zip(&side.sizes);
-            let Some(seat) = seats.position(|((_, at, movable), size)| {
+            let mut replicas = side.replicas.iter().zip(&side.sizes);
+            let Some(replica) = replicas.position(|((_, at, movable), size)| {
                 *movable && *at == from && is_light(side.spec, *size) == light
             }) else {
                 continue;
@@ -308,17 +308,18 @@ impl<'a> Scheduler<'a> {
                 side.work.eligible.contains(*to)
                     && side.keeps(from, *to)
                     && self.admits(side, from, *to)
-                    && self.fits(field, *to, side.sizes[seat])
+                    && self.fits(field, *to, side.sizes[replica])
             });
-            for to in targets.take(MOST_TRIES) {
-                let Some((gain_percent, reason)) = self.load_gain(side.sizes[seat], field, from, to, light)
+            for to in targets.take(MAX_TRIES) {
+                let Some((gain_percent, reason)) =
+                    self.load_gain(side.sizes[replica], field, from, to, light)
                 else {
                     continue;
                 };
                 if gain_percent >= pace.min_gain_percent
                     && best.as_ref().is_none_or(|(_, best)| gain_percent > best.gain_percent)
                 {
-                    best = Some((number, FoundMove { seat, to, gain_percent, reason }));
+                    best = Some((number, FoundMove { replica, to, gain_percent, reason }));
                 }
             }
         }
@@ -385,19 +386,20 @@ impl<'a> Scheduler<'a> {
         let node = self.fleet.rooms[from].node.id;
         let there = services.iter().filter(|service| !service.spec.mode.is_per_node());
         let there: usize =
-            there.map(|service| service.seats.iter().filter(|seat| seat.node == node).count()).sum();
+            there.map(|service| service.replicas.iter().filter(|replica| replica.node == node).count()).sum();
         let mut leaving: Vec<(usize, usize)> = Vec::new();
         for (number, side) in sides.iter().enumerate() {
             let plain = side.work.need.asks.is_empty() && side.work.need.ports.is_empty();
-            let here = side.seats.iter().enumerate().filter(|(_, (_, at, movable))| *at == from && *movable);
-            leaving.extend(here.filter(|_| plain).map(|(seat, _)| (number, seat)));
+            let here =
+                side.replicas.iter().enumerate().filter(|(_, (_, at, movable))| *at == from && *movable);
+            leaving.extend(here.filter(|_| plain).map(|(replica, _)| (number, replica)));
         }
         if leaving.len() < there {
             return None;
         }
-        leaving.sort_by_key(|(side, seat)| {
-            let wanted = sides[*side].sizes[*seat];
-            (Reverse((wanted.memory_bytes, wanted.cpu_millis)), *side, *seat)
+        leaving.sort_by_key(|(side, replica)| {
+            let wanted = sides[*side].sizes[*replica];
+            (Reverse((wanted.memory_bytes, wanted.cpu_millis)), *side, *replica)
         });
         let mut free: BTreeMap<usize, Resources> = fuller
             .iter()
@@ -407,22 +409,22 @@ impl<'a> Scheduler<'a> {
             })
             .collect();
         let mut first = None;
-        for (number, seat) in leaving {
+        for (number, replica) in leaving {
             let side = sides.get(number)?;
             // The fullest node first.
             let to = fuller.iter().rev().copied().find(|to| {
-                free.get(to).is_some_and(|free| free.lacking(side.sizes[seat]).is_none())
+                free.get(to).is_some_and(|free| free.lacking(side.sizes[replica]).is_none())
                     && side.work.eligible.contains(*to)
                     && side.keeps(from, *to)
                     && self.admits(side, from, *to)
             })?;
             if let Some(free) = free.get_mut(&to) {
-                *free = free.saturating_sub(side.sizes[seat]);
+                *free = free.saturating_sub(side.sizes[replica]);
             }
             if first.is_none() && side.budget > 0 {
                 let reason = format!("empties node {}", self.fleet.rooms[from].node.description.name);
                 let gain_percent = (1_000 - self.load(field, from, Resources::ZERO).min(1_000)) / 10;
-                first = Some((number, FoundMove { seat, to, gain_percent, reason }));
+                first = Some((number, FoundMove { replica, to, gain_percent, reason }));
             }
         }
         first
@@ -434,10 +436,10 @@ impl<'a> Scheduler<'a> {
         field: &mut NodeLoads,
         found: FoundMove,
     ) -> RebalanceMove {
-        let FoundMove { seat, to, gain_percent, reason } = found;
-        let (instance, from, _) = side.seats[seat];
-        field.remove(from, side.spec, side.sizes[seat]);
-        field.add(to, side.spec, side.sizes[seat]);
+        let FoundMove { replica, to, gain_percent, reason } = found;
+        let (instance, from, _) = side.replicas[replica];
+        field.remove(from, side.spec, side.sizes[replica]);
+        field.add(to, side.spec, side.sizes[replica]);
         for key in &mut side.keys {
             let (left, gained) = (key.domain(from), key.domain(to));
             *key.count.entry(left).or_default() -= 1;
@@ -447,7 +449,7 @@ impl<'a> Scheduler<'a> {
             *left = left.saturating_sub(1);
         }
         *side.same.entry(to).or_default() += 1;
-        side.seats[seat] = (instance, to, false);
+        side.replicas[replica] = (instance, to, false);
         side.budget -= 1;
         let (from, node) = (self.fleet.rooms[from].node.id, self.fleet.rooms[to].node.id);
         // Capacity on the target is reserved immediately. Capacity on the source is freed only once the instance is

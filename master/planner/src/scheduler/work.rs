@@ -59,10 +59,10 @@ pub(super) struct ClassCosts {
 }
 
 /// Larger groups spread over so many nodes that looking for the image is not worthwhile.
-const MOST_WARM: usize = 64;
+const MAX_WARM: usize = 64;
 
 /// Maximum number of cached classes. Beyond it, all are recomputed.
-const MOST_COSTS: usize = 512;
+const MAX_COSTS: usize = 512;
 
 impl EligibleNodes {
     fn of(positions: Vec<u32>, nodes: usize) -> Self {
@@ -165,7 +165,7 @@ impl<'a> Scheduler<'a> {
     }
 
     fn warm(&self, group: &PlacementGroup<'a>) -> BTreeSet<u32> {
-        if group.items.len() > MOST_WARM {
+        if group.items.len() > MAX_WARM {
             return BTreeSet::new();
         }
         let image = &group.spec.container.image;
@@ -191,7 +191,7 @@ impl<'a> Scheduler<'a> {
         let Some(mix) = &mut self.mix else { return };
         mix.refresh(&self.fleet);
         let mix = &*mix;
-        if self.costs.len() >= MOST_COSTS && !self.costs.contains_key(&work.class) {
+        if self.costs.len() >= MAX_COSTS && !self.costs.contains_key(&work.class) {
             self.costs.clear();
         }
         let costs = self.costs.entry(work.class.clone()).or_default();

@@ -10,7 +10,7 @@ use skein_proto::v1;
 use crate::grpc::request::read;
 
 const DEFAULT_NODES: usize = 5;
-const MOST_NODES: usize = 1_000;
+const MAX_NODES: usize = 1_000;
 
 /// `measured`: the load of each node, as the leader's planner knows it.
 pub fn explain(
@@ -19,7 +19,7 @@ pub fn explain(
     request: &v1::ExplainRequest,
 ) -> Result<v1::ExplainResponse, Rejection> {
     let instance = named(&read::visible(state.clone()), &request.instance)?;
-    let wanted = usize::try_from(request.nodes).unwrap_or(MOST_NODES).min(MOST_NODES);
+    let wanted = usize::try_from(request.nodes).unwrap_or(MAX_NODES).min(MAX_NODES);
     let wanted = if wanted == 0 { DEFAULT_NODES } else { wanted };
     let hindrance =
         instance.occupies().and_then(|_| Purpose::Rebalance.assess(state, state.time()).hindrance(&instance));

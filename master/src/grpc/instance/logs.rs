@@ -136,7 +136,7 @@ fn start(agents: &Arc<LogReads>, mut request: v1::StreamLogsRequest) -> Result<L
     let (state, scope) = (read::snapshot(&agents.store), current_call::scope());
     let selection = (!request.all).then(|| Selection::new(&state, &request, scope.clone())).transpose()?;
     let searches = request.all || request.previous && !matches!(request.source, Some(Source::Instance(_)));
-    let (merge, merged) = LogMerge::start(search::PATIENCE, StreamLogsResponse::line_time);
+    let (merge, merged) = LogMerge::start(search::MERGE_DELAY, StreamLogsResponse::line_time);
     let mut senders = merge.add(2);
     if let Some(caller) = senders.pop().filter(|_| searches) {
         search::start(&state, &agents.pushes, &request, &scope, caller);

@@ -64,7 +64,7 @@ pub struct WatchSpawner {
     store: Store,
     permits: Arc<Semaphore>,
     limit: usize,
-    patience: Duration,
+    send_timeout: Duration,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
@@ -76,7 +76,7 @@ struct Watch<T: Topic> {
     scope: ReadScope,
     topic: T,
     outbox: Outbox<T::Message>,
-    patience: Duration,
+    send_timeout: Duration,
     /// Everything up to this revision has been queued.
     told: Revision,
     /// When a message was last queued.
@@ -84,16 +84,16 @@ struct Watch<T: Topic> {
 }
 
 impl WatchSpawner {
-    /// At most `limit` watches run concurrently. A watcher may keep its queue full for `patience`.
+    /// At most `limit` watches run concurrently. A watcher may keep its queue full for `send_timeout`.
     #[must_use]
     pub fn new(
         store: Store,
         limit: usize,
-        patience: Duration,
+        send_timeout: Duration,
         tracker: TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        Self { store, permits: Arc::new(Semaphore::new(limit)), limit, patience, tracker, stop }
+        Self { store, permits: Arc::new(Semaphore::new(limit)), limit, send_timeout, tracker, stop }
     }
 
     /// Starts with a snapshot if `after` is 0, otherwise right after that revision.
@@ -115,7 +115,7 @@ impl WatchSpawner {
             scope: current_call::scope(),
             topic,
             outbox,
-            patience: self.patience,
+            send_timeout: self.send_timeout,
             told: after,
             told_at: Instant::now(),
         };
@@ -187,7 +187,7 @@ impl<T: Topic> Watch<T> {
 
     async fn send_snapshot(&mut self, state: &ClusterState) -> Result<(), NotQueued> {
         for object in self.topic.snapshot(state) {
-            self.outbox.send(T::Message::snapshot(object), self.patience).await?;
+            self.outbox.send(T::Message::snapshot(object), self.send_timeout).await?;
         }
         let revision = state.revision();
         self.send(revision, T::Message::synced(revision)).await
@@ -243,7 +243,7 @@ impl<T: Topic> Watch<T> {
     }
 
     async fn send(&mut self, revision: Revision, message: T::Message) -> Result<(), NotQueued> {
-        self.outbox.send(message, self.patience).await?;
+        self.outbox.send(message, self.send_timeout).await?;
         (self.told, self.told_at) = (revision, Instant::now());
         Ok(())
     }
@@ -334,7 +334,7 @@ mod tests {
             leadership,
             topic: IdleTopic,
             outbox,
-            patience: Duration::from_secs(1),
+            send_timeout: Duration::from_secs(1),
             told: Revision(7),
             told_at: Instant::now(),
         };

@@ -9,7 +9,7 @@ use skein_common::{
 use skein_master_planner::node_pools::NodeOperation;
 
 use super::*;
-use crate::provider::MOST_AT_ONCE;
+use crate::provider::MAX_CONCURRENT;
 
 fn exec(script: &str) -> (tempfile::TempDir, ExecutableProvider) {
     let folder = tempfile::tempdir().unwrap();
@@ -108,7 +108,7 @@ async fn creation_stops_after_a_whole_batch_fails() {
     let failures = exec.create(&call(NodeOperation::Create, 20)).await;
     assert_eq!(failures.len(), 20);
     let tried = fs::read_dir(folder.path()).unwrap().count() - 1;
-    assert_eq!(tried, MOST_AT_ONCE);
+    assert_eq!(tried, MAX_CONCURRENT);
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use super::{
     ApplyCommandResult, ApplyContext,
     access::owners,
     precondition,
-    scheduled_jobs::{MOST_RUNS, new_run},
+    scheduled_jobs::{MAX_RUNS, new_run},
     service::{changeable, check_free, check_published, resolve},
 };
 use crate::{
@@ -60,9 +60,9 @@ pub(super) fn run_one_off(
         return Err(precondition(Precondition::WrongMode, message));
     }
     let others = step.state.runs_of(id).filter(|run| run.purpose == Some(RunPurpose::OneOff));
-    if others.filter(|run| run.runs_now() && !run.deleting).count() >= MOST_RUNS {
+    if others.filter(|run| run.runs_now() && !run.deleting).count() >= MAX_RUNS {
         let message =
-            format!("{name} is already running {MOST_RUNS} one-off commands: wait for one to finish");
+            format!("{name} is already running {MAX_RUNS} one-off commands: wait for one to finish");
         return Err(precondition(Precondition::LimitReached, message));
     }
     let own = one_off.own_job().map(|job| admit(step.state, &owner, run, job)).transpose()?;

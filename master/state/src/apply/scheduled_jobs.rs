@@ -28,14 +28,14 @@ use super::{
 use crate::{
     capability::Capability,
     command::{
-        CommandOutcome, DependencyRelease, MOST_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
+        CommandOutcome, DependencyRelease, MAX_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
     },
     lifecycle::Lifecycle,
     state::{Service, Wait},
 };
 
 /// Maximum number of concurrent runs of one schedule.
-pub(super) const MOST_RUNS: usize = 32;
+pub(super) const MAX_RUNS: usize = 32;
 
 /// Handles one due time.
 pub(super) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep) {
@@ -77,9 +77,9 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep) {
             }
         }
         // The runs apparently never finish. Starting more would only consume more resources.
-        (ConcurrencyPolicy::Allow, Some(_)) if active.len() >= MOST_RUNS => {
+        (ConcurrencyPolicy::Allow, Some(_)) if active.len() >= MAX_RUNS => {
             let message = format!(
-                "run of {} due at {} skipped: {MOST_RUNS} runs are still active",
+                "run of {} due at {} skipped: {MAX_RUNS} runs are still active",
                 owner.spec.name, due.due
             );
             step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
@@ -97,7 +97,7 @@ fn emit_missed_event(step: &mut ApplyContext<'_>, owner: &Service, due: &Schedul
     if missed > 0 {
         let times = match missed {
             1 => "1 scheduled run".to_owned(),
-            MOST_PASSED.. => format!("{MOST_PASSED} or more scheduled runs"),
+            MAX_PASSED.. => format!("{MAX_PASSED} or more scheduled runs"),
             _ => format!("{missed} scheduled runs"),
         };
         let until = if due.late { "up to" } else { "before" };

@@ -8,7 +8,7 @@ use std::{iter, sync::Arc};
 use skein_common::{ServiceId, Timestamp, service::CronCalendar};
 
 use crate::{
-    command::{MOST_PASSED, Plan, ScheduleStep},
+    command::{MAX_PASSED, Plan, ScheduleStep},
     state::{ClusterState, Service},
 };
 
@@ -21,7 +21,7 @@ pub fn skipped_runs(state: &ClusterState, now: Timestamp) -> Option<Plan> {
         let first = calendar.after(service.schedule?.decided()).filter(|first| *first <= now)?;
         let due = calendar.latest(now).unwrap_or(first).max(first);
         let earlier = iter::successors(Some(first), |at| calendar.after(*at)).take_while(|at| *at < due);
-        let passed = earlier.zip(1..=MOST_PASSED).last().map_or(0, |(_, count)| count);
+        let passed = earlier.zip(1..=MAX_PASSED).last().map_or(0, |(_, count)| count);
         // No run is created, so any unused ID will do.
         let (owner, run) = (service.id, ServiceId::from_random(u64::MAX));
         Some(ScheduleStep { owner, drawn_from: service.modified_revision, due, passed, late: true, run })

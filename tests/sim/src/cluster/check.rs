@@ -119,14 +119,14 @@ impl SimCluster {
             let mut silent =
                 self.nodes.iter().filter(|node| node.id == verdict.node && !node.silence.is_empty());
             let is_witnessed = silent.any(|node| node.silence.end >= heard);
-            let patience = if is_witnessed {
+            let max_wait = if is_witnessed {
                 WITNESSED_AFTER
             } else if was_late {
                 DOWN_AFTER - LATE_AFTER
             } else {
                 DOWN_AFTER
             };
-            if self.now.saturating_sub(heard) < patience {
+            if self.now.saturating_sub(heard) < max_wait {
                 let node = self.raft.state.node_name(verdict.node);
                 return Some(format!("{node} was given up {} ms after it was heard", self.now - heard));
             }

@@ -7,7 +7,7 @@ use super::{SimCluster, SimEvent, outages::FOREVER, user::UserCommand};
 use crate::story::{Fault, Hardship};
 
 /// After this time, an agent reports that its engine does not respond.
-const ENGINE_PATIENCE: u64 = 20_000;
+const ENGINE_TIMEOUT: u64 = 20_000;
 /// A node stays withdrawn for this long after its disk has room again.
 const PROBATION: u64 = 15_000;
 
@@ -107,7 +107,7 @@ impl SimCluster {
     pub(super) fn has_silent_engine(&self, node: usize) -> bool {
         let fault = self.nodes[node].fault;
         fault.is_some_and(|fault| {
-            fault.kind == Fault::SilentEngine && fault.since + ENGINE_PATIENCE <= self.now
+            fault.kind == Fault::SilentEngine && fault.since + ENGINE_TIMEOUT <= self.now
         })
     }
 

@@ -29,7 +29,7 @@ use crate::story::FAILING_COMMAND;
 
 const NAMES: [&str; 3] = ["batch", "nightly", "ring"];
 /// Allows for differences between the masters' clocks, and for the time that a plan needs to commit.
-const PATIENCE: Duration = Duration::from_secs(12);
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(12);
 
 /// What the checks know about jobs in addition to the cluster state.
 #[derive(Debug, Default)]
@@ -150,13 +150,14 @@ impl SimCluster {
         let leader = self.raft.leader?;
         let since = self.masters[leader].leads.as_ref()?.since;
         let now = self.master_time(leader).max(self.raft.state.time());
-        if Duration::from_millis(self.now - since) < PATIENCE {
+        if Duration::from_millis(self.now - since) < CLOCK_TOLERANCE {
             return None;
         }
         self.raft.state.services().filter(|service| !service.deleting).find_map(|service| {
             let schedule = service.spec.schedule.as_ref().filter(|schedule| !schedule.suspend)?;
             let due = CronCalendar::of(schedule).ok()?.after(service.schedule?.decided())?;
-            (due + PATIENCE < now).then(|| format!("{} was due at {due} and it is {now}", service.spec.name))
+            (due + CLOCK_TOLERANCE < now)
+                .then(|| format!("{} was due at {due} and it is {now}", service.spec.name))
         })
     }
 }

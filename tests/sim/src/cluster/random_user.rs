@@ -21,7 +21,7 @@ use super::{
 use crate::story::CRASHING_IMAGE;
 
 const NAMES: [&str; 5] = ["web", "api", "db", "log", "job"];
-const MOST_REPLICAS: u64 = 5;
+const MAX_REPLICAS: u64 = 5;
 const MIB: u64 = 1 << 20;
 
 impl SimCluster {
@@ -54,7 +54,7 @@ impl SimCluster {
         match self.dice.range(0..100) {
             0..35 => match known.mode {
                 ServiceMode::Replicated { .. } => {
-                    let replicas = u32::try_from(self.dice.range(0..MOST_REPLICAS + 1)).unwrap_or(1);
+                    let replicas = u32::try_from(self.dice.range(0..MAX_REPLICAS + 1)).unwrap_or(1);
                     UserCommand::Scale { name: name.to_owned(), replicas }
                 }
                 ServiceMode::Global | ServiceMode::Job { .. } | ServiceMode::GlobalJob => {
@@ -153,7 +153,7 @@ impl SimCluster {
     }
 
     fn draw_service_spec(&mut self, name: &str) -> Arc<ServiceSpec> {
-        let replicas = u32::try_from(self.dice.range(0..MOST_REPLICAS + 1)).unwrap_or(1);
+        let replicas = u32::try_from(self.dice.range(0..MAX_REPLICAS + 1)).unwrap_or(1);
         let global = name == "log" && self.dice.percent(60);
         let restarts =
             [(6, RestartCondition::Any), (2, RestartCondition::OnFailure), (1, RestartCondition::None)];

@@ -12,7 +12,7 @@ const FIRST_JUMP: u64 = 10 * 60_000;
 /// Long enough for heartbeats, and for a pass of each controller that runs on a short timer.
 const QUIET: u64 = 6_000;
 /// A cluster that is busy for this long gets no further jump.
-const PATIENCE: u64 = 20 * 60_000;
+const BUSY_LIMIT: u64 = 20 * 60_000;
 
 impl SimCluster {
     /// Milliseconds since the start of the run, including the jumps.
@@ -35,7 +35,7 @@ impl SimCluster {
     }
 
     fn await_quiet(&mut self) -> Option<()> {
-        let deadline = self.now + PATIENCE;
+        let deadline = self.now + BUSY_LIMIT;
         while self.now < deadline && !self.has_failed() {
             let revision = self.raft.state.revision();
             self.wait(QUIET);
@@ -87,7 +87,7 @@ impl SimCluster {
         self.raft.leader.is_none()
             || self.machines().any(is_draining)
             || self.machines().any(is_joining)
-            || self.queue.range(..(self.now + PATIENCE, 0)).any(|(_, event)| is_owed(event))
+            || self.queue.range(..(self.now + BUSY_LIMIT, 0)).any(|(_, event)| is_owed(event))
     }
 
     /// Timers count monotonic time, so their owners must reread the clock.

@@ -62,7 +62,7 @@ fn a_new_leader_uses_the_evidence_once_most_nodes_have_connected() {
 }
 
 #[test]
-fn early_verdicts_count_toward_the_brake() {
+fn early_verdicts_count_toward_the_circuit_breaker() {
     let mut leader = TestLeader::new(10);
     let ids = leader.ids();
     for second in 1..50 {

@@ -1,7 +1,7 @@
 //! Predicts how a change to services affects instances across the cluster, for `skein plan`.
 //!
 //! The result of a dry run is compared with the current state. Rollouts are simulated until they complete or wait for a
-//! user, in at most [`MOST_BATCHES`] batches, so the cost is linear rather than quadratic in the number of instances.
+//! user, in at most [`MAX_BATCHES`] batches, so the cost is linear rather than quadratic in the number of instances.
 //!
 //! Invariant: nothing is proposed, and the real planner makes all decisions.
 
@@ -23,9 +23,9 @@ use super::DryRun;
 
 /// Simulated time for which a rollout is followed.
 const HORIZON: Duration = Duration::from_secs(24 * 3_600);
-const MOST_PASSES: usize = 20_000;
+const MAX_PASSES: usize = 20_000;
 /// Maximum number of batches for one service. A smaller service uses the batch size from its policy.
-const MOST_BATCHES: u32 = 32;
+const MAX_BATCHES: u32 = 32;
 
 /// What happens to one slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,7 +125,7 @@ fn follow(
 fn with_fast_rollout(state: &ClusterState, known: Option<ServiceId>, spec: &ServiceSpec) -> ServiceSpec {
     let live = known.map_or(0, |id| state.instances_of(id).filter(|instance| instance.is_live()).count());
     let live = u32::try_from(live).unwrap_or(u32::MAX);
-    let batch = live.div_ceil(MOST_BATCHES);
+    let batch = live.div_ceil(MAX_BATCHES);
     let mut spec = spec.clone();
     if spec.update.parallelism != 0 {
         spec.update.parallelism = spec.update.parallelism.max(batch);
@@ -154,7 +154,7 @@ fn run_to_completion(
 ) -> Option<BTreeMap<InstanceId, String>> {
     let mut victims = BTreeMap::new();
     let end = dry_run.state.time() + HORIZON;
-    for _ in 0..MOST_PASSES {
+    for _ in 0..MAX_PASSES {
         if !is_awaited() {
             return None;
         }

@@ -109,7 +109,7 @@ fn rebalancing_does_not_wait_for_unschedulable_instances() {
     let began = cluster.now;
     ask(&mut cluster, RebalanceGoal::Even);
     assert_eq!(finish_rebalancing(&mut cluster, &[(web, 3)]), 1);
-    assert!(cluster.now.since(began) < PATIENCE, "nobody was waited for");
+    assert!(cluster.now.since(began) < SETTLE_TIMEOUT, "nobody was waited for");
     assert_eq!(spread(&cluster, big), counts(&[("", 1)]));
 }
 
@@ -130,7 +130,7 @@ fn rebalancing_waits_for_an_unresponsive_node() {
         assert!(cluster.state.settings().rebalance.is_some(), "{then:?}: it waits");
         cluster.judge(late, then);
         assert_eq!(finish_rebalancing(&mut cluster, &[(web, 4)]), moves, "{then:?}");
-        assert_eq!(cluster.now.since(began) >= PATIENCE, in_vain, "{then:?}");
+        assert_eq!(cluster.now.since(began) >= SETTLE_TIMEOUT, in_vain, "{then:?}");
     }
 }
 
@@ -422,14 +422,14 @@ proptest! {
                     break;
                 }
             }
-            cluster.now = cluster.now + PATIENCE;
+            cluster.now = cluster.now + SETTLE_TIMEOUT;
         }
         prop_assert_eq!(&cluster.state.settings().rebalance, &None);
         let picture: Vec<_> = least.iter().map(|(service, _)| cluster.describe_instances(*service)).collect();
         ask(&mut cluster, goal);
         for _ in 0..10 {
             cluster.settle();
-            cluster.now = cluster.now + PATIENCE;
+            cluster.now = cluster.now + SETTLE_TIMEOUT;
         }
         let again: Vec<_> = least.iter().map(|(service, _)| cluster.describe_instances(*service)).collect();
         prop_assert_eq!(picture, again, "a further pass is empty");

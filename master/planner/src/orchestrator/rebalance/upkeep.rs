@@ -52,10 +52,10 @@ pub(crate) fn stranded_by_load(state: &ClusterState) -> Vec<InstanceId> {
 
 fn rested(state: &ClusterState, now: Timestamp) -> RebalanceSurvey<'_> {
     let mut survey = survey(state, now, None);
-    for seat in survey.parties.iter_mut().flat_map(|service| &mut service.seats) {
-        let moved = state.instance(seat.instance).filter(|one| one.moves_to.is_some());
+    for replica in survey.parties.iter_mut().flat_map(|service| &mut service.replicas) {
+        let moved = state.instance(replica.instance).filter(|one| one.moves_to.is_some());
         if moved.is_some_and(|one| now.since(one.created_at) < REST) {
-            (seat.movable, seat.may_restart) = (false, false);
+            (replica.movable, replica.may_restart) = (false, false);
         }
     }
     survey

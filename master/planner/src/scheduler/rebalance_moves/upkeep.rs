@@ -29,11 +29,11 @@ impl<'a> Scheduler<'a> {
         let (state, mut field, mut relief) = (self.state, self.node_loads(services), Relief::default());
         let affected = services.iter().filter(|service| {
             service.relief_budget > 0
-                && service.seats.iter().any(|seat| state.pressure(seat.node).shortage.is_some())
+                && service.replicas.iter().any(|replica| state.pressure(replica.node).shortage.is_some())
         });
-        let seats = affected.clone().flat_map(|service| &service.seats);
+        let replicas = affected.clone().flat_map(|service| &service.replicas);
         let restartable: BTreeSet<_> =
-            seats.filter(|seat| seat.may_restart).map(|seat| seat.instance).collect();
+            replicas.filter(|replica| replica.may_restart).map(|replica| replica.instance).collect();
         let mut sides: Vec<_> = affected
             .map(|service| ServiceMoves { budget: service.relief_budget, ..self.service_moves(service) })
             .collect();
@@ -41,20 +41,20 @@ impl<'a> Scheduler<'a> {
             let Some(from) = self.fleet.position(node) else { continue };
             let capacity = self.fleet.rooms[from].allocatable.get(kind);
             let mut staying = Vec::new();
-            for (side, seat) in self.eviction_order(&sides, &field, from, kind, &restartable) {
+            for (side, replica) in self.eviction_order(&sides, &field, from, kind, &restartable) {
                 let side = &mut sides[side];
                 if field.sizes[from].get(kind) <= capacity || relief.moves.len() >= most || side.budget == 0 {
                     continue;
                 }
-                let Some(to) = self.relief_target(side, &field, seat) else {
-                    staying.push((side.sizes[seat].get(kind), side.seats[seat].0));
+                let Some(to) = self.relief_target(side, &field, replica) else {
+                    staying.push((side.sizes[replica].get(kind), side.replicas[replica].0));
                     continue;
                 };
                 let reason = format!("node {} is short of {kind}", state.node_name(node));
                 relief.moves.push(self.commit(
                     side,
                     &mut field,
-                    FoundMove { seat, to, gain_percent: 0, reason },
+                    FoundMove { replica, to, gain_percent: 0, reason },
                 ));
             }
             // The smallest come first, so that their number falls with every move that a new node allows.
@@ -68,7 +68,7 @@ impl<'a> Scheduler<'a> {
         relief
     }
 
-    /// The service and seat of each instance worth moving: those that need no restart first, then those above their
+    /// The service and replica of each instance worth moving: those that need no restart first, then those above their
     /// reservation, then by ascending priority, then the largest.
     fn eviction_order(
         &self,
@@ -83,8 +83,8 @@ impl<'a> Scheduler<'a> {
             self.fleet.rooms[from].allocatable.percent(SIGNIFICANT_PERCENT).get(kind).min(mean / 2);
         let mut found = Vec::new();
         for (number, side) in sides.iter().enumerate() {
-            for (seat, (instance, at, movable)) in side.seats.iter().enumerate() {
-                let size = side.sizes[seat].get(kind);
+            for (replica, (instance, at, movable)) in side.replicas.iter().enumerate() {
+                let size = side.sizes[replica].get(kind);
                 if (*movable || restartable.contains(instance)) && *at == from && size > smallest {
                     let is_reserved = size <= side.spec.resources.reservation.get(kind);
                     found.push((
@@ -93,17 +93,17 @@ impl<'a> Scheduler<'a> {
                         side.spec.placement.priority,
                         Reverse(size),
                         number,
-                        seat,
+                        replica,
                     ));
                 }
             }
         }
         found.sort_unstable();
-        found.into_iter().map(|(.., side, seat)| (side, seat)).collect()
+        found.into_iter().map(|(.., side, replica)| (side, replica)).collect()
     }
 
-    fn relief_target(&self, side: &ServiceMoves<'_>, field: &NodeLoads, seat: usize) -> Option<usize> {
-        let (from, size) = (side.seats[seat].1, side.sizes[seat]);
+    fn relief_target(&self, side: &ServiceMoves<'_>, field: &NodeLoads, replica: usize) -> Option<usize> {
+        let (from, size) = (side.replicas[replica].1, side.sizes[replica]);
         let helps_anyway = |to: usize| {
             let (capacity, load) = (self.fleet.rooms[to].allocatable, field.sizes[to]);
             load.cpu_millis <= capacity.percent(NEARLY_EMPTY_PERCENT).cpu_millis
@@ -136,7 +136,7 @@ impl<'a> Scheduler<'a> {
             let count = |position| side.same.get(&position).map_or(0, |count| *count as usize);
             let allows = |from, to| {
                 count(from) > 1
-                    && (count(to) == 0 || count(from) * 2 > side.seats.len())
+                    && (count(to) == 0 || count(from) * 2 > side.replicas.len())
                     && now.since(self.fleet.rooms[to].node.liveness_at) >= STABLE_AFTER
             };
             if let Some(found) = self.spread(&side, &field, 1, allows) {
@@ -149,5 +149,5 @@ impl<'a> Scheduler<'a> {
 
 fn shares_a_node(service: &ServiceInstances<'_>) -> bool {
     let mut nodes = BTreeSet::new();
-    !service.seats.iter().all(|seat| nodes.insert(seat.node))
+    !service.replicas.iter().all(|replica| nodes.insert(replica.node))
 }

@@ -29,7 +29,7 @@ use crate::{
 
 /// A node may scan until its limit without finding a line.
 const SILENCE_LIMIT: Duration = SCAN_LIMIT.saturating_add(Duration::from_secs(10));
-pub(super) const PATIENCE: MergeDelay = MergeDelay { first: SILENCE_LIMIT, next: SILENCE_LIMIT };
+pub(super) const MERGE_DELAY: MergeDelay = MergeDelay { first: SILENCE_LIMIT, next: SILENCE_LIMIT };
 
 /// For each container, the node that sent its first line.
 type Senders = Arc<Mutex<BTreeMap<(String, u32), NodeId>>>;
@@ -50,7 +50,7 @@ pub(super) fn start(
         nodes.retain(|one| one.id == node);
     }
     let tail = request.tail.filter(|tail| *tail < u32::MAX);
-    let (merge, lines) = LogMerge::start(PATIENCE, StreamLogsResponse::line_time);
+    let (merge, lines) = LogMerge::start(MERGE_DELAY, StreamLogsResponse::line_time);
     let (senders, released) = (Senders::default(), state.released_nodes());
     for (node, caller) in nodes.iter().zip(merge.add(nodes.len())) {
         let kept =

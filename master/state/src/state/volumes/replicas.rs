@@ -175,12 +175,12 @@ impl ClusterState {
 /// `pgdata of db.1, cache of api.2`.
 #[must_use]
 pub(crate) fn list(volumes: &[SlotVolumes]) -> String {
-    const MOST: usize = 10;
-    let named = volumes.iter().take(MOST);
+    const MAX_LISTED: usize = 10;
+    let named = volumes.iter().take(MAX_LISTED);
     let mut named: Vec<_> =
         named.map(|one| format!("{} of {}", one.volumes.join(" and "), one.instance)).collect();
-    if volumes.len() > MOST {
-        named.push(format!("{} more", volumes.len() - MOST));
+    if volumes.len() > MAX_LISTED {
+        named.push(format!("{} more", volumes.len() - MAX_LISTED));
     }
     named.join(", ")
 }
