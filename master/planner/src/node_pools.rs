@@ -8,7 +8,7 @@
 //! Invariant: no I/O. Placement on nodes that do not exist yet is simulated with the real planner on a copy of the
 //! state (`trial`). A cooldown separates scaling a pool up from scaling it down, unless a user requests the change.
 //!
-//! See `apply/pool` in `master/state` for the effect of a step, and `master/src/provider` for the provider calls.
+//! See `apply/machines/pool` in `master/state` for the effect of a step, and `master/src/provider` for the provider calls.
 
 mod drain;
 mod follow;

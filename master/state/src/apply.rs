@@ -13,45 +13,23 @@
 
 mod access;
 mod alert;
-mod autoscale;
 mod certificates;
 mod cluster;
-mod command_runs;
-mod completions;
 mod config;
-mod data_locations;
-mod deployment;
-mod early_success;
-mod generation;
-mod history;
 mod idempotent_requests;
 mod images;
-mod job;
-mod job_updates;
-mod lost_data;
-mod lost_instances;
-mod maintenance;
+mod instances;
+mod jobs;
+mod machines;
 mod networks;
-mod node;
 mod node_available;
-mod node_data;
-mod observe;
 mod plan;
-mod pool;
-mod pool_nodes;
-mod pool_verification;
 mod rebalance;
 mod recovery;
-mod removals;
 mod restart;
-mod rollout;
-mod scheduled_jobs;
-mod service;
-mod sizing;
-mod stack_commands;
-mod stops;
-mod volume_backups;
-mod volume_tasks;
+mod stacks;
+mod volumes;
+mod workloads;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -63,7 +41,15 @@ use skein_common::{
     pool::Pool,
 };
 
-pub use self::observe::progress;
+pub use self::instances::observe::progress;
+use self::{
+    instances::{node_data, observe},
+    jobs::{command_runs, scheduled_jobs},
+    machines::{maintenance, node, pool},
+    stacks::{deployment, removals, stack_commands},
+    volumes::{data_locations, volume_backups, volume_tasks},
+    workloads::{autoscale, completions, generation, history, rollout, service, sizing},
+};
 use crate::{
     capability::Capability,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},

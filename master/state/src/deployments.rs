@@ -3,7 +3,7 @@
 //! Invariant: the numbers of a stack's deployments increase. A stack's history has at most [`KEPT_DEPLOYMENTS`] entries,
 //! and always includes the target of a rollback.
 //!
-//! See `apply/deployment.rs` for the effect of the commands, and `deployments` in `master/planner` for how the outcome
+//! See `apply/stacks/deployment.rs` for the effect of the commands, and `deployments` in `master/planner` for how the outcome
 //! is decided.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};

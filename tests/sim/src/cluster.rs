@@ -3,55 +3,24 @@
 //! A run has two phases. First faults occur while a user sends commands, and promises are checked after every step.
 //! Then all faults are healed, and the cluster must converge.
 
-mod admission;
-mod alerts;
 mod autoscale;
-mod availability;
-mod backups;
-mod balancers;
-mod bindings;
 mod chaos;
-mod check;
-mod containers;
-mod convergence;
-mod data;
-mod dispatch;
-mod driver;
+mod checks;
+mod clients;
+mod control_plane;
 mod engine;
 mod event;
-mod failures;
-mod hardship;
-mod interruptions;
-mod jobs;
 mod leader;
-mod lifecycle;
-mod liveness;
-mod masters;
+mod machines;
 mod network;
-mod node;
 mod outages;
-mod pace;
-mod plans;
 mod play;
-mod pool;
-mod projects;
-mod quorum;
-mod raft;
-mod random_user;
-mod reboots;
 mod reload;
-mod restore;
-mod room;
 mod rules;
-mod session;
 mod sizing;
-mod snapshots;
-mod stacks;
-mod storage;
 mod trace;
-mod unattended;
-mod upgrade;
 mod user;
+mod volumes;
 mod weeks;
 mod withdrawal;
 
@@ -66,23 +35,25 @@ use skein_master_state::{ClusterState, FeatureLevel, volume_tasks::VolumeTask};
 
 pub use self::chaos::CONTROL_PLANE;
 use self::{
-    alerts::AlertModel,
     autoscale::AutoscaleModel,
-    availability::Symptoms,
     chaos::{ALL, SimFault},
-    data::DataLedger,
+    checks::{
+        alerts::AlertModel, availability::Symptoms, failures::RecentFailure,
+        interruptions::InterruptionLedger,
+    },
+    clients::{jobs::JobLedger, lifecycle, projects, stacks::StackClient},
+    control_plane::{
+        quorum,
+        raft::{SimMaster, SimRaft},
+    },
     engine::Rows,
     event::SimEvent,
-    failures::RecentFailure,
-    interruptions::InterruptionLedger,
-    jobs::JobLedger,
     leader::SimLeader,
+    machines::{node::SimNode, snapshots},
     network::{Direction, SimMessage, SimNetwork, StreamId},
-    node::SimNode,
     outages::OutageLedger,
-    raft::{SimMaster, SimRaft},
-    stacks::StackClient,
     user::SimUser,
+    volumes::{bindings, data::DataLedger},
 };
 use crate::{
     coverage::Coverage,

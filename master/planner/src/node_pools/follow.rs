@@ -159,7 +159,7 @@ fn is_permitted(
     purpose.assess(state, now).machine_blocker(pool, record).is_none()
 }
 
-/// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/pool`).
+/// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/machines/pool`).
 fn recovery(pool: &Pool, listing: Option<&ProviderListing>, now: Timestamp) -> Option<&'static str> {
     if pool.trouble.is_empty() || pool.failed_call() == Some(FailedCall::Delete) {
         return None;

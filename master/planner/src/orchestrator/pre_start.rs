@@ -3,7 +3,7 @@
 //! Invariant: a step starts only when no other step of the service has a container on a reachable node. A failed step
 //! blocks its generation until a user retries it.
 //!
-//! See `apply/command_runs.rs` in `master/state` for how a service advances to its next step.
+//! See `apply/jobs/command_runs.rs` in `master/state` for how a service advances to its next step.
 
 use skein_common::service::{COMMAND_RETENTION, FailureAction, rollout::Rollout};
 use skein_master_state::{

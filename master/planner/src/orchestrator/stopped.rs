@@ -1,6 +1,6 @@
 //! Plans for a service that a user has stopped.
 //!
-//! See `apply/stops.rs` in `master/state` for the order in which services stop.
+//! See `apply/workloads/stops.rs` in `master/state` for the order in which services stop.
 
 use skein_common::service::rollout::RolloutPhase;
 use skein_master_state::{

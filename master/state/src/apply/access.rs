@@ -17,7 +17,7 @@ use skein_common::{
 };
 
 use self::node_keys::{confirm_key, join_node, renew_key};
-use super::{ApplyCommandResult, ApplyContext, precondition, service};
+use super::{ApplyCommandResult, ApplyContext, precondition, workloads::service};
 use crate::{
     access::{AccessCommand, AccessState, SealedVersion, Secret, SecretVersion, Token, TokenKind},
     authorization::{self, stack_of},

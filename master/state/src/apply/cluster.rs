@@ -10,7 +10,10 @@ use skein_common::{
     event::{EventSeverity, EventSubject},
 };
 
-use super::{ApplyCommandResult, ApplyContext, access::owners, check_etag, completions, node_data};
+use super::{
+    ApplyCommandResult, ApplyContext, access::owners, check_etag, instances::node_data,
+    workloads::completions,
+};
 use crate::{
     capability::Capability,
     command::{CommandOutcome, ObjectKind},

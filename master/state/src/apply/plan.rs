@@ -23,9 +23,14 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, job, lost_instances, networks, node_data,
-    observe::progress::{self, ProgressEvent, ProgressOutcome},
-    rebalance, rollout, scheduled_jobs, service,
+    ApplyCommandResult, ApplyContext,
+    instances::{
+        lost_instances, node_data,
+        observe::progress::{self, ProgressEvent, ProgressOutcome},
+    },
+    jobs::{job, scheduled_jobs},
+    networks, rebalance,
+    workloads::{rollout, service},
 };
 use crate::{
     command::{CommandOutcome, DesiredChange, NewInstance, PendingExplanation, Placement, Plan},
@@ -46,12 +51,12 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandRes
     plan.explain.iter().for_each(|explanation| explain(step, explanation));
     plan.finish.iter().for_each(|id| service::finish_deletion(step, *id));
     plan.jobs.iter().for_each(|conclusion| job::conclude(step, conclusion));
-    plan.steps.iter().for_each(|launch| super::command_runs::launch_step(step, *launch));
+    plan.steps.iter().for_each(|launch| super::jobs::command_runs::launch_step(step, *launch));
     plan.expire.iter().for_each(|service| job::expire(step, *service));
     plan.schedules.iter().for_each(|due| scheduled_jobs::conclude(step, due));
     plan.addresses.iter().for_each(|service| address(step, *service));
     plan.rollouts.iter().for_each(|conclusion| rollout::conclude(step, conclusion));
-    plan.handovers.iter().for_each(|ready| super::deployment::handover::complete(step, *ready));
+    plan.handovers.iter().for_each(|ready| super::stacks::deployment::handover::complete(step, *ready));
     plan.rebalance.iter().for_each(|conclusion| rebalance::conclude(step, conclusion));
     Ok(CommandOutcome::Done)
 }

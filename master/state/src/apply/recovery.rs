@@ -19,8 +19,13 @@ use skein_common::{
 };
 
 use super::{
-    ApplyCommandResult, ApplyContext, check_etag, completions, data_locations, job, lost_data, maintenance,
-    networks, node_data, pool_verification, stops, volume_tasks,
+    ApplyCommandResult, ApplyContext, check_etag,
+    instances::node_data,
+    jobs::job,
+    machines::{maintenance, pool_verification},
+    networks,
+    volumes::{data_locations, lost_data, volume_tasks},
+    workloads::{completions, stops},
 };
 use crate::{
     capability::Capability,

@@ -5,7 +5,10 @@
 
 use skein_common::{InstanceId, ServiceId, Timestamp, instance::DesiredState};
 
-use super::{ApplyCommandResult, ApplyContext, completions, plan, precondition, service::changeable};
+use super::{
+    ApplyCommandResult, ApplyContext, plan, precondition,
+    workloads::{completions, service::changeable},
+};
 use crate::command::{CommandOutcome, DesiredChange, NewInstance, ObjectKind, Precondition, Rejection};
 
 pub(super) fn instance(

@@ -21,7 +21,7 @@ use skein_master_metrics::{
 };
 use skein_master_state::{ClusterState, state::StateChange};
 
-use super::{backups::VolumeDriver, network::StreamId};
+use super::{network::StreamId, volumes::backups::VolumeDriver};
 use crate::PlainRouting;
 
 #[derive(Debug, Default)]

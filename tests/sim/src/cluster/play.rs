@@ -8,7 +8,9 @@ use skein_common::{
 };
 use skein_master_state::FeatureLevel;
 
-use super::{SimCluster, SimEvent, SimOutcome, SimSettings, autoscale, engine, pool, user::UserCommand};
+use super::{
+    SimCluster, SimEvent, SimOutcome, SimSettings, autoscale, engine, machines::pool, user::UserCommand,
+};
 use crate::{
     promise::Promise,
     story::{

@@ -17,9 +17,10 @@ use skein_common::{
 use crate::{
     ClusterState,
     apply::{
-        ApplyContext, generation,
+        ApplyContext,
         networks::{assign_first_blocks, some_names},
         precondition,
+        workloads::generation,
     },
     command::{Precondition, Rejection},
     networks::addresses::held_address,

@@ -3,7 +3,7 @@
 //! Invariant: a record outlives its instance and its service. It is deleted only with its data or its node, or when
 //! the user marks the mount as shared or disposable.
 //!
-//! See `apply/node_data.rs` for how records are written, and `docs/design/data.md` for the rationale.
+//! See `apply/instances/node_data.rs` for how records are written, and `docs/design/data.md` for the rationale.
 
 use std::{collections::BTreeMap, fmt, path::Path};
 

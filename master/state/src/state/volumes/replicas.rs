@@ -4,7 +4,7 @@
 //! from a backup, until that node is deleted. Volumes left behind on other nodes are stale copies, which the slot never
 //! uses again.
 //!
-//! See `apply/observe` for when a slot becomes pinned, and `scheduler` in `master/planner` for placement.
+//! See `apply/instances/observe` for when a slot becomes pinned, and `scheduler` in `master/planner` for placement.
 
 use std::collections::BTreeSet;
 

@@ -1,0 +1,5 @@
+//! Applies what happens to instances on their nodes: agents' reports, stored data and losses.
+
+pub(super) mod lost_instances;
+pub(super) mod node_data;
+pub(super) mod observe;

@@ -1,0 +1,58 @@
+//! Keeps a pool's records consistent with their nodes when an agent registers, or a user activates or removes a node.
+
+use skein_common::{
+    NodeId,
+    node::{Availability, Liveness, Node, NodeDescription},
+    pool::{PROVIDER_ID_LABEL, Pool, PoolPhase, Retirement},
+};
+
+use crate::{
+    ClusterState,
+    apply::{ApplyContext, precondition},
+    capability::Capability,
+    command::{Precondition, Rejection},
+};
+
+/// A machine of `skein pool check` starts paused, because an instance with data would keep it. So does one that was
+/// abandoned while it booted, because its deletion would destroy that data.
+pub(in crate::apply) fn initial_availability(state: &ClusterState, node: &NodeDescription) -> Availability {
+    let provider_id = node.labels.get(PROVIDER_ID_LABEL).map(String::as_str);
+    let mut records = state.pools().flat_map(|pool| pool.nodes.values());
+    let is_temporary = state.supports(Capability::PoolVerification)
+        && records.any(|one| {
+            let is_abandoned = one.phase == PoolPhase::Deleting && one.node.is_none() && !one.unverified;
+            (is_abandoned || one.retirement == Some(Retirement::Check))
+                && one.is_node(&node.name, provider_id)
+        });
+    if is_temporary { Availability::Paused } else { Availability::Active }
+}
+
+/// A deletion cannot be canceled, because the provider may already have received the call.
+pub(in crate::apply) fn check_activation(state: &ClusterState, node: NodeId) -> Result<(), Rejection> {
+    if !state.supports(Capability::PoolVerification)
+        || state.pool_record(node).is_none_or(|one| one.phase != PoolPhase::Deleting)
+    {
+        return Ok(());
+    }
+    let name = state.node_name(node);
+    let message = format!(
+        "node {name} cannot be activated, because its pool is deleting the machine; see skein pool ls"
+    );
+    Err(precondition(Precondition::InUse, message))
+}
+
+/// Starts the time that a machine gets to join again. That of a dead node is needed for its replacement.
+pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, node: &Node) -> Option<()> {
+    let record = step.state.pool_record(node.id)?;
+    if !step.state.supports(Capability::PoolVerification)
+        || node.liveness == Liveness::Down
+        || record.phase != PoolPhase::Joined
+    {
+        return None;
+    }
+    let has_node = |pool: &Pool| pool.nodes.values().any(|one| one.node == Some(node.id));
+    let mut pool = Pool::clone(step.state.pools().find(|pool| has_node(pool))?);
+    pool.nodes.get_mut(&record.name)?.phase_at = step.state.time;
+    step.put_pool(pool);
+    Some(())
+}

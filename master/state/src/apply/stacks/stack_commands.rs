@@ -1,0 +1,101 @@
+//! Applies the commands that stop, start, restart and remove the services of a stack.
+
+use std::collections::BTreeSet;
+
+use skein_common::event::EventSeverity;
+
+use super::removals;
+use crate::{
+    apply::{
+        ApplyCommandResult, ApplyContext,
+        jobs::scheduled_jobs,
+        workloads::{generation::SpecOrigin, service, stops},
+    },
+    command::{Actor, CommandOutcome, DependencyRelease, ObjectKind, Rejection},
+    lifecycle::{StackAction, StackCommand},
+    state::ClusterState,
+};
+
+pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &StackCommand) -> ApplyCommandResult {
+    match &command.action {
+        StackAction::Stop => stop(step, command)?,
+        StackAction::Start(_) | StackAction::Restart(_) => start(step, command)?,
+        StackAction::Remove(options) => removals::begin(step, command, options)?,
+    }
+    Ok(CommandOutcome::Done)
+}
+
+/// Continues the stops and removals in progress. The author of the current command need not have started them.
+pub(in crate::apply) fn advance(step: &mut ApplyContext<'_>) {
+    let state = &mut *step.state;
+    if (state.index.stopping_services.is_empty() && state.removals.is_empty()) || state.recovery().is_some() {
+        return;
+    }
+    let actor = &Actor::Controller("masters".to_owned());
+    let mut own = ApplyContext { state, actor, changes: Vec::new() };
+    stops::advance(&mut own);
+    removals::advance(&mut own);
+    step.changes.append(&mut own.changes);
+}
+
+fn check_names(state: &ClusterState, command: &StackCommand) -> Result<(), Rejection> {
+    let exists = |name: &str| {
+        state
+            .service_by_name(name)
+            .is_some_and(|one| one.owner.is_none() && one.spec.stack() == command.stack)
+    };
+    match command.services.iter().find(|name| !exists(name)) {
+        Some(name) => Err(not_found(format!("{name} of stack {}", command.stack))),
+        None => Ok(()),
+    }
+}
+
+const fn not_found(id: String) -> Rejection {
+    Rejection::NotFound { kind: ObjectKind::Service, id }
+}
+
+fn stop(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Rejection> {
+    check_names(step.state, command)?;
+    for service in step.state.selected_by(command) {
+        stops::set_timeout(step, service.id, command.timeout);
+        if stops::stop(step, service.id) {
+            let message = format!("service {} is being stopped", service.spec.name);
+            step.service_event(EventSeverity::Info, "ServiceStopping", &service, message);
+        }
+    }
+    Ok(())
+}
+
+fn start(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Rejection> {
+    check_names(step.state, command)?;
+    if step.state.services_of_stack(&command.stack).next().is_none() {
+        return Err(not_found(format!("of stack {}", command.stack)));
+    }
+    let mut started = Vec::new();
+    for (service, spec) in step.state.started_by(command) {
+        let is_changed =
+            service.is_scaled_to_zero() || spec != step.state.declared_spec(&service, service.generation);
+        started.push((service, is_changed.then(|| service::resolve(step.state, &spec)).transpose()?));
+    }
+    let names: BTreeSet<_> = started.iter().map(|(service, _)| service.spec.name.clone()).collect();
+    for (service, spec) in started {
+        if let Some(spec) = spec {
+            service::replace(step, service.as_ref().clone(), &spec, SpecOrigin::User);
+        }
+        // A service that version 0.4 has stopped must also wait for its dependencies.
+        if service.is_scaled_to_zero() {
+            stops::stop(step, service.id);
+        }
+        stops::resume(step, service.id);
+        // A version that has passed its wait is restarted even while a dependency is failing.
+        if matches!(command.action, StackAction::Restart(_))
+            && !(service.is_waiting() || service.is_scaled_to_zero())
+            && service.spec.depends_on.iter().all(|one| !names.contains(&one.service))
+            && let Some(generation) = step.state.service(service.id).map(|one| one.generation)
+        {
+            scheduled_jobs::release(step, DependencyRelease { service: service.id, generation });
+        }
+        stops::set_timeout(step, service.id, command.timeout);
+    }
+    Ok(())
+}

@@ -1,0 +1,6 @@
+//! Applies backups, restores, moves and losses of volumes.
+
+pub(super) mod data_locations;
+pub(super) mod lost_data;
+pub(super) mod volume_backups;
+pub(super) mod volume_tasks;

@@ -1,0 +1,126 @@
+//! Records data that nodes have reported, and switches replicas to copies of their volumes.
+//!
+//! Invariant: a replica switches only if nothing has used its volumes since the copies started.
+
+use skein_common::{
+    NodeId, Revision,
+    event::EventSeverity,
+    instance::{DesiredState, Instance, Slot},
+    service::Generation,
+};
+
+use crate::{
+    apply::{ApplyCommandResult, ApplyContext, precondition, workloads::service::changeable},
+    command::{CommandOutcome, Precondition, Rejection},
+    data_locations::{DataCommand, FoundData, VolumeMove},
+    state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
+};
+
+pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand) -> ApplyCommandResult {
+    match command {
+        DataCommand::Adopt(found) => found.iter().for_each(|one| adopt(step.state, one)),
+        DataCommand::Move(change) => {
+            check_unused(step.state, change)?;
+            move_volumes(step, change)?;
+        }
+    }
+    Ok(CommandOutcome::Done)
+}
+
+fn adopt(state: &mut ClusterState, found: &FoundData) {
+    let FoundData { service, slot, node, kind, source, target } = found.clone();
+    if state.node(node).is_none() {
+        return;
+    }
+    if kind == DataKind::Volume {
+        let known = state.service_by_name(&service).cloned();
+        state.volumes.adopt(VolumeRecord {
+            volume: source,
+            slot,
+            service,
+            home: Some(node),
+            ..Default::default()
+        });
+        return known.into_iter().for_each(|service| state.inherit_volumes(&service));
+    }
+    let is_known = state
+        .volumes()
+        .data_by_name(&service)
+        .any(|(own, records)| own == slot && records.iter().any(|record| record.source == source));
+    if !is_known {
+        let (generation, instance, used_at) = (Generation(0), Revision::default(), state.time);
+        let record = DataRecord {
+            node,
+            kind,
+            source,
+            target,
+            generation,
+            instance,
+            used_at,
+            origin: None,
+            recreated_at: None,
+            stack: None,
+        };
+        state.volumes.add_record((service, slot), record);
+    }
+}
+
+fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejection> {
+    let is_moved =
+        |record: &DataRecord| record.node == change.from && change.volumes.contains(&record.source);
+    let is_unchanged = |&(id, _): &_| {
+        state.service(id).is_some_and(|one| !one.deleting && one.modified_revision <= change.revision)
+    };
+    let is_safe = state.node(change.to).is_some()
+        && change.replicas.iter().all(is_unchanged)
+        && state.volumes().instance_using(change.from, &change.volumes).is_none()
+        && !state.volumes().all_data().any(|(_, record)| is_moved(record) && record.used_at > change.time);
+    if is_safe {
+        return Ok(());
+    }
+    let node = state.node_name(change.from);
+    let message = format!(
+        "a service was started or changed during the move, so the data stays on {node}: stop it, then retry"
+    );
+    Err(precondition(Precondition::InUse, message))
+}
+
+pub(in crate::apply) fn move_volumes(
+    step: &mut ApplyContext<'_>,
+    change: &VolumeMove,
+) -> Result<(), Rejection> {
+    let VolumeMove { from, to, .. } = *change;
+    for &(id, slot) in &change.replicas {
+        let (service, state) = (changeable(step.state, id, None)?, &mut *step.state);
+        state.settle_retained(&service, slot, Some(to));
+        if service.spec.has_local_volumes() {
+            state.volumes.relocate((id, slot), from, to);
+        }
+        let (owner, instance) = (state.volumes().data_owner(&service, slot), state.revision);
+        if let Some(records) = state.volumes.records_mut(&owner) {
+            // The user has confirmed that host paths continue with what the new node has.
+            let is_on = |one: &DataRecord, node| {
+                one.node == node && (change.volumes.contains(&one.source) || one.kind == DataKind::BindMount)
+            };
+            records.retain(|one| !is_on(one, to));
+            let originals = records.clone().into_iter().filter(|one| is_on(one, from));
+            records.extend(originals.map(|one| DataRecord { node: to, instance, origin: None, ..one }));
+        }
+        let (name, from, to) = (state.slot_name(&service, slot), state.node_name(from), state.node_name(to));
+        let message = format!("the volumes of {name} were moved to {to}; {from} keeps a stale copy");
+        step.service_event(EventSeverity::Info, "VolumesMoved", &service, message);
+        remove_containers(step, &service, slot, change.from);
+        step.put_service(service);
+    }
+    Ok(())
+}
+
+/// Docker cannot delete the stale copy while an exited container refers to it. A result that only its instance records stays.
+fn remove_containers(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId) {
+    let has_result = service.lifecycle.has_finished(slot) || (service.job.is_some() && !service.runs_now());
+    for instance in step.state.clone().instances_in(service.id, slot) {
+        if instance.node == Some(node) && (instance.desired == DesiredState::Stop || has_result) {
+            step.put_instance(Instance { desired: DesiredState::Remove, ..Instance::clone(instance) });
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Applies the transitions of volume tasks.
+//!
+//! Invariant: an update takes effect completely or not at all.
+
+use std::sync::Arc;
+
+use skein_common::{
+    NodeId, ServiceId,
+    event::{EventSeverity, EventSubject},
+    instance::Slot,
+};
+
+use super::volume_backups;
+use crate::{
+    apply::{ApplyCommandResult, ApplyContext, precondition},
+    capability::Capability,
+    command::{CommandOutcome, Precondition, Rejection},
+    state::{ClusterSettings, DataRecord, VolumeRecord},
+    volume_backups::ReplicaBackups,
+    volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
+};
+
+pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, update: &VolumeUpdate) -> ApplyCommandResult {
+    if update.sequence != step.state.volume_tasks.sequence {
+        return Err(precondition(Precondition::Busy, "another volume task was updated in the meantime"));
+    }
+    let before = step.state.clone();
+    if let Err(rejection) = update.effects.iter().try_for_each(|effect| apply_effect(step, effect)) {
+        *step.state = before;
+        step.changes.clear();
+        return Err(rejection);
+    }
+    step.state.volume_tasks.sequence += 1;
+    if let Some(task) = &update.task {
+        conclude(step, task);
+        step.state.volume_tasks.put(task.clone());
+    }
+    Ok(CommandOutcome::Done)
+}
+
+fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<(), Rejection> {
+    match effect {
+        VolumeEffect::Replica(command) => _ = volume_backups::apply(step, command)?,
+        VolumeEffect::RestoreAborted { service, slot, reason } => {
+            let Some(service) = step.state.service(*service).cloned() else { return Ok(()) };
+            let name = step.state.slot_name(&service, *slot);
+            let message = format!("failed to restore {name}: {reason}; its data is unchanged");
+            step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", &service, message);
+            let known = step.state.volumes().backups_of(service.id, *slot);
+            let failed_restore = Some(volume_backups::failure(step, known.failed_restore.as_ref(), reason));
+            volume_backups::put(step, service.id, *slot, ReplicaBackups { failed_restore, ..known });
+        }
+        VolumeEffect::RestoreDismissed { service, slot } => {
+            let mut known = step.state.volumes().backups_of(*service, *slot);
+            if known.lacks_data() && step.state.supports(Capability::BackupLineage) {
+                known.diverge();
+            }
+            let last = known.last.filter(|_| !known.lacks_data());
+            volume_backups::put(
+                step,
+                *service,
+                *slot,
+                ReplicaBackups { last, failed_restore: None, ..known },
+            );
+        }
+        VolumeEffect::Skipped { service, message } => {
+            if let Some(service) = step.state.service(*service).cloned() {
+                step.service_event(EventSeverity::Warning, "VolumeFilesSkipped", &service, message.clone());
+            }
+        }
+        VolumeEffect::VolumeDeleted { node, volume } => step.state.forget_volume(*node, volume),
+    }
+    Ok(())
+}
+
+/// Records the effects of a task that do not belong to a replica.
+fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
+    match (&task.work, task.step) {
+        // After a failed or partial restore, a recreated volume still lacks its data. The container that loads a dump
+        // has already reported the origins.
+        (
+            VolumeWork::Restore(RestoreWork { backup: Some(backup), volumes, path, .. }),
+            TaskStep::Succeeded,
+        ) if step.state.supports(Capability::BackupLineage)
+            && path.is_empty()
+            && !backup.volumes.is_empty() =>
+        {
+            step.state.forget_origins(task.node, volumes);
+        }
+        (VolumeWork::Restore(RestoreWork { volumes, .. }), TaskStep::Writing)
+            if !step.state.supports(Capability::BackupLineage) =>
+        {
+            step.state.forget_origins(task.node, volumes);
+        }
+        (VolumeWork::Extract { volumes, .. }, TaskStep::Writing) => {
+            step.state.forget_origins(task.node, volumes);
+        }
+        (VolumeWork::Backup { service, slot, fresh_start: true }, TaskStep::Saving) => {
+            accept_volumes(step, task.node, *service, *slot);
+        }
+        (VolumeWork::Copy(copy), TaskStep::Writing) => {
+            step.state.forget_origins(copy.to, std::slice::from_ref(&copy.new_volume));
+        }
+        (VolumeWork::Extract { backup, volumes, service, slot, path }, TaskStep::Succeeded) => {
+            let (home, last) = (Some(task.node), backup.created_at.filter(|_| path.is_empty()));
+            for volume in volumes {
+                let (volume, service) = (volume.clone(), service.clone());
+                step.state.retain_restored(VolumeRecord {
+                    volume,
+                    slot: *slot,
+                    service,
+                    home,
+                    last,
+                    ..Default::default()
+                });
+            }
+        }
+        (work, TaskStep::Failed) if work.replica().is_none() => {
+            let message = format!("failed to {} {}: {}", work.name(), task.target, task.problem);
+            step.event(EventSeverity::Warning, "VolumeTaskFailed", EventSubject::Cluster, message);
+        }
+        _ => {}
+    }
+}
+
+/// The user has confirmed that the replica's current volumes supersede its backups, but not those of other replicas
+/// that mount them.
+fn accept_volumes(step: &mut ApplyContext<'_>, node: NodeId, service: ServiceId, slot: Slot) {
+    if step.state.settings.may_share_backups {
+        let settings = ClusterSettings::clone(&step.state.settings);
+        step.put_settings(ClusterSettings { may_share_backups: false, ..settings });
+    }
+    let state = &*step.state;
+    let Some(service) = state.service(service).filter(|_| state.supports(Capability::BackupLineage)) else {
+        return;
+    };
+    let (replica, volumes) =
+        (state.volumes().data_owner(service, slot), state.volumes().saved_volumes(service, slot, node));
+    // The origin that a running container reports is current.
+    let running = state.instances_on(node).filter(|one| one.observed.progress.phase.is_running());
+    let reported = running.flat_map(|one| &one.observed.volumes);
+    let current: Vec<_> = reported.map(|one| (one.name.clone(), Some(one.origin.clone()))).collect();
+    step.state.change_data(
+        |owner, record| {
+            (owner, record.node) == (&replica, node)
+                && volumes.contains(&record.source)
+                && !current.iter().any(|(name, origin)| (name, origin) == (&record.source, &record.origin))
+        },
+        |record| Some(DataRecord { origin: None, ..record }),
+    );
+}
+
+/// The tasks in a restored state may have finished long ago, so they must not run again.
+pub(in crate::apply) fn cancel_all(step: &mut ApplyContext<'_>) {
+    for task in step.state.volume_tasks.clone().active() {
+        let (problem, deadline) =
+            ("the cluster state was restored from a backup".to_owned(), step.state.time);
+        let task = VolumeTask { step: TaskStep::Canceled, problem, deadline, ..VolumeTask::clone(task) };
+        step.state.volume_tasks.put(Arc::new(task));
+        step.state.volume_tasks.sequence += 1;
+    }
+}

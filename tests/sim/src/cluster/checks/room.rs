@@ -1,0 +1,250 @@
+//! Decides from the sizes of machines and services whether an instance fits, and whether a preemption is needed.
+//!
+//! Invariant: this calls no code of the scheduler, and reads none of its explanations.
+
+use std::{path::Path, sync::Arc};
+
+use skein_common::{
+    NodeId,
+    instance::{DesiredState, Instance, Slot},
+    node::{Availability, Node},
+    service::{Mount, MountKind, PortPublishing, ServiceSpec},
+};
+use skein_master_state::{ClusterState, command::Plan, volume_backups::StopCause};
+
+use crate::{
+    cluster::{SimCluster, engine::storage_of, rules, sizing::memory_of},
+    coverage::Excuse,
+    story::{NETWORK_SHARE, VOLUME_IMAGE},
+};
+
+/// A victim's priority is lower by at least this.
+const PREEMPTION_GAP: u8 = 10;
+/// Each machine has one device, with this many shares.
+const DEVICE_MILLIS: u64 = 1_000;
+/// The share of its measured memory that is set aside for an instance.
+const MARGIN_PERCENT: u64 = 115;
+/// How long a replica waits for unnamed storage on a dead machine, including the time to notice its death.
+const DATA_WAIT: u64 = 120_000;
+/// The same during a rolling reboot.
+const REBOOT_WAIT: u64 = 17 * 60_000;
+/// The host paths for which not even a project's only replica waits.
+const SCRATCH_TREES: [&str; 4] = ["/tmp", "/var/cache", "/var/log", "/var/tmp"];
+
+fn occupants(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Arc<Instance>> {
+    state.instances_on(node).filter(|one| one.occupies().is_some())
+}
+
+fn specs_on(state: &ClusterState, node: NodeId) -> Vec<&ServiceSpec> {
+    occupants(state, node).filter_map(|one| state.spec_of(one)).map(AsRef::as_ref).collect()
+}
+
+/// The replicas that keep their capacity on the node while they are stopped for a backup or restore.
+fn resuming(state: &ClusterState, node: NodeId) -> impl Iterator<Item = (Slot, &ServiceSpec)> {
+    state.volumes().stopped_slots().filter_map(move |(id, slot, cause)| {
+        let target = match cause {
+            StopCause::Backup => state.volumes().data_node(id, slot)?,
+            StopCause::Restore { node, .. } => *node,
+        };
+        let has_left = state.instances_in(id, slot).all(|one| one.occupies() != Some(node));
+        let service = state.service(id).filter(|one| !one.is_stopped())?;
+        (cause.is_under_way() && target == node && has_left).then_some((slot, service.spec.as_ref()))
+    })
+}
+
+/// Whether the node has the CPU, the memory and the device for all these reservations.
+fn holds<'a>(node: &Node, specs: impl Iterator<Item = &'a ServiceSpec>) -> bool {
+    let (mut cpu, mut memory, mut device) = (0, 0, 0);
+    for spec in specs {
+        cpu += spec.resources.reservation.cpu_millis;
+        memory += spec.resources.reservation.memory_bytes;
+        device += spec.placement.generic.iter().map(|request| u64::from(request.millis)).sum::<u64>();
+    }
+    let capacity = node.description.capacity;
+    cpu <= capacity.cpu_millis && memory <= capacity.memory_bytes && device <= DEVICE_MILLIS
+}
+
+/// Whether the constraints, the limit per node and the ports of the service allow another instance on the node.
+fn admits(state: &ClusterState, node: &Node, spec: &ServiceSpec) -> bool {
+    let own = specs_on(state, node.id).iter().filter(|other| other.name == spec.name).count();
+    let is_taken = |port| {
+        let machine = state.nodes().filter(|other| other.description.address == node.description.address);
+        let mut all = machine.flat_map(|other| occupants(state, other.id)).flat_map(|one| &one.ports);
+        all.any(|binding| binding.host_port == port)
+    };
+    node.satisfies(&spec.placement.constraints)
+        && spec.placement.max_replicas_per_node.is_none_or(|most| own < most as usize)
+        && !spec
+            .ports
+            .iter()
+            .any(|one| matches!(one.publish, PortPublishing::Host { port } if is_taken(port)))
+}
+
+/// Whether the replica waits indefinitely for unnamed storage on a dead machine.
+fn waits_for_only_copy(spec: &ServiceSpec) -> bool {
+    let is_data = |mount: &Mount| {
+        mount.kind == MountKind::Bind
+            && !mount.read_only
+            && mount.source != NETWORK_SHARE
+            && !SCRATCH_TREES.iter().any(|tree| Path::new(&mount.source).starts_with(tree))
+    };
+    spec.is_in_project()
+        && spec.replicas() == Some(1)
+        && spec.autoscale.is_none()
+        && spec.data.as_ref().is_none_or(|policy| policy.failover_after.is_none())
+        && (spec.container.image == VOLUME_IMAGE || spec.container.mounts.iter().any(is_data))
+}
+
+/// Whether a pending instance of a higher priority needs the victim's node, and fits there only after preemptions.
+pub(in crate::cluster) fn is_preempted(state: &ClusterState, plan: &Plan, victim: &Instance) -> bool {
+    let Some(node) = victim.node.and_then(|node| state.node(node)) else { return false };
+    let priority =
+        |spec: &ServiceSpec| state.service_by_name(&spec.name).map(|one| one.spec.placement.priority);
+    let known = state.pending().map(|one| {
+        let placement = plan.place.iter().find(|placement| placement.instance == one.id);
+        (placement.map(|placement| placement.node), one.service, one.generation)
+    });
+    let new = plan.create.iter().map(|new| (new.placed.as_ref().map(|to| to.0), new.service, new.generation));
+    let (mut present, mut waiting) = (specs_on(state, node.id), Vec::new());
+    present.extend(resuming(state, node.id).map(|(_, spec)| spec));
+    for (target, service, generation) in known.chain(new) {
+        let spec = state.spec(service, generation).map(AsRef::as_ref);
+        present.extend(spec.filter(|_| target == Some(node.id)));
+        waiting.extend(spec.filter(|_| target.is_none()));
+    }
+    waiting.into_iter().any(|spec| {
+        let highest = priority(spec).and_then(|own| own.checked_sub(PREEMPTION_GAP));
+        let staying = occupants(state, node.id).filter(|one| one.is_live());
+        let staying = staying.filter_map(|one| state.spec_of(one)).filter(|one| priority(one) > highest);
+        state.spec_of(victim).is_some_and(|own| priority(own) <= highest && !rules::runs_once(own))
+            && admits(state, node, spec)
+            && (spec.job.gang || !holds(node, present.iter().copied().chain([spec])))
+            && holds(node, staying.map(AsRef::as_ref).chain([spec]))
+    })
+}
+
+impl SimCluster {
+    /// Why a pending instance may get no node.
+    pub(in crate::cluster) fn cause_of_pending(&self, one: &Instance) -> Option<Excuse> {
+        let lost = rules::node_of_lost_run(&self.raft.state, one.service, one.slot, one.generation);
+        if one.node.is_none() && lost.is_some() {
+            return Some(Excuse::RunsOnce);
+        }
+        self.lacks_room(one).then_some(Excuse::NoRoom)
+    }
+
+    /// Whether the instance is pending, and no machine that it may use can take it.
+    pub(in crate::cluster) fn lacks_room(&self, instance: &Instance) -> bool {
+        let state = &self.raft.state;
+        let Some(spec) = state.spec_of(instance).filter(|_| instance.node.is_none()) else { return false };
+        if spec.job.gang {
+            let size = state.pending().filter(|other| other.service == instance.service).count();
+            let room = |node| (1..=size).filter(|count| self.takes(node, instance, spec, *count)).count();
+            return self.machines().map(room).sum::<usize>() < size;
+        }
+        let is_full = |node: usize| !self.takes(node, instance, spec, 1);
+        let storage = storage_of(&spec.name, &spec.container);
+        let has_data = |node: usize| {
+            let slot = if let Slot::Number(number) = instance.slot { number } else { 0 };
+            self.bindings.binds(node, &spec.name, &spec.container, slot)
+                && storage.is_some_and(|name| !self.nodes[node].stale.contains(name))
+                && !self.may_leave_data(node, spec)
+        };
+        let mut members = (0..self.nodes.len()).filter(|node| state.node(self.nodes[*node].id).is_some());
+        self.machines().all(is_full) || members.any(|node| has_data(node) && is_full(node))
+    }
+
+    /// Whether the machine has been out for so long that replicas no longer wait for their unnamed storage on it.
+    fn may_leave_data(&self, node: usize, spec: &ServiceSpec) -> bool {
+        let machine = &self.nodes[node];
+        let is_named = spec.container.mounts.iter().any(|mount| mount.kind == MountKind::Volume);
+        let has_rebooted = machine.system.rebooted_at.is_some_and(|at| self.is_within(at, REBOOT_WAIT));
+        let limit = if machine.system.is_in_maintenance() || has_rebooted { REBOOT_WAIT } else { DATA_WAIT };
+        let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
+        // A reader stays with the service that writes to its storage.
+        let storage = storage_of(&spec.name, &spec.container);
+        let specs = self.raft.state.services().map(|one| one.spec.as_ref());
+        let sharers = specs.filter(|one| storage_of(&one.name, &one.container) == storage);
+        !is_named
+            && !sharers.chain([spec]).any(waits_for_only_copy)
+            && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
+    }
+
+    fn takes(&self, index: usize, instance: &Instance, spec: &ServiceSpec, count: usize) -> bool {
+        let (state, machine) = (&self.raft.state, &self.nodes[index]);
+        let Some(node) = state.node(machine.id) else { return false };
+        let mut specs = specs_on(state, node.id);
+        let others =
+            resuming(state, node.id).filter(|(slot, one)| *slot != instance.slot || one.name != spec.name);
+        specs.extend(others.map(|(_, one)| one));
+        let specs = specs.into_iter().chain(std::iter::repeat_n(spec, count));
+        // Only a pool or a reboot may close a node without the user.
+        let may_be_closed = index >= self.settings.nodes
+            || machine.system.is_in_maintenance()
+            || machine.system.rebooted_at.is_some();
+        !self.is_disturbed(index)
+            && (node.availability == Availability::Active || !may_be_closed)
+            && self.user.availability.get(&node.id).is_none_or(|one| *one == Availability::Active)
+            && !matches!(instance.slot, Slot::Node(own) if own != node.id)
+            && admits(state, node, spec)
+            && storage_of(&spec.name, &spec.container).is_none_or(|name| !machine.stale.contains(name))
+            && holds(node, specs)
+            && !(self.may_wait_for_memory(instance) && overfills(state, node, instance))
+    }
+
+    /// Only an additional container waits for measured memory, not the first one or a replacement.
+    fn may_wait_for_memory(&self, instance: &Instance) -> bool {
+        let state = &self.raft.state;
+        let mut earlier = state.instances_in(instance.service, instance.slot);
+        let is_new = earlier.all(|one| one.node.is_none() || one.desired == DesiredState::Remove);
+        let pending = state.instances_of(instance.service).filter(|one| one.is_live() && one.node.is_none());
+        let replacements =
+            pending.filter(|one| state.instances_in(one.service, one.slot).any(|old| old.lost)).count();
+        // Skein chooses the drain for a reboot.
+        let is_chosen = state.instances_in(instance.service, instance.slot).any(|one| {
+            self.host_of(one).is_some_and(|host| {
+                self.nodes[host].system.is_in_maintenance() && !self.user.has_drained(self.nodes[host].id)
+            })
+        });
+        let has_instance = state.instances_of(instance.service).any(|one| one.occupies().is_some());
+        self.settings.story
+            && has_instance
+            && (instance.beside.is_some()
+                || is_chosen
+                || is_new && self.missing_replicas(state, instance.service) <= replacements)
+    }
+}
+
+fn overfills(state: &ClusterState, node: &Node, instance: &Instance) -> bool {
+    let size = |one: &Arc<Instance>| {
+        let reserved = state.spec_of(one).map_or(0, |spec| spec.resources.reservation.memory_bytes);
+        reserved.max(memory_of(one.service) / 100 * MARGIN_PERCENT)
+    };
+    let used: u64 = occupants(state, node.id).map(size).sum();
+    used + memory_of(instance.service) > node.description.capacity.memory_bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::service::ContainerSpec;
+
+    use super::*;
+    use crate::{SimSettings, cluster::user::UserCommand};
+
+    #[test]
+    fn an_instance_without_room_excuses_neither_another_pending_one_nor_its_preemption() {
+        let mut cluster = SimCluster::new(1, SimSettings::of_story(1));
+        cluster.wait(10_000);
+        cluster.create_server("small", "plain:1", false);
+        let mut large = ServiceSpec::new("large", ContainerSpec::new("plain:1"));
+        (large.resources.reservation.memory_bytes, large.placement.priority) = (9 << 30, 90);
+        cluster.ask(UserCommand::Create(Arc::new(large)));
+        cluster.wait(30_000);
+        let state = &cluster.raft.state;
+        let [small, large] = ["small", "large"]
+            .map(|name| state.instances_of(state.service_by_name(name).unwrap().id).next().unwrap());
+        assert!(cluster.lacks_room(large));
+        assert!(!cluster.lacks_room(&Instance { node: None, ..Instance::clone(small) }));
+        assert!(!is_preempted(state, &Plan::default(), small));
+    }
+}

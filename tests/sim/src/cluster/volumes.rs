@@ -1,0 +1,6 @@
+//! Simulates stored data and its backups, and checks that neither is lost.
+
+pub(super) mod backups;
+pub(super) mod bindings;
+pub(super) mod data;
+pub(super) mod storage;
