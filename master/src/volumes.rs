@@ -17,7 +17,9 @@ use skein_common::{NodeId, VolumeTaskId, node::Liveness};
 use skein_master_consensus::store::Store;
 use skein_master_leader::volumes::VolumeLoop;
 use skein_master_planner::volume_tasks::{change, removal::replica_needing};
-use skein_master_state::{state::DataKind, volume_backups::VolumeChange, volume_tasks::VolumeEffect};
+use skein_master_state::{
+    AgentCapability, state::DataKind, volume_backups::VolumeChange, volume_tasks::VolumeEffect,
+};
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::{
     sync::{Notify, mpsc},
@@ -65,7 +67,10 @@ impl LeaderVolumes {
     /// Whether the node is connected and supports the tasks of version 0.3.
     #[must_use]
     pub fn is_current(&self, node: NodeId) -> bool {
-        self.streams.sessions.of(node).is_some_and(|session| session.extended_volume_tasks)
+        self.streams
+            .sessions
+            .of(node)
+            .is_some_and(|session| session.capabilities.supports(AgentCapability::ExtendedVolumeTasks))
     }
 
     /// Returns the first of the nodes that accepts tasks. Waits while one of them may still be looking for this leader.
@@ -119,7 +124,7 @@ impl LeaderVolumes {
 
     /// The volumes that services have used on the node. Some may have been there before Skein.
     fn adopted(&self, node: NodeId) -> Vec<String> {
-        let data = self.store.snapshot().data_on(node, self.store.now()).into_iter();
+        let data = self.store.snapshot().volumes().data_on(node, self.store.now()).into_iter();
         data.filter(|one| matches!(one.kind, DataKind::Volume | DataKind::AnonymousVolume))
             .map(|one| one.source)
             .collect()
@@ -156,7 +161,7 @@ impl LeaderVolumes {
         }
         let adopted = self.adopted(node).contains(&volume);
         self.query(node, Task::RemoveVolume(v1::RemoveNodeVolume { name: volume.clone(), adopted })).await?;
-        let mut former = state.former_copies_on(node);
+        let mut former = state.volumes().former_copies_on(node);
         former.retain(|(.., volumes)| volumes.contains(&volume));
         if !former.is_empty() {
             let left = self.of_node(node).await?;

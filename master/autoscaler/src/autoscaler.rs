@@ -161,7 +161,7 @@ impl Autoscaler {
             }
         }
         let known = service.autoscale.as_deref();
-        let asleep = current == 0 && !service.is_stopped_by_hand();
+        let asleep = current == 0 && !service.is_autoscaling_suspended();
         let foreseen = watched.forecast.predicted_demand(&policy, now);
         let mut question = DecisionInput {
             asleep,
@@ -254,7 +254,7 @@ fn busiest(
     seen: &Observations<'_>,
 ) -> BTreeSet<InstanceId> {
     let live = || state.instances_of(service).filter(|instance| instance.is_live());
-    if live().any(|instance| !state.data_of(instance).is_empty()) {
+    if live().any(|instance| !state.volumes().data_of(instance).is_empty()) {
         return BTreeSet::new();
     }
     let open = load.open_requests(service);

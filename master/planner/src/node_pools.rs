@@ -8,7 +8,7 @@
 //! Invariant: no I/O. Placement on nodes that do not exist yet is simulated with the real planner on a copy of the
 //! state (`trial`). A cooldown separates scaling a pool up from scaling it down, unless a user requests the change.
 //!
-//! See `apply/pool` in `master/state` for the effect of a step, and `master/src/provider` for the provider calls.
+//! See `apply/machines/pool` in `master/state` for the effect of a step, and `master/src/provider` for the provider calls.
 
 mod drain;
 mod follow;
@@ -38,6 +38,7 @@ use skein_common::{
     },
 };
 use skein_master_state::{
+    Capability,
     command::{CommandKind, PoolChange, PoolStep},
     state::ClusterState,
 };
@@ -198,7 +199,7 @@ impl PoolController {
         let growth = GrowthPlan::plan(state, listings, now);
         self.notes.clone_from(&growth.notes);
         let mut steps = self.growth_steps(&growth, now, bits);
-        if steps.is_empty() && state.maintains_pools() && now >= self.trusted_from {
+        if steps.is_empty() && state.supports(Capability::PoolUpkeep) && now >= self.trusted_from {
             steps = self.upkeep(state, listings, &growth, now, bits);
         }
         if steps.is_empty() && self.wanting_since.is_none() && growth.suspects.is_empty() {

@@ -1,13 +1,13 @@
 //! Keeps the state and the nodes in agreement on where data is: surveys nodes, moves volumes, and deletes expired ones.
 //!
-//! See `storage_admission` and `volume_move` in `master/planner`, and `data_release` in `master/state`, for the decisions.
+//! See `storage_admission` and `volume_move` in `master/planner`, and `volumes` in `master/state`, for the decisions.
 
 use std::{error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
 use skein_master_state::{
-    CommandKind,
+    AgentCapability, CommandKind,
     data_locations::{DataCommand, VolumeMove},
     volume_tasks::{CopyWork, VolumeEffect, VolumeWork},
 };
@@ -29,7 +29,8 @@ impl LeaderVolumes {
         let query = |node_id: String| async move {
             let node = node_id.parse().ok()?;
             let _not_connected = self.reach(&[node]).await;
-            let unsupported = !self.streams.sessions.of(node)?.surveys_storage;
+            let unsupported =
+                !self.streams.sessions.of(node)?.capabilities.supports(AgentCapability::StorageSurveys);
             let found =
                 if unsupported { Vec::new() } else { self.query(node, task.clone()).await.ok()?.storage };
             Some(v1::NodeStorage { node_id, found, unsupported })
@@ -58,7 +59,7 @@ impl LeaderVolumes {
     pub(super) async fn delete_expired(self: &Arc<Self>) {
         loop {
             sleep(EXPIRY_INTERVAL).await;
-            for (node, volume) in self.store.snapshot().expired_volumes(self.store.now()) {
+            for (node, volume) in self.store.snapshot().volumes().expired_volumes(self.store.now()) {
                 if let Err(error) = self.delete_if_expired(node, volume.clone()).await {
                     tracing::info!(
                         volume,
@@ -73,7 +74,13 @@ impl LeaderVolumes {
     async fn delete_if_expired(self: &Arc<Self>, node: NodeId, volume: String) -> Result<(), VolumeError> {
         let absence = self.check_absent(node, &volume).await;
         // A deployment may have mounted it in the meantime.
-        if !self.store.snapshot().expired_volumes(self.store.now()).contains(&(node, volume.clone())) {
+        if !self
+            .store
+            .snapshot()
+            .volumes()
+            .expired_volumes(self.store.now())
+            .contains(&(node, volume.clone()))
+        {
             return Ok(());
         }
         if let Err(VolumeError::Exists { .. }) = absence {

@@ -13,45 +13,23 @@
 
 mod access;
 mod alert;
-mod autoscale;
 mod certificates;
 mod cluster;
-mod command_runs;
-mod completions;
 mod config;
-mod data_locations;
-mod deployment;
-mod early_success;
-mod generation;
-mod history;
 mod idempotent_requests;
 mod images;
-mod job;
-mod job_updates;
-mod lost_data;
-mod lost_instances;
-mod maintenance;
+mod instances;
+mod jobs;
+mod machines;
 mod networks;
-mod node;
 mod node_available;
-mod node_data;
-mod observe;
 mod plan;
-mod pool;
-mod pool_nodes;
-mod pool_verification;
 mod rebalance;
 mod recovery;
-mod removals;
 mod restart;
-mod rollout;
-mod scheduled_jobs;
-mod service;
-mod sizing;
-mod stack_commands;
-mod stops;
-mod volume_backups;
-mod volume_tasks;
+mod stacks;
+mod volumes;
+mod workloads;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -63,8 +41,17 @@ use skein_common::{
     pool::Pool,
 };
 
-pub use self::observe::progress;
+pub use self::instances::observe::progress;
+use self::{
+    instances::{node_data, observe},
+    jobs::{command_runs, scheduled_jobs},
+    machines::{maintenance, node, pool},
+    stacks::{deployment, removals, stack_commands},
+    volumes::{data_locations, volume_backups, volume_tasks},
+    workloads::{autoscale, completions, generation, history, rollout, service, sizing},
+};
 use crate::{
+    capability::Capability,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
     visibility::STACK_CHANGED,
@@ -194,7 +181,7 @@ impl ApplyContext<'_> {
         }
         let moved =
             self.state.service(service.id).filter(|before| before.spec.stack() != service.spec.stack());
-        if let Some(before) = moved.filter(|_| self.state.guards_data()).cloned() {
+        if let Some(before) = moved.filter(|_| self.state.supports(Capability::EventDetails)).cloned() {
             for (one, direction) in [(&*before, "to"), (&service, "from")] {
                 let message = format!("service {} moved {direction} another stack", one.spec.name);
                 self.service_event(EventSeverity::Info, STACK_CHANGED, one, message);
@@ -207,7 +194,7 @@ impl ApplyContext<'_> {
         access::owners::record(self.state, &service);
         images::forget_superseded_pulls(self.state, &service);
         let mounts = self.state.service(service.id).map(|before| &before.spec.container.mounts);
-        if self.state.tracks_volumes()
+        if self.state.supports(Capability::VolumeIdentity)
             && service.spec.has_local_volumes()
             && service.purpose.is_none()
             && mounts != Some(&service.spec.container.mounts)
@@ -324,14 +311,14 @@ impl ApplyContext<'_> {
         message: String,
     ) {
         let instance = match &subject {
-            EventSubject::Instance { id, .. } if self.state.level >= crate::FeatureLevel::FIFTH => {
+            EventSubject::Instance { id, .. } if self.state.supports(Capability::EventDetails) => {
                 self.state.instance(*id)
             }
             _ => None,
         };
         let event = Arc::new(Event {
             cause: instance.map(|one| one.observed.known_cause()).filter(|one| *one != InstanceCause::Other),
-            stack: if self.state.level >= crate::FeatureLevel::FOURTH {
+            stack: if self.state.supports(Capability::StackEvents) {
                 stack.to_owned()
             } else {
                 String::new()

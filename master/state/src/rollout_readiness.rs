@@ -16,14 +16,14 @@ use skein_common::{
 
 use crate::{
     ClusterState,
-    feature_level::FeatureLevel,
+    capability::Capability,
     state::{Service, completions::may_be_one_shot},
 };
 
 /// How long a process without a check must run to show that it does not crash at startup.
 pub const STARTUP_PERIOD: Duration = Duration::from_secs(1);
 /// Bounds the work for each new instance of a large service.
-const MOST_INSPECTED: usize = 1024;
+const MAX_INSPECTED: usize = 1024;
 
 /// The policy that the service's rollout follows.
 #[must_use]
@@ -38,7 +38,7 @@ pub fn policy(service: &Service) -> &UpdatePolicy {
 pub fn readiness_counts_after(state: &ClusterState, service: &Service) -> Option<Revision> {
     let spec = &service.spec;
     // Below this level, an explicit `monitor` can look like the default.
-    let is_default = state.level() >= FeatureLevel::FIFTH && policy(service).has_default_monitor();
+    let is_default = state.supports(Capability::EarlyReadiness) && policy(service).has_default_monitor();
     // A replica with data may listen, and pass its check, long before it has rejoined its peers.
     if !is_default || spec.has_local_volumes() {
         return None;
@@ -54,12 +54,12 @@ pub fn readiness_counts_after(state: &ClusterState, service: &Service) -> Option
 /// Whether a command may already have reported the rollout as ready, because only its default monitoring remains. A
 /// later change must not treat that generation as failed, or a rollback would skip it.
 pub(crate) fn is_only_monitored(state: &ClusterState, service: &Service) -> bool {
-    let (spec, is_supported) = (&service.spec, state.level() >= FeatureLevel::FIFTH);
+    let (spec, is_supported) = (&service.spec, state.supports(Capability::EarlyReadiness));
     let Some(rollout) = service.rollout.as_ref().filter(|one| one.phase == RolloutPhase::Running) else {
         return false;
     };
     let is_plain = !rollout.is_rollback && rollout.reason.is_empty() && !rollout.has_canaries(&spec.update);
-    if !(is_supported && is_plain && spec.update.has_default_monitor()) || service.waits {
+    if !(is_supported && is_plain && spec.update.has_default_monitor()) || service.is_waiting() {
         return false;
     }
     let reachable = || state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
@@ -82,10 +82,10 @@ pub(crate) fn may_be_retried(state: &ClusterState, service: &Service) -> bool {
     let mut new = state
         .instances_of(service.id)
         .filter(|one| one.desired == DesiredState::Run && !one.lost && state.is_current(one));
-    state.level() >= FeatureLevel::FIFTH
+    state.supports(Capability::RolloutContinuity)
         && has_failed
         && service.spec.is_in_project()
-        && service.pending_steps.is_none()
+        && service.pending_steps().is_none()
         // Stopped replicas prove nothing, and would all start with the failed version.
         && (!service.is_stopped() || service.spec.replicas() == Some(1))
         && service.lifecycle.failed.is_empty()
@@ -113,7 +113,7 @@ fn listened(state: &ClusterState, service: &Service) -> Option<(BTreeSet<u16>, R
     if service.spec.networking.uses_host() {
         return None;
     }
-    let reports = state.instances_of(service.id).take(MOST_INSPECTED).filter_map(|one| {
+    let reports = state.instances_of(service.id).take(MAX_INSPECTED).filter_map(|one| {
         let has_stopped = one.observed.progress.phase.is_terminal();
         let ports =
             one.observed.listened.as_ref().filter(|_| has_stopped && one.generation >= rollout.from)?;

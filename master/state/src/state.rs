@@ -9,16 +9,14 @@
 mod access;
 mod address;
 mod autoscale;
-pub mod backup_gaps;
 mod certificates;
 pub mod completions;
-mod data_release;
 mod deployments;
+mod hold;
 mod images;
 mod index;
 mod lifecycle;
 mod maintenance;
-mod node_data;
 mod owners;
 mod past_objects;
 mod pools;
@@ -28,8 +26,7 @@ mod rollback_targets;
 mod sizing;
 mod snapshot_format;
 mod time_reset;
-pub mod volume;
-mod volume_identity;
+pub mod volumes;
 pub(crate) mod written_objects;
 
 use std::{
@@ -50,16 +47,13 @@ use skein_common::{
     node::Node,
     pool::Pool,
     service::{
-        AutoscaleMetric, Generation, JobRun, Mount, Protocol, RouteKey, ScheduleState, ServiceSpec,
-        rollout::Rollout,
+        AutoscaleMetric, Generation, JobRun, Protocol, RouteKey, ScheduleState, ServiceSpec, rollout::Rollout,
     },
 };
 
-pub use self::autoscale::{
-    AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED, has_active_policy,
-};
-pub use self::node_data::{DataNeed, DataRecord, NodeData};
-pub use self::volume_identity::VolumeRecord;
+pub use self::autoscale::{AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED};
+pub use self::hold::{Hold, Wait};
+pub use self::volumes::{DataNeed, DataRecord, NodeData, VolumeRecord};
 pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
 pub use crate::data_locations::DataKind;
 pub use crate::scaling_decision::ForeseenNeed;
@@ -76,7 +70,6 @@ use crate::{
     lifecycle::{Lifecycle, RemovedImage, StackRemoval},
     owners::OwnerTable,
     sizing::{NodePressure, ServiceSizing},
-    volume_backups::ReplicaBackups,
     volume_tasks::VolumeTasks,
 };
 
@@ -89,7 +82,7 @@ pub struct ClusterState {
     pub(crate) revision: Revision,
     /// The latest time in an applied command. Only a reset decreases it.
     pub(crate) time: Timestamp,
-    /// Empty below [`FeatureLevel::FIFTH`].
+    /// Empty without `Capability::ClockReset`.
     pub(crate) time_gaps: Vec<time_reset::TimeGap>,
     /// The first and last due time that each schedule had already handled when cluster time was reset.
     pub(crate) early_runs: OrdMap<ServiceId, (Timestamp, Timestamp)>,
@@ -98,7 +91,7 @@ pub struct ClusterState {
     pub(crate) services: OrdMap<ServiceId, Arc<Service>>,
     /// The current specs of services, and those that instances still run.
     pub(crate) specs: OrdMap<(ServiceId, Generation), Arc<ServiceSpec>>,
-    /// The history of each stack, oldest first. Empty below [`FeatureLevel::FOURTH`], like `handovers`.
+    /// The history of each stack, oldest first. Empty without `Capability::Deployments`, like `handovers`.
     pub(crate) deployments: OrdMap<String, Vec<Arc<Deployment>>>,
     pub(crate) handovers: OrdMap<Frontend, Handover>,
     /// By stack.
@@ -120,25 +113,14 @@ pub struct ClusterState {
     /// The objects as written by the recorded requests.
     pub(crate) written: WrittenObjects,
     pub(crate) settings: Arc<ClusterSettings>,
-    /// The node with the local volumes of a slot. It is the node on which the slot last ran with such volumes.
-    pub(crate) homes: OrdMap<(ServiceId, Slot), NodeId>,
-    /// Backups of the volumes of replicas that have any, or should have.
-    pub(crate) backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
-    /// The volumes of deleted services, and volumes that were restored for a service that does not exist yet.
-    pub(crate) retained_volumes: OrdSet<VolumeRecord>,
-    /// Where replicas have stored data. Empty below [`FeatureLevel::FOURTH`].
-    pub(crate) data: OrdMap<node_data::DataOwner, Vec<DataRecord>>,
-    /// When each anonymous volume was released. Empty below [`FeatureLevel::FIFTH`], like `removed_mounts`.
-    pub(crate) released_volumes: OrdMap<(NodeId, String), data_release::VolumeRelease>,
-    /// By the name of the service.
-    pub(crate) removed_mounts: OrdMap<String, Vec<Mount>>,
+    pub(crate) volumes: volumes::VolumeStore,
     pub(crate) volume_tasks: VolumeTasks,
-    /// The result of the last pull, by stack and tagged name. Empty below [`FeatureLevel::FIFTH`].
+    /// The result of the last pull, by stack and tagged name. Empty without `Capability::ImageRetention`.
     pub(crate) pulled_images: OrdMap<(String, String), String>,
     /// The past demand of services. It is also recorded for services without an autoscaling policy, because one may be
     /// added later.
     pub(crate) demand: OrdMap<(ServiceId, AutoscaleMetric), Arc<DemandHistory>>,
-    /// Empty below [`FeatureLevel::FOURTH`], like `pressures`.
+    /// Empty without `Capability::Sizing`, like `pressures`.
     pub(crate) sizes: OrdMap<ServiceId, Arc<ServiceSizing>>,
     pub(crate) pressures: OrdMap<NodeId, NodePressure>,
     /// The last revision that the agent of each node with data is known to have on its disk.
@@ -147,7 +129,7 @@ pub struct ClusterState {
     pub(crate) acme: AcmeState,
     pub(crate) alerts: Arc<AlertingState>,
     pub(crate) access: Arc<AccessState>,
-    /// Owners that outlive objects, or that an operator has set. Empty below [`FeatureLevel::THIRD`].
+    /// Owners that outlive objects, or that an operator has set. Empty without `Capability::NameOwners`.
     pub(crate) retained_owners: OwnerTable,
     /// All masters support it.
     pub(crate) level: FeatureLevel,
@@ -265,9 +247,9 @@ pub struct Service {
     /// A deployment is deleting the service, and has released its ports and routes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pruned: bool,
-    /// Set while a handover holds the service.
+    /// Read it through [`Service::handover_version`] or [`Service::wanted_replicas`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub held_as: Option<HeldVersion>,
+    pub(crate) held_as: Option<HeldVersion>,
     /// Earlier generations whose specs are kept for rollbacks, oldest first.
     #[serde(default)]
     pub kept: Vec<Generation>,
@@ -295,19 +277,15 @@ pub struct Service {
     /// Set for a run that executes a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purpose: Option<RunPurpose>,
-    /// `None` = no `pre_start` step is left. Otherwise `waits` is set.
+    /// This field and the next three are the stored form of a [`Wait`]. Read them through [`Service::wait`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending_steps: Option<PendingSteps>,
-    /// The first instances of this generation wait for the dependencies and `pre_start` steps of the service.
+    pub(crate) pending_steps: Option<PendingSteps>,
     #[serde(default)]
-    pub waits: bool,
-    /// The dependency that was rolled back while this generation waited for it. The generation may need what has failed
-    /// there, such as a migration, so it does not start until it is deployed again.
+    pub(crate) waits: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub blocked_by: Option<String>,
-    /// While this generation waits for its dependencies, new instances run the generation that its rollout replaces.
+    pub(crate) blocked_by: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub falls_back: bool,
+    pub(crate) falls_back: bool,
     /// The virtual address of the service. It stays the same until the service is deleted.
     #[serde(default)]
     pub address: Option<Ipv4Addr>,

@@ -122,15 +122,15 @@ async fn member_that_cannot_receive_does_not_depose_the_leader() {
     cluster.restart_with_default_timing(deaf).await;
     cluster.write(0..1).await;
     cluster.until(deaf, |state| state.node_count() == 1).await;
-    for door in [LinkState::Shut, LinkState::Stuck] {
+    for link_state in [LinkState::Shut, LinkState::Stuck] {
         let term = cluster.store(leader).status().term;
-        cluster.set_link_state(deaf, door).await;
+        cluster.set_link_state(deaf, link_state).await;
         let mut leadership = cluster.store(deaf).leadership();
         leadership.wait_for(|seen| seen.leader_id.is_none()).await.unwrap();
         // It requests votes repeatedly. The others can still reach their leader, and reject the pre-vote before any
         // term is incremented.
         let deafened = Instant::now();
-        let mut number = 1000 * (door as u64 + 1);
+        let mut number = 1000 * (link_state as u64 + 1);
         while deafened.elapsed() < Duration::from_secs(5) {
             cluster.write(number..number + 1).await;
             number += 1;
@@ -139,7 +139,7 @@ async fn member_that_cannot_receive_does_not_depose_the_leader() {
         let count = cluster.store(leader).snapshot().node_count();
         cluster.until(deaf, |state| state.node_count() == count).await;
         for node in [leader, other, deaf] {
-            assert_eq!(cluster.store(node).status().term, term, "{door:?}");
+            assert_eq!(cluster.store(node).status().term, term, "{link_state:?}");
         }
     }
     cluster.stop().await;

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// On how many nodes a path or an image must be missing before a deployment fails.
-const MOST_NODES_TRIED: usize = 3;
+const MAX_NODES_TRIED: usize = 3;
 /// An agent takes a port up to 15 seconds after it was freed, and withdraws its warning only then.
 const PORT_FREED_WITHIN: Duration = Duration::from_secs(22);
 
@@ -153,7 +153,7 @@ fn of_declared(
     };
     let readiness = readiness::for_deployment(state, service);
     let done = ServiceProgress::done(id, name, summary::summary(state, service, &readiness));
-    if service.lifecycle.stop.is_some_and(|stop| stop.since > deployment.revision) {
+    if service.stop().is_some_and(|stop| stop.since > deployment.revision) {
         return done.because(ProgressState::Superseded, "Superseded", format!("{name} has been stopped"));
     }
     let rollout = service.rollout.as_ref();
@@ -323,7 +323,7 @@ fn tolerated_failure(state: &ClusterState, service: &Service) -> Option<String> 
 /// A missing path or image that enough nodes have reported. Further attempts would not find it.
 fn known_failure(state: &ClusterState, service: &Service) -> Option<String> {
     let current = || state.instances_of(service.id).filter(|one| state.is_current(one));
-    let enough = u32::try_from(state.nodes().take(MOST_NODES_TRIED).count()).ok()?;
+    let enough = u32::try_from(state.nodes().take(MAX_NODES_TRIED).count()).ok()?;
     let retry = current().find(|one| one.is_live() && one.node.is_none() && one.failures >= enough.max(1))?;
     let last = current()
         .filter(|one| one.slot == retry.slot && one.has_failed())
@@ -345,7 +345,7 @@ fn has_missed_deadline(
     let changes = advancing.flat_map(|one| one.history.iter().map(|transition| transition.at));
     let deadline = service.spec.update.progress_deadline;
     // A service whose wait has just ended has had no chance to start.
-    !service.waits
+    !service.is_waiting()
         && !deadline.is_zero()
         && now.since(changes.fold(deployment.created_at, Ord::max)) >= deadline
 }

@@ -17,6 +17,7 @@ use skein_common::{
     pool::{PROVIDER_ID_LABEL, Pool, PoolNode, PoolPace, PoolPhase, Retirement},
 };
 use skein_master_state::{
+    Capability,
     command::{PoolChange, PoolStep},
     state::ClusterState,
 };
@@ -71,12 +72,12 @@ impl Delistings {
     }
 
     fn is_confirmed(&self, pool: &Pool, node: &Node, listing: &ProviderListing) -> bool {
-        let patience = if self.once_listed.contains(&node.id) {
+        let max_wait = if self.once_listed.contains(&node.id) {
             GONE_AFTER
         } else {
             pool.spec.pace.repair_after().unwrap_or(PoolPace::DEFAULT_REPAIR_AFTER).max(GONE_AFTER)
         };
-        self.since.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + patience)
+        self.since.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + max_wait)
     }
 
     /// Whether the node has been responding for a while, although its provider reports it as gone.
@@ -139,8 +140,8 @@ fn presence(
         return record.vanished.then_some(PoolChange::Reappear);
     }
     // A list that has been wrong proves little, so the node gets as much time as one whose machine is listed.
-    let patience = if delistings.is_disproved(node) { pool.spec.pace.repair_after()? } else { CONFIRM_AFTER };
-    (!record.vanished && listing.at >= node.liveness_at + patience).then_some(PoolChange::Vanish)
+    let max_wait = if delistings.is_disproved(node) { pool.spec.pace.repair_after()? } else { CONFIRM_AFTER };
+    (!record.vanished && listing.at >= node.liveness_at + max_wait).then_some(PoolChange::Vanish)
 }
 
 fn is_permitted(
@@ -158,7 +159,7 @@ fn is_permitted(
     purpose.assess(state, now).machine_blocker(pool, record).is_none()
 }
 
-/// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/pool`).
+/// Why a recorded failure no longer matters. A failed deletion is cleared when a machine has gone (`apply/machines/pool`).
 fn recovery(pool: &Pool, listing: Option<&ProviderListing>, now: Timestamp) -> Option<&'static str> {
     if pool.trouble.is_empty() || pool.failed_call() == Some(FailedCall::Delete) {
         return None;
@@ -251,7 +252,7 @@ fn next(
             let (change, reason) = arrival(state, pool, &returning, listing, false, now)?;
             // The provider has not failed, so the replacement needs no backoff.
             let is_over = change == PoolChange::GiveUp
-                && state.maintains_pools()
+                && state.supports(Capability::PoolUpkeep)
                 && is_permitted(state, pool, record, &change, now);
             Some(if is_over { (PoolChange::Discard, REMOVED.to_owned()) } else { (change, reason) })
         }

@@ -15,6 +15,7 @@ use skein_common::{
     service::Generation,
 };
 use skein_master_state::{
+    Capability,
     command::{
         DependencyRelease, DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, RolloutStep,
         ScheduleStep,
@@ -124,7 +125,7 @@ impl<'a> PlanDraft<'a> {
     /// What the first instances of the service's generation still wait for. When nothing is missing, the plan releases
     /// the service, and the same plan places the instances.
     pub(super) fn release_or_missing(&mut self, service: &Service) -> Option<&str> {
-        if !service.waits {
+        if !service.is_waiting() {
             return None;
         }
         if !self.awaited.contains_key(&service.id) {
@@ -205,7 +206,7 @@ impl<'a> PlanDraft<'a> {
         if !instance.lost && !self.is_full(self.plan.desire.len()) {
             self.changed.insert(instance.id);
             self.lost.insert(instance.id);
-            let may_return = self.state.tracks_data()
+            let may_return = self.state.supports(Capability::ReturningInstances)
                 && instance.is_live()
                 && self
                     .state

@@ -32,7 +32,7 @@ use super::{
 };
 
 /// Maximum number of nodes listed in a job's result.
-const MOST_NAMED: usize = 10;
+const MAX_NAMED: usize = 10;
 
 pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
     let service = slots.service;
@@ -160,8 +160,8 @@ fn skipped_nodes(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> String {
     missed.sort();
     let all = missed.len();
     let nodes = if all == 1 { "node" } else { "nodes" };
-    let more = if all > MOST_NAMED { format!(" and {} more", all - MOST_NAMED) } else { String::new() };
-    missed.truncate(MOST_NAMED);
+    let more = if all > MAX_NAMED { format!(" and {} more", all - MAX_NAMED) } else { String::new() };
+    missed.truncate(MAX_NAMED);
     format!("{all} {nodes} skipped: {}{more}", missed.join(", "))
 }
 
@@ -192,7 +192,7 @@ fn verdict(
         return Some((JobVerdict::Fail, reason));
     }
     // The deadline counts from the time when the job's dependencies are met.
-    if slots.service.waits {
+    if slots.service.is_waiting() {
         return None;
     }
     let due: Timestamp = run.started_at + policy.active_deadline?;
@@ -226,7 +226,7 @@ fn missed_start(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, run: &JobRu
         .spec
         .schedule
         .as_ref()
-        .filter(|one| service.waits || one.concurrency == ConcurrencyPolicy::Allow)?;
+        .filter(|one| service.is_waiting() || one.concurrency == ConcurrencyPolicy::Allow)?;
     let limit = schedule.starting_deadline?;
     if !run.done.is_empty() || state.instances_of(service.id).any(|one| one.node.is_some()) {
         return None;

@@ -21,7 +21,7 @@ use skein_master_planner::{
 use skein_master_state::{
     ClusterState,
     command_runs::RunPurpose,
-    state::{DataKind, DataNeed, NodeData, Service, volume::SlotVolumes},
+    state::{DataKind, DataNeed, NodeData, Service, volumes::SlotVolumes},
     status::{RunState, ServiceStatus, missing_data},
 };
 use skein_proto::{
@@ -90,7 +90,7 @@ pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
             Some(RunPurpose::OneOff) | None => None,
         },
         scheduled_for: service.scheduled_for.map(timestamp_to_wire),
-        waits_for_dependencies: service.waits,
+        waits_for_dependencies: service.is_waiting(),
         virtual_address: service.address.map(|address| address.to_string()).unwrap_or_default(),
         current_generations: state.current_generations(service).map(|generation| generation.0).collect(),
     }
@@ -99,7 +99,7 @@ pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
 /// The current spec, followed by the retained earlier specs, newest first.
 #[must_use]
 pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGeneration> {
-    let mut held: Vec<_> = service.holds().collect();
+    let mut held: Vec<_> = service.stored_generations().collect();
     held.sort_unstable_by(|one, next| next.cmp(one));
     let wanted = |generation| {
         let runs =
@@ -124,9 +124,7 @@ pub fn generations(state: &ClusterState, service: &Service) -> Vec<v1::ServiceGe
 
 fn schedule(state: &ClusterState, service: &Service) -> Option<v1::ScheduleStatus> {
     let (known, schedule) = (service.schedule?, service.spec.schedule.as_ref()?);
-    let calendar = CronCalendar::of(schedule)
-        .ok()
-        .filter(|_| !schedule.suspend && !service.deleting && !service.is_stopped());
+    let calendar = CronCalendar::of(schedule).ok().filter(|_| !schedule.suspend && service.is_active());
     let active = state.active_runs(service.id).count();
     Some(v1::ScheduleStatus {
         next: calendar.and_then(|calendar| calendar.after(known.decided())).map(timestamp_to_wire),
@@ -312,8 +310,8 @@ pub fn node_with_volumes(state: &ClusterState, one: &Node) -> v1::Node {
     };
     v1::Node {
         removal_obstacle: removal_obstacle(state, one).unwrap_or_default(),
-        local_volumes: state.volumes_on(one.id).into_iter().flat_map(wire).collect(),
-        data: state.data_on(one.id, state.time()).into_iter().map(node_data).collect(),
+        local_volumes: state.volumes().pinned_to(one.id).into_iter().flat_map(wire).collect(),
+        data: state.volumes().data_on(one.id, state.time()).into_iter().map(node_data).collect(),
         ..node(state, one)
     }
 }

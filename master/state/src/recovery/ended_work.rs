@@ -13,6 +13,7 @@ use skein_common::{
 
 use super::{HeldInstance, RecoveryAction, RecoveryComparison, RecoveryDifference};
 use crate::{
+    capability::Capability,
     command::{JobStep, JobVerdict},
     command_runs::RunPurpose,
     state::{ClusterState, Service},
@@ -28,7 +29,7 @@ pub(super) fn is_single_attempt(state: &ClusterState, service: &Service) -> bool
             && service.created_revision <= open.since
     });
     is_in_backup
-        && state.guards_data()
+        && state.supports(Capability::RecoverySafeguards)
         && service.spec.job.backoff_limit == 0
         && !service.is_stopped()
         && !matches!(service.purpose, Some(RunPurpose::PreStart { .. }))
@@ -94,7 +95,7 @@ impl RecoveryComparison {
                 });
                 volume.anonymous
                     && is_needed
-                    && state.all_data().all(|(_, record)| record.source != volume.name)
+                    && state.volumes().all_data().all(|(_, record)| record.source != volume.name)
             };
             let slot = if own.slot == 0 { Slot::Node(one.node) } else { Slot::Number(own.slot) };
             found.extend(one.observed.volumes.iter().filter(is_lost).map(|volume| RecoveryDifference {

@@ -17,8 +17,8 @@ use skein_common::{
     pool::Pool,
 };
 
-use super::{ClusterState, DemandHistory, Service, volume_identity::VolumeRecord};
-use crate::{access::AccessState, alerts::AlertingState};
+use super::{ClusterState, DemandHistory, Service};
+use crate::{access::AccessState, alerts::AlertingState, capability::Capability};
 
 /// Smaller errors disappear within 100 minutes, because cluster time slows down while it is ahead.
 const MIN_ERROR: Duration = Duration::from_mins(10);
@@ -45,7 +45,7 @@ impl ClusterState {
     /// Also remembers the recent gaps. Each is longer than all later ones together, so there are few.
     pub(crate) fn advance_time(&mut self, to: Timestamp) {
         let gap = TimeGap { from: self.time, to };
-        if self.guards_data() && gap.length() > MIN_ERROR {
+        if self.supports(Capability::ClockReset) && gap.length() > MIN_ERROR {
             self.time_gaps.retain(|known| known.is_recent(gap.from));
             self.time_gaps.push(gap);
         }
@@ -62,14 +62,14 @@ impl ClusterState {
     /// Whether the leader must commit a command, because an idle period would otherwise count as a gap.
     #[must_use]
     pub fn needs_time(&self, now: Timestamp) -> bool {
-        self.guards_data() && now.since(self.time) > MIN_ERROR / 2
+        self.supports(Capability::ClockReset) && now.since(self.time) > MIN_ERROR / 2
     }
 
     /// Whether a time must come from a wrong clock. Only a cluster that [keeps its time current](Self::needs_time) can
     /// tell.
     #[must_use]
     pub fn is_in_future(&self, at: Timestamp) -> bool {
-        self.guards_data() && at.since(self.time) > MIN_ERROR
+        self.supports(Capability::ClockReset) && at.since(self.time) > MIN_ERROR
     }
 
     /// Backups keep their dates after a reset. One from the future would postpone the next backup until then.
@@ -119,7 +119,7 @@ impl ClusterState {
 
     pub(crate) fn reset_time(&mut self, now: Timestamp) {
         let reset = TimeReset { now, error: self.time.since(now) };
-        self.reset_from = self.reset_from.max(self.guards_data().then_some(self.time));
+        self.reset_from = self.reset_from.max(self.supports(Capability::ClockReset).then_some(self.time));
         self.remember_early_runs(now);
         (self.time, self.time_gaps) = (now, Vec::new());
         edit_shared(&mut self.services, |service| reset.service(service));
@@ -136,15 +136,7 @@ impl ClusterState {
                 reset.past(one.finished_at.iter_mut().chain([&mut one.created_at]));
             }
         });
-        edit_shared(&mut self.backups, |known| {
-            reset.past(&mut known.last);
-            for failure in known.failure.iter_mut().chain(&mut known.failed_restore) {
-                reset.past([&mut failure.since, &mut failure.at]);
-            }
-        });
-        let retained = self.retained_volumes.clone().into_iter();
-        self.retained_volumes =
-            retained.map(|one| VolumeRecord { last: one.last.min(Some(now)), ..one }).collect();
+        self.volumes.limit_times(now);
         edit_shared(&mut self.volume_tasks.tasks, |task| {
             reset.period(&mut task.created_at, [&mut task.deadline]);
         });
@@ -152,7 +144,6 @@ impl ClusterState {
             reset.deadlines(host.failure.as_mut().map(|one| &mut one.retry_at));
         });
         edit_shared(&mut self.images, |image| reset.past([&mut image.pushed_at]));
-        edit(&mut self.data, |records| reset.past(records.iter_mut().map(|one| &mut one.used_at)));
         edit(&mut self.pressures, |one| reset.past(one.shortage.as_mut().map(|(_, since)| since)));
         self.limit_request_times(now);
         // A forecast depends on the time of day of each bucket.

@@ -19,7 +19,7 @@ use skein_common::{
 };
 use skein_master_state::{
     command::{PendingExplanation, Placement},
-    state::{ClusterState, Service},
+    state::{ClusterState, Hold, Service},
     volume_backups::StopCause,
 };
 
@@ -103,8 +103,8 @@ impl QueuedInstance {
         };
         let service = state.service(self.service).filter(|_| follows);
         let former_copies = match service {
-            Some(service) if pinned.is_none() => state.stale_copies(service, self.slot),
-            Some(service) => state.former_copies(service.id, self.slot),
+            Some(service) if pinned.is_none() => state.volumes().stale_copies(service, self.slot),
+            Some(service) => state.volumes().former_copies(service.id, self.slot),
             None => BTreeSet::new(),
         };
         let others = state.instances_in(self.service, self.slot).filter(|other| other.has_failed());
@@ -180,7 +180,10 @@ impl<'a> PlanDraft<'a> {
             (
                 Reverse(group.priority),
                 !group.spec.mode.is_per_node(),
-                group.waiting.iter().all(|waiting| self.state.home(waiting.service, waiting.slot).is_none()),
+                group
+                    .waiting
+                    .iter()
+                    .all(|waiting| self.state.volumes().home(waiting.service, waiting.slot).is_none()),
                 group.waiting.iter().map(|waiting| waiting.since).min(),
             )
         });
@@ -252,10 +255,19 @@ impl<'a> PlanDraft<'a> {
             self.wake(later);
             return false;
         }
-        let awaited = self.state.service(waiting.service).filter(|s| {
-            s.generation == waiting.generation
-                || s.pending_steps.is_some_and(|steps| steps.fallback.is_none())
-        });
+        let state = self.state;
+        let run = state.service(waiting.service);
+        let (mut awaited, mut volume_task) = (None, None);
+        for hold in
+            run.iter().flat_map(|service| state.placement_holds(service, waiting.slot, waiting.generation))
+        {
+            match hold {
+                // This plan may end the wait.
+                Hold::Waiting(_) => awaited = run,
+                Hold::Volumes(cause) => volume_task = Some(cause),
+                Hold::Retired | Hold::Stopped(_) | Hold::Finished => return false,
+            }
+        }
         if let Some(missing) = awaited.and_then(|service| self.release_or_missing(service)).map(str::to_owned)
         {
             self.explain(waiting, &missing);
@@ -265,19 +277,11 @@ impl<'a> PlanDraft<'a> {
         if self.plan.jobs.iter().any(|step| step.service == waiting.service) {
             return false;
         }
-        let run = self.state.service(waiting.service);
         if let Some(earlier) = run.and_then(|run| replaced_run(self.state, run)) {
             self.explain(waiting, &format!("waiting for {earlier} to stop"));
             return false;
         }
-        // A command must not use its owner's volumes while they are being restored.
-        let owner = run.filter(|run| run.spec.has_local_volumes()).and_then(|run| run.purpose.and(run.owner));
-        if let Some(cause) = owner
-            .into_iter()
-            .chain([waiting.service])
-            .find_map(|id| self.state.stopped_for(id, waiting.slot))
-            .or_else(|| self.volume_task_of_sharer(waiting))
-        {
+        if let Some(cause) = volume_task.or_else(|| self.volume_task_of_sharer(waiting)) {
             self.explain(waiting, &cause.to_string());
             return false;
         }
@@ -326,13 +330,19 @@ impl<'a> PlanDraft<'a> {
     fn volume_task_of_sharer(&self, waiting: &QueuedInstance) -> Option<&'a StopCause> {
         let state = self.state;
         let service = state.service(waiting.service).filter(|service| service.spec.has_local_volumes())?;
-        let own = state.volume_names(service, waiting.slot);
-        let node = state.data_node(service.id, waiting.slot);
-        state.stopped_slots().filter(|(.., cause)| cause.is_under_way()).find_map(|(id, slot, cause)| {
-            let is_there = node.is_none() || node == state.data_node(id, slot);
-            let shares = state.volume_names(state.service(id)?, slot).iter().any(|name| own.contains(name));
-            (is_there && shares).then_some(cause)
-        })
+        let own = state.volumes().volume_names(service, waiting.slot);
+        let node = state.volumes().data_node(service.id, waiting.slot);
+        state.volumes().stopped_slots().filter(|(.., cause)| cause.is_under_way()).find_map(
+            |(id, slot, cause)| {
+                let is_there = node.is_none() || node == state.volumes().data_node(id, slot);
+                let shares = state
+                    .volumes()
+                    .volume_names(state.service(id)?, slot)
+                    .iter()
+                    .any(|name| own.contains(name));
+                (is_there && shares).then_some(cause)
+            },
+        )
     }
 
     fn place(&mut self, scheduler: &mut Scheduler<'a>, crowd: &PendingGroup<'a>) {
