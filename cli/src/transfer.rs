@@ -15,6 +15,7 @@ use skein_common::{
     service::{Mount, MountKind},
 };
 use skein_compose::{ProjectPath, STACK_LABEL, Stack, StackService};
+use skein_master_state::{AgentCapabilities, AgentCapability};
 use skein_output::text::{bytes, printable};
 use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_content, pack_files};
 use tokio::task;
@@ -55,11 +56,9 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
         mounts.iter().filter(|mount| mount.is_local_volume()).map(|mount| mount.source.clone()).collect();
     let nodes =
         if stack.paths.iter().any(|path| path.holds_data) { app.api.nodes().await? } else { Vec::new() };
-    if nodes
-        .iter()
-        .filter_map(|node| node.description.as_ref())
-        .any(|node| node.agent_version.starts_with("0.4."))
-    {
+    if nodes.iter().filter_map(|node| node.description.as_ref()).any(|node| {
+        !AgentCapabilities::of_version(&node.agent_version).supports(AgentCapability::WritableProjectFiles)
+    }) {
         stack.keep_files_outside_volumes(&deployed);
     }
     let node =

@@ -15,7 +15,7 @@ use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service};
 
 use self::overrides::ServiceOverrides;
 use super::{
-    activity::{is_active, is_scaled_to_zero},
+    activity::{is_active, is_placeholder},
     containers::TerminalArgs,
     deploy::{self, DeployArgs, find},
     pull,
@@ -104,7 +104,7 @@ impl OneOffArgs {
     fn needed(&self, stack: &Stack, deployed: &[Service]) -> Vec<String> {
         let is_needed = |one: &&StackService| match find(deployed, &one.spec.name) {
             Some(known) if self.keys().contains(&one.key) => {
-                self.overrides.publishes() && spec_of(known).is_some_and(|spec| is_scaled_to_zero(&spec))
+                self.overrides.publishes() && spec_of(known).is_some_and(|spec| is_placeholder(&spec))
             }
             // Only a job can satisfy a wait for its completion, and a service is none while its dependents are inactive.
             Some(known) if one.spec.mode.is_job() && known.job.is_none() && known.schedule.is_none() => {

@@ -7,7 +7,7 @@ use skein_output::service::name;
 use skein_proto::v1::Service;
 
 use crate::{
-    app::App, command::stacks::compose::activity::is_scaled_to_zero, failure::Failure, project::Project,
+    app::App, command::stacks::compose::activity::is_placeholder, failure::Failure, project::Project,
 };
 
 pub struct SelectedServices {
@@ -50,7 +50,7 @@ pub async fn select(
 pub fn is_disposable(volume: &str, active: &[&ServiceSpec], others: &[ServiceSpec]) -> bool {
     let mounts = |spec: &ServiceSpec| spec.container.mounts.iter().any(|mount| mount.source == volume);
     // A service that only `run` has created keeps no container.
-    active.iter().copied().any(mounts) && !others.iter().any(|spec| mounts(spec) && !is_scaled_to_zero(spec))
+    active.iter().copied().any(mounts) && !others.iter().any(|spec| mounts(spec) && !is_placeholder(spec))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Invariant: a new service that depends on an idle one is deployed as stopped. One request then starts both kinds,
 //! because either may depend on the other.
 
-use skein_common::service::{RestartCondition, ServiceMode, ServiceSpec};
+use skein_common::service::{RestartCondition, ServiceMode, ServiceSpec, ZeroCause};
 use skein_compose::Stack;
 use skein_output::service::name;
 use skein_proto::v1::Service;
@@ -11,7 +11,7 @@ use skein_proto::v1::Service;
 use crate::{
     app::App,
     command::stacks::compose::{
-        activity::{is_active, is_scaled_to_zero},
+        activity::is_active,
         deploy::{DeployArgs, find},
         lifecycle,
     },
@@ -36,7 +36,8 @@ pub struct KeptServices {
 }
 
 fn is_idle(service: &Service) -> bool {
-    (service.stopped || service.exited) && spec_of(service).is_some_and(|spec| !is_scaled_to_zero(&spec))
+    (service.stopped || service.exited)
+        && spec_of(service).is_some_and(|spec| !spec.is_scaled_to_zero(ZeroCause::Unknown))
 }
 
 /// Whether Docker would have containers for the service.
