@@ -2,13 +2,10 @@
 
 use skein_common::service::{ServiceNetworking, ServiceSpec};
 use skein_compose::{Stack, StackService};
-use skein_master_state::{FeatureLevel, command::level_of_spec};
+use skein_master_state::{Capability, FeatureLevel, command::level_of_spec};
 use skein_proto::v1::StopStackRequest;
 
 use crate::{app::App, failure::Failure};
-
-/// The first feature level that supports restricted users.
-const RESTRICTED_LEVEL: u32 = 4;
 
 /// Rejects settings that an earlier master would drop, such as the rules that protect a route.
 pub async fn require_level(app: &App, stack: &Stack) -> Result<(), Failure> {
@@ -32,7 +29,7 @@ pub async fn require_level(app: &App, stack: &Stack) -> Result<(), Failure> {
 
 /// An older master would ignore the field, and create a user who can read everything.
 pub async fn require_restricted_users(app: &App) -> Result<(), Failure> {
-    if app.api.status().await?.level < RESTRICTED_LEVEL {
+    if !Capability::RestrictedUsers.is_enabled_at(app.api.status().await?.level) {
         let message =
             "--restricted requires all masters to run version 0.4 or later\nnext: skein cluster status";
         return Err(Failure::Failed(message.to_owned()));
@@ -76,7 +73,7 @@ async fn can_stop_services(app: &App, stack: &str) -> Result<bool, Failure> {
 
 /// Masters before version 0.5 select nothing for a followed schedule, or for a replica of a global service.
 pub async fn resolves_log_names(app: &App) -> bool {
-    app.api.status().await.is_ok_and(|status| status.level >= FeatureLevel::FIFTH.number())
+    app.api.status().await.is_ok_and(|status| Capability::LogNameResolution.is_enabled_at(status.level))
 }
 
 /// Masters of version 0.4 see a request without a command.

@@ -79,6 +79,8 @@ capabilities! {
         RebalanceRestart,
         /// An event specifies its stack.
         StackEvents,
+        /// A user can be restricted to reading certain stacks.
+        RestrictedUsers,
     }
     FIFTH {
         /// Stacks can be stopped, started and removed with one command.
@@ -115,6 +117,8 @@ capabilities! {
         VolumeRelease,
         /// Services that write to overlapping host paths count as sharing data.
         SharedHostPaths,
+        /// The services that share a project's data run on one node, without an affinity rule.
+        DataGroups,
         /// A replica whose only data is on a lost node waits instead of starting empty.
         LostDataHolds,
         /// Volumes that no longer descend from their backups do not supersede them.
@@ -148,10 +152,18 @@ capabilities! {
     }
 }
 
+impl Capability {
+    /// For clients, which receive the level as a number.
+    #[must_use]
+    pub const fn is_enabled_at(self, level: u32) -> bool {
+        level >= self.level().number()
+    }
+}
+
 impl FeatureLevel {
     #[must_use]
     pub const fn supports(self, capability: Capability) -> bool {
-        self.number() >= capability.level().number()
+        capability.is_enabled_at(self.number())
     }
 }
 

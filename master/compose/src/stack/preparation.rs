@@ -5,7 +5,7 @@
 //!
 //! See `image_pins` for the images, which are resolved afterward.
 
-use skein_master_state::FeatureLevel;
+use skein_master_state::Capability;
 
 use super::{Stack, image_pins::DeployedSpecs, roles::RoleCounts};
 use crate::{StackService, diagnostic::Diagnostic};
@@ -65,7 +65,7 @@ impl Stack {
         self.keep_restarts(deployed);
         self.reserve_names(deployed);
         self.keep_volume_affinities(running);
-        if *level < FeatureLevel::FIFTH.number() {
+        if !Capability::DataGroups.is_enabled_at(*level) {
             self.add_volume_affinities();
         }
         self.keep_script_modes(running);
