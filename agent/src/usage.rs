@@ -1,7 +1,7 @@
 //! Samples the resource usage of the machine and its containers in the background.
 //!
 //! There is one sampling round per interval (the cluster's, or a service's own). The host is sampled from `/proc` (0.3
-//! ms), and each running container from its cgroup (0.1 ms; `runtime/docker/cgroup.rs` explains why the engine's stats
+//! ms), and each running container from its cgroup (0.1 ms; `runtime/docker/usage/cgroup.rs` explains why the engine's stats
 //! API is avoided).
 //!
 //! Invariant: a round never blocks other work: it holds no lock, and nothing waits for it. A sample that does not

@@ -48,7 +48,7 @@ pub use self::balance::{
     PortAddress, PortProtocol, UpstreamProtocol,
 };
 pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides, RESTARTED_LABEL};
-pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES};
+pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES, ProjectMembership};
 pub use self::data::{
     ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, FOREIGN_WRITERS_LABEL, is_system_path, sources_overlap,
 };

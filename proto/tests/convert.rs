@@ -69,7 +69,7 @@ prop_compose! {
             entrypoint: vec!["/run".into()],
             options: skein_common::service::ContainerOptions {
                 cpu_shares: 512, cpuset: "0-1".into(), memory_swap_bytes: -1, swappiness: Some(0), runtime: "runsc".into(),
-                volume_epoch: Some(0),
+                project: Some(Default::default()),
                 post_start: vec![skein_common::service::ProcessOverrides { command: vec!["true".into()], ..Default::default() }],
                 ..Default::default()
             }.boxed(),

@@ -31,7 +31,7 @@ use tonic_types::StatusExt as _;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a call is retried: one and a half elections.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(50);
 const PAGE: u32 = 1000;
 
@@ -53,7 +53,7 @@ pub struct RetryingClient {
     masters: Vec<Channel>,
     /// Index of the master that responded last.
     current: AtomicUsize,
-    patience: Duration,
+    retry_timeout: Duration,
     run: u64,
     requests: AtomicU64,
 }
@@ -70,7 +70,7 @@ impl RetryingClient {
         Self {
             masters,
             current: AtomicUsize::new(0),
-            patience: PATIENCE,
+            retry_timeout: RETRY_TIMEOUT,
             run: rand::random(),
             requests: AtomicU64::new(0),
         }
@@ -78,8 +78,8 @@ impl RetryingClient {
 
     /// Sets how long calls are retried. With zero, every master is tried at most once.
     #[must_use]
-    pub fn with_retry_timeout(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+    pub fn with_retry_timeout(mut self, retry_timeout: Duration) -> Self {
+        self.retry_timeout = retry_timeout;
         self
     }
 
@@ -128,7 +128,7 @@ impl RetryingClient {
                 Err(status) => {
                     tried += 1;
                     self.current.store(index + 1, Ordering::Relaxed);
-                    if tried >= self.masters.len() && start.elapsed() >= self.patience {
+                    if tried >= self.masters.len() && start.elapsed() >= self.retry_timeout {
                         return Err(status);
                     }
                     tokio::time::sleep(PAUSE).await; // polls: the masters, until one responds

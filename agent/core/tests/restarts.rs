@@ -357,7 +357,10 @@ fn readiness_waits_for_hooks_only_if_they_can_reach_their_own_service() {
         let mut world = TestNode::default();
         let mut own = Assignment { network, ..assignment(1, DesiredState::Run, RestartPolicy::default()) };
         own.container.change_options(|options| {
-            (options.post_start, options.volume_epoch) = (vec![ProcessOverrides::default()], volume_epoch);
+            (options.post_start, options.project) = (
+                vec![ProcessOverrides::default()],
+                volume_epoch.map(|volume_epoch| skein_common::service::ProjectMembership { volume_epoch }),
+            );
         });
         world.set(vec![own]);
         world.list();

@@ -2,7 +2,7 @@
 //!
 //! Invariant: input in an unexpected format yields `None`, never an error or a zero.
 //!
-//! See `usage/host` and `runtime/docker/cgroup` for which files are read.
+//! See `usage/host` and `runtime/docker/usage/cgroup` for which files are read.
 
 pub mod network;
 

@@ -23,7 +23,7 @@ static NO_OPTIONS: ContainerOptions = ContainerOptions {
     runtime: String::new(),
     no_network: false,
     network_of: String::new(),
-    volume_epoch: None,
+    project: None,
     post_start: Vec::new(),
     pre_stop: Vec::new(),
 };
@@ -44,11 +44,20 @@ pub struct ContainerOptions {
     pub no_network: bool,
     /// The container joins the network namespace of this service of its stack, and restarts with it.
     pub network_of: String,
-    /// Generations with the same number share their anonymous volumes; `None` = each has its own.
-    pub volume_epoch: Option<u64>,
+    /// Set if the container belongs to a Compose project. Otherwise, each generation has its own anonymous volumes.
+    #[serde(rename = "volume_epoch")]
+    pub project: Option<ProjectMembership>,
     /// Commands that run in each container after its start, and before it is stopped.
     pub post_start: Vec<ProcessOverrides>,
     pub pre_stop: Vec<ProcessOverrides>,
+}
+
+/// What only the container of a Compose project has. It is stored and sent as the bare epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ProjectMembership {
+    /// Generations with the same number share their anonymous volumes.
+    pub volume_epoch: u64,
 }
 
 impl ContainerOptions {
@@ -86,13 +95,13 @@ impl ContainerSpec {
     /// The number that identifies the anonymous volumes of a generation with this container.
     #[must_use]
     pub fn volume_generation(&self, generation: Generation) -> Generation {
-        self.options().volume_epoch.map_or(generation, Generation)
+        self.options().project.map_or(generation, |project| Generation(project.volume_epoch))
     }
 
     /// Whether it belongs to a Compose project. Only those keep their anonymous volumes across updates.
     #[must_use]
     pub fn is_in_project(&self) -> bool {
-        self.options().volume_epoch.is_some()
+        self.options().project.is_some()
     }
 
     #[must_use]

@@ -96,7 +96,7 @@ mod tests {
     fn a_new_mail_server_of_a_project_warns_unless_it_sees_its_clients() {
         let mail = |publish| {
             let mut spec = publishing(spec("mail"), 25, publish);
-            spec.container.change_options(|options| options.volume_epoch = Some(0));
+            spec.container.change_options(|options| options.project = Some(Default::default()));
             spec
         };
         let (mut cluster, balanced) = (Cluster::routed(1), mail(PortPublishing::Ingress { port: Some(25) }));

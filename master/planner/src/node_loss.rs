@@ -82,7 +82,7 @@ fn restore_candidate<'a>(
     // Failures before the node was lost do not count.
     let failure = known.failed_restore.as_ref().filter(|failure| failure.at >= home.liveness_at);
     let has_paused = failure.is_none_or(|failure| failure.retry_at() <= now);
-    let is_due = is_lost && !home.is_under_maintenance(now) && has_paused && known.stopped_for.is_none();
+    let is_due = is_lost && !home.is_under_maintenance(now) && has_paused && known.hold().is_none();
     is_due.then_some(RestoreCandidate { service, policy, instance, home, known })
 }
 

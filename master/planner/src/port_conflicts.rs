@@ -2,7 +2,7 @@
 //!
 //! Invariant: only a new conflict is rejected, so what is deployed can be deployed again and rolled back.
 //!
-//! See `apply/service/routes.rs` in `master/state` for the conflicts that the state never contains.
+//! See `apply/workloads/service/routes.rs` in `master/state` for the conflicts that the state never contains.
 
 use std::collections::BTreeSet;
 

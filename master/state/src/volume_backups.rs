@@ -29,7 +29,7 @@ pub struct ReplicaBackups {
     /// The restores that failed since then.
     pub failed_restore: Option<BackupFailure>,
     /// No instance of the replica runs until this has finished.
-    pub stopped_for: Option<StopCause>,
+    pub(crate) stopped_for: Option<StopCause>,
     /// A failed restore may have replaced only part of the data.
     pub incomplete: bool,
     /// Id of the backup that a command in its container has yet to read, because the replica moved without its data.
@@ -42,6 +42,12 @@ pub struct ReplicaBackups {
 impl ReplicaBackups {
     pub(crate) const fn diverge(&mut self) {
         self.diverged |= self.last.take().is_some();
+    }
+
+    /// The cause of the replica's `Hold::Volumes`.
+    #[must_use]
+    pub const fn hold(&self) -> Option<&StopCause> {
+        self.stopped_for.as_ref()
     }
 
     /// Whether the replica lacks data that a restore has yet to bring. A backup of it would be worthless.

@@ -26,7 +26,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use crate::ports::ReservedPort;
 
 /// Timeout for every wait; long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until `look` returns a value.
 pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
@@ -38,12 +38,12 @@ pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T
             tokio::time::sleep(Duration::from_millis(10)).await; // polls: what the caller looks at
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("{what}: not in time"))
+    tokio::time::timeout(TEST_TIMEOUT, looking).await.unwrap_or_else(|_| panic!("{what}: not in time"))
 }
 
 /// Fails if `event` takes too long.
 pub async fn within_timeout<T>(what: &str, event: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, event).await.unwrap_or_else(|_| panic!("{what}: not in time"))
+    tokio::time::timeout(TEST_TIMEOUT, event).await.unwrap_or_else(|_| panic!("{what}: not in time"))
 }
 
 /// Retries `ask` until it returns a value.

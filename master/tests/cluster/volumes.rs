@@ -515,7 +515,7 @@ async fn scheduled_stop_backup_stops_and_restarts_the_replica() {
     .await;
     assert_eq!(ready(&master).await, "n1");
     let (backups, instances) = known();
-    assert!(backups.failure.is_none() && backups.stopped_for.is_none(), "{backups:?}");
+    assert!(backups.failure.is_none() && backups.hold().is_none(), "{backups:?}");
     assert_eq!(instances, 2, "the one that was stopped, and the one that runs now");
 
     repository.lock().unwrap().problem = Some(("backup", "disk full"));

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::gate::{FaultProxy, LinkState};
 
 /// Timeout for every wait; long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Long timeouts, so that a busy machine does not trigger an election.
 fn calm() -> RaftTiming {
@@ -320,7 +320,7 @@ impl StoreTestCluster {
         let store = self.store(node).clone();
         let mut changed = store.changed();
         let wait = changed.wait_for(|_| predicate(&store.snapshot()));
-        tokio::time::timeout(PATIENCE, wait).await.expect("the state comes").unwrap();
+        tokio::time::timeout(TEST_TIMEOUT, wait).await.expect("the state comes").unwrap();
     }
 
     /// Waits until every master has this entry for the member.
@@ -378,5 +378,5 @@ pub async fn retry_until_some<T>(what: &str, ask: impl AsyncFn() -> Option<T>) -
             tokio::time::sleep(Duration::from_millis(5)).await; // polls: a predicate over other tasks
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("waited too long for {what}"))
+    tokio::time::timeout(TEST_TIMEOUT, asking).await.unwrap_or_else(|_| panic!("waited too long for {what}"))
 }

@@ -187,8 +187,8 @@ impl HollowAgent {
         })
     }
 
-    async fn receive_message(&self, stream: &mut HollowSessionStream, patience: Duration) -> Result<Message> {
-        let response = time::timeout(patience, stream.responses.message()).await.context("silence")??;
+    async fn receive_message(&self, stream: &mut HollowSessionStream, limit: Duration) -> Result<Message> {
+        let response = time::timeout(limit, stream.responses.message()).await.context("silence")??;
         response.context("the stream ended")?.message.context("an empty message")
     }
 

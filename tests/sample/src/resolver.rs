@@ -14,7 +14,7 @@ use std::{
 const FILE: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
 /// Timeout of one query.
-const PATIENCE: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of attempts for each name server.
 const TRIES: usize = 2;
 const HEADER_BYTES: usize = 12;
@@ -142,7 +142,7 @@ pub fn describe(answer: &DnsLookupResult) -> String {
 fn ask(server: SocketAddr, name: &str, kind: DnsQueryType) -> io::Result<DnsLookupResult> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     let id = identifier();
     socket.send(&question(id, name, kind)?)?;
     let mut packet = [0; 4096];

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use crate::http::{Request, Response};
 
 const LONGEST_MS: u64 = 600_000;
-const MOST_MIB: u64 = 16 * 1024;
+const MAX_MIB: u64 = 16 * 1024;
 const BYTES_PER_MIB: usize = 1024 * 1024;
 const PAGE_BYTES: usize = 4096;
 
@@ -126,7 +126,7 @@ impl SampleApp {
 
     /// Allocates this much memory, and releases what was allocated before.
     fn fill(&self, request: &Request) -> Result<Response, Response> {
-        let mib = request.number("mib", 0)?.min(MOST_MIB);
+        let mib = request.number("mib", 0)?.min(MAX_MIB);
         let bytes = usize::try_from(mib).unwrap_or(usize::MAX).saturating_mul(BYTES_PER_MIB);
         let mut ballast = vec![0_u8; bytes];
         // Each page is written once, because unwritten memory uses no RAM.

@@ -149,7 +149,7 @@ fn dependencies(manifest: &str) -> Vec<String> {
 #[test]
 fn external_crates_are_used_only_in_allowed_paths() {
     // Each crate, and the paths that may use it.
-    const DOORS: &[(&str, &[&str])] = &[
+    const ALLOWED_PATHS: &[(&str, &[&str])] = &[
         ("openraft", &["master/consensus/src", "master/tests/raft"]),
         ("bollard", &["agent/src/runtime", "agent/tests/docker", "tests/"]),
         ("sysinfo", &["agent/src/"]),
@@ -162,13 +162,13 @@ fn external_crates_are_used_only_in_allowed_paths() {
     ];
     let mut breaches = Vec::new();
     for file in sources().into_iter().filter(SourceFile::is_rust) {
-        for (library, doors) in DOORS {
-            let is_door = doors.iter().any(|door| file.path.starts_with(door));
+        for (library, paths) in ALLOWED_PATHS {
+            let is_allowed = paths.iter().any(|path| file.path.starts_with(path));
             let marker = format!("{library}::");
             let named =
                 file.text.lines().any(|line| !line.trim_start().starts_with("//") && line.contains(&marker));
-            if named && !is_door && file.path != "tests/tests/integration/tidy.rs" {
-                breaches.push(format!("{}: {library} belongs behind {}", file.path, doors.join(", ")));
+            if named && !is_allowed && file.path != "tests/tests/integration/tidy.rs" {
+                breaches.push(format!("{}: {library} belongs behind {}", file.path, paths.join(", ")));
             }
         }
     }

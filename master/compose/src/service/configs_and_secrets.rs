@@ -5,7 +5,7 @@
 //! secret is named `<stack>_<name>`, because the cluster versions secrets, and a hash would let others guess the
 //! content. An object with an explicit `name:` keeps exactly that name. Messages never contain the content of a secret.
 //!
-//! See `apply/deployment/files.rs` in `master/state` for how configs and secrets are created and removed.
+//! See `apply/stacks/deployment/files.rs` in `master/state` for how configs and secrets are created and removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

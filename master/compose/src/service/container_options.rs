@@ -29,7 +29,7 @@ pub fn read(
 ) {
     let is_project = files.variables.is_project;
     let mut options =
-        ContainerOptions { volume_epoch: is_project.then_some(0), ..ContainerOptions::default() };
+        ContainerOptions { project: is_project.then(Default::default), ..ContainerOptions::default() };
     for (key, field) in section.all().filter(|(_, field)| !field.is_null() && field.node.as_str() != Some(""))
     {
         let mut name = key;

@@ -103,8 +103,8 @@ impl Stack {
             {
                 container.labels.insert(PULLED_LABEL.to_owned(), digest.clone());
             }
-            if let Some(epoch) = container.options().volume_epoch.and(before.options().volume_epoch) {
-                container.change_options(|options| options.volume_epoch = Some(epoch));
+            if let Some(project) = container.options().project.and(before.options().project) {
+                container.change_options(|options| options.project = Some(project));
             }
         }
     }

@@ -56,7 +56,7 @@ pub fn on(node: &str, mut spec: ServiceSpec) -> ServiceSpec {
 pub fn project(name: &str, sources: &[&str]) -> ServiceSpec {
     let mut spec = mounting(name, sources);
     spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
-    spec.container.change_options(|options| options.volume_epoch = Some(0));
+    spec.container.change_options(|options| options.project = Some(Default::default()));
     spec
 }
 

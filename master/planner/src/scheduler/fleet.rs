@@ -204,13 +204,13 @@ impl<'a> NodeTable<'a> {
     }
 
     /// The highest process limit of all nodes; unlimited if one of them reports none.
-    pub(super) fn most_pids(&self) -> u64 {
+    pub(super) fn max_pids(&self) -> u64 {
         let limits = self.rooms.iter().map(|room| room.node.description.pids);
         limits.map(|most| if most == 0 { u64::MAX } else { most }).max().unwrap_or(u64::MAX)
     }
 
     /// The most devices that any node could offer for the request, if it were empty.
-    pub(super) fn most_devices(&self, ask: &DeviceDemand) -> usize {
+    pub(super) fn max_devices(&self, ask: &DeviceDemand) -> usize {
         self.rooms
             .iter()
             .map(|room| room.bank(ask.name).map_or(0, |bank| bank.suiting(ask)))

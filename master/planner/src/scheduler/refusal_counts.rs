@@ -75,12 +75,12 @@ impl Scheduler<'_> {
         if largest.memory_bytes < need.reservation.memory_bytes {
             limits.push(amount(ResourceKind::Memory, largest.memory_bytes));
         }
-        let most_pids = self.fleet.most_pids();
-        if most_pids < need.pids {
-            limits.push(format!("largest node has {most_pids} pids"));
+        let max_pids = self.fleet.max_pids();
+        if max_pids < need.pids {
+            limits.push(format!("largest node has {max_pids} pids"));
         }
         for ask in &need.asks {
-            let most = self.fleet.most_devices(ask);
+            let most = self.fleet.max_devices(ask);
             if most < usize::from(ask.count) {
                 limits.push(format!("largest node has {most} {}", self.fleet.names.text(ask.name)));
             }

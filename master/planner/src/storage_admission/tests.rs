@@ -238,7 +238,9 @@ fn a_written_anonymous_volume_is_not_replaced_by_accident() {
     site.rejects(project("db", &["/data"]), "host path /data");
     spec.container.options = None;
     site.rejects(spec.clone(), "a new anonymous volume");
-    spec.container.change_options(|options| options.volume_epoch = Some(7));
+    spec.container.change_options(|options| {
+        options.project = Some(skein_common::service::ProjectMembership { volume_epoch: 7 })
+    });
     site.deploy(spec).unwrap();
 }
 

@@ -23,7 +23,7 @@ use super::{
 impl VolumePlanner {
     pub(super) fn start_backup(&self, task: &VolumeTask, (service, slot): ReplicaKey) -> Transition {
         let (known, name) = (self.state.volumes().backups_of(service, slot), &task.target);
-        if known.stopped_for.is_some() || known.lacks_data() {
+        if known.hold().is_some() || known.lacks_data() {
             let reason = format!(
                 "the last restore of {name} has not succeeded, so its volumes may be incomplete: retry skein volume \
                  restore {name}, or add --cancel"
@@ -68,7 +68,7 @@ impl VolumePlanner {
         let replicas = self.replicas_of(task);
         let unstoppable = replicas.iter().find_map(|(id, slot)| {
             let (service, known) = (self.state.service(*id)?, self.state.volumes().backups_of(*id, *slot));
-            (service.spec.mode.is_job() || known.lacks_data() || known.stopped_for.is_some())
+            (service.spec.mode.is_job() || known.lacks_data() || known.hold().is_some())
                 .then_some(&service.spec.name)
         });
         if let Some(name) = unstoppable {

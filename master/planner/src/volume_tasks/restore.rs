@@ -96,10 +96,10 @@ impl VolumePlanner {
     pub fn accept_data(&self, replica: ReplicaKey) -> Result<Transition, String> {
         self.check_not_restoring(&[replica], None)?;
         let known = self.state.volumes().backups_of(replica.0, replica.1);
-        let is_same = |cause: &StopCause| !cause.is_under_way() && Some(cause) == known.stopped_for.as_ref();
+        let is_same = |cause: &StopCause| !cause.is_under_way() && Some(cause) == known.hold();
         let stopped = self.state.volumes().stopped_slots().filter(|(.., cause)| is_same(cause));
         let mut replicas: Vec<_> = stopped.map(|(service, slot, _)| (service, slot)).collect();
-        replicas.extend(Some(replica).filter(|_| known.stopped_for.is_none()));
+        replicas.extend(Some(replica).filter(|_| known.hold().is_none()));
         let effects = replicas.into_iter().flat_map(|(service, slot)| {
             let dismiss = VolumeEffect::RestoreDismissed { service, slot };
             let release = change((service, slot), VolumeChange::Release { home: None });

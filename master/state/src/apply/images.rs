@@ -190,7 +190,7 @@ mod tests {
         for (name, image, replicas) in [("web", &running, 1), ("migrate", &idle, 0)] {
             let labels = [(STACK_LABEL.to_owned(), "shop".to_owned())].into();
             let mut spec = ServiceSpec { labels, ..with_image(replicated(name, replicas), image) };
-            spec.container.change_options(|options| options.volume_epoch = Some(0));
+            spec.container.change_options(|options| options.project = Some(Default::default()));
             cluster.create(spec);
         }
         assert_eq!(cluster.state.project_digest("shop", "web"), Some(running.as_str()));
@@ -208,7 +208,7 @@ mod tests {
     fn only_scheduled_runs_of_a_project_follow_an_unpinned_latest() {
         let mut container = ContainerSpec::new("db");
         assert_eq!(pull_policy(&container, false), PullPolicy::ByTag);
-        container.change_options(|options| options.volume_epoch = Some(0));
+        container.change_options(|options| options.project = Some(Default::default()));
         assert_eq!(pull_policy(&container, false), PullPolicy::Missing);
         assert_eq!(pull_policy(&container, true), PullPolicy::ByTag);
     }

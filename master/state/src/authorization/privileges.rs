@@ -180,7 +180,7 @@ impl<'a> Classifier<'a> {
         let ContainerOptions {
             cpu_shares, memory_swap_bytes, runtime,
             // These restrict the container, or take effect inside it.
-            cpuset: _, swappiness: _, no_network: _, volume_epoch: _, post_start: _, pre_stop: _,
+            cpuset: _, swappiness: _, no_network: _, project: _, post_start: _, pre_stop: _,
             // Agents accept only a service of the same stack.
             network_of: _,
         } = options;

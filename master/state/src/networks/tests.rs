@@ -208,7 +208,7 @@ fn only_other_services_reach_a_project_that_is_not_ready() {
         let mut cluster = if is_routed { Cluster::routed(1) } else { Cluster::new(1) };
         let web = publishing(spec("web"), 80, PortPublishing::Ingress { port: Some(80) });
         let mut web = publishing(web, 81, PortPublishing::Ingress { port: None });
-        web.container.change_options(|options| options.volume_epoch = is_project.then_some(0));
+        web.container.change_options(|options| options.project = is_project.then(Default::default));
         let web = cluster.create(web);
         cluster.plan_out();
         cluster.report(cluster.live(web)[0].id, InstancePhase::Running);

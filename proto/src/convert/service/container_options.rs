@@ -2,14 +2,15 @@
 
 use skein_common::service::{
     ContainerOptions, HostAccess, HostDevice, LoggingConfig, MountOptions, PreStartStep, ProcessOverrides,
-    Ulimit,
+    ProjectMembership, Ulimit,
 };
 
 use crate::v1;
 
+field!(ProjectMembership, u64, |value| value.volume_epoch, |volume_epoch| Self { volume_epoch });
 mirror!(ContainerOptions <=> v1::ContainerOptions {
-    cpu_shares, cpuset, memory_swap_bytes, swappiness, runtime, no_network, network_of, volume_epoch,
-    post_start, pre_stop,
+    cpu_shares, cpuset, memory_swap_bytes, swappiness, runtime, no_network, network_of,
+    project as volume_epoch, post_start, pre_stop,
 });
 mirror!(MountOptions <=> v1::MountOptions {
     propagation, no_copy, subpath, driver, driver_options, labels, size_bytes, mode, files, create,

@@ -21,7 +21,7 @@ use tokio::{
 
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: bench.example\r\n\r\n";
 /// A client that waits longer counts the request as failed.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const LARGEST_ANSWER: usize = 4 << 10;
 
 /// The result of a measurement.
@@ -152,7 +152,7 @@ async fn one(port: u16, until: Instant) -> Result<(Histogram<u64>, u64)> {
     let (address, mut stream) = (SocketAddr::from((Ipv4Addr::LOCALHOST, port)), None);
     while Instant::now() < until {
         let begin = Instant::now();
-        let answer = time::timeout(PATIENCE, send_one_request(address, &mut stream)).await;
+        let answer = time::timeout(RESPONSE_TIMEOUT, send_one_request(address, &mut stream)).await;
         if matches!(answer, Ok(Ok(200))) {
             times.record(u64::try_from(begin.elapsed().as_micros())?.max(1))?;
         } else {
@@ -207,8 +207,9 @@ pub async fn idle(address: SocketAddr, count: usize) -> Result<Vec<TcpStream>> {
     let mut open = Vec::with_capacity(count);
     for _ in 0..count {
         let mut stream = None;
-        let status =
-            time::timeout(PATIENCE, send_one_request(address, &mut stream)).await.context("in time")??;
+        let status = time::timeout(RESPONSE_TIMEOUT, send_one_request(address, &mut stream))
+            .await
+            .context("in time")??;
         ensure!(status == 200, "an idle connection's one answer was {status}");
         open.extend(stream);
     }

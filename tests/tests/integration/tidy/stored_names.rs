@@ -20,18 +20,30 @@ fn stored_names(code: &str) -> Vec<String> {
             !line.contains("struct ") && !line.contains("enum ") || line.starts_with(['/', '#'])
         });
         let Some(header) = lines.next().and_then(|line| line.strip_suffix(" {")) else { continue };
-        if !derives.contains("Deserialize") {
+        if !derives.contains("Deserialize") || rest.starts_with("\n#[serde(transparent)]") {
             continue;
         }
         let owner = header.split('<').next().and_then(|header| header.rsplit(' ').next()).unwrap_or_default();
-        for line in
-            lines.take_while(|line| *line != "}").filter(|line| !line.trim_start().starts_with(['/', '#']))
-        {
+        let mut renamed = None;
+        for line in lines.take_while(|line| *line != "}") {
+            if line.trim_start().starts_with(['/', '#']) {
+                renamed = line
+                    .trim()
+                    .strip_prefix("#[serde(rename = \"")
+                    .and_then(|rest| rest.split('"').next())
+                    .or(renamed);
+                continue;
+            }
             let words = line.split([' ', ',', '(', '{']);
             let variant = line.strip_prefix("    ").filter(|line| line.starts_with(char::is_uppercase));
             let variant = variant.and_then(|line| line.split([' ', ',', '(']).next());
             let fields = words.filter_map(|word| word.strip_suffix(':'));
-            names.extend(variant.into_iter().chain(fields).map(|name| format!("{owner}.{name}")));
+            names.extend(
+                variant
+                    .into_iter()
+                    .chain(fields)
+                    .map(|name| format!("{owner}.{}", renamed.take().unwrap_or(name))),
+            );
         }
     }
     names
@@ -58,4 +70,7 @@ fn fields_and_variants_are_found() {
     let code = "\n#[derive(Deserialize)]\npub enum E {\n    /// See: this.\n    A { x: u8 },\n    B(u8),\n}\n\
                 \n#[derive(Debug)]\nstruct S {\n    y: u8,\n}\n";
     assert_eq!(stored_names(code), ["E.A", "E.x", "E.B"]);
+    let renamed =
+        "\n#[derive(Deserialize)]\nstruct S {\n    #[serde(rename = \"old\")]\n    x: u8,\n    y: u8,\n}\n";
+    assert_eq!(stored_names(renamed), ["S.old", "S.y"]);
 }

@@ -8,7 +8,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use skein_common::service::{AutoscaleMode, DependencyCondition, ServiceMode, ServiceSpec};
+use skein_common::service::{
+    AutoscaleMode, DependencyCondition, ProjectMembership, ServiceMode, ServiceSpec,
+};
 use skein_compose::{
     RESTARTED, Stack, StackService,
     stack::image_pins::{ResolveWhen, pinned_name},
@@ -337,7 +339,8 @@ fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) 
             spec.container.labels.insert(RESTARTED.to_owned(), now.clone());
         }
         if args.renew_anon_volumes && is_named {
-            spec.container.change_options(|options| options.volume_epoch = u64::try_from(epoch).ok());
+            let project = u64::try_from(epoch).ok().map(|volume_epoch| ProjectMembership { volume_epoch });
+            spec.container.change_options(|options| options.project = project);
         }
         let is_idle = deployed.status.as_ref().is_some_and(|status| status.running == 0);
         if is_idle && spec_of(deployed).is_some_and(|old| discriminant(&old.mode) != discriminant(&spec.mode))

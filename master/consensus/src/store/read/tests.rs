@@ -23,7 +23,7 @@ use crate::{
     store::{MasterVersion, MemberNode, RaftTiming, StoreOptions},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn delayed_acknowledgements_do_not_let_a_deposed_leader_serve_a_read() {
@@ -37,7 +37,7 @@ async fn delayed_acknowledgements_do_not_let_a_deposed_leader_serve_a_read() {
     // No lease expires during the test.
     options.timing = RaftTiming { election_min_ms: 600_000, election_max_ms: 1_200_000, ..options.timing };
     let store = Store::open(options).await.unwrap();
-    let wait = store.0.raft.wait(Some(PATIENCE));
+    let wait = store.0.raft.wait(Some(TEST_TIMEOUT));
     let all_match = |seen: &openraft::RaftMetrics<_>| {
         let matched = seen.replication.iter().flatten();
         matched.filter(|(_, last)| last.is_some() && **last == seen.last_applied).count() == 3
@@ -89,7 +89,7 @@ async fn next(
     delayed: &mut mpsc::UnboundedReceiver<PendingAppend>,
     is_wanted: impl Fn(&PendingAppend) -> bool,
 ) -> PendingAppend {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let append = tokio::time::timeout_at(deadline, delayed.recv()).await.unwrap().unwrap();
         if is_wanted(&append) {

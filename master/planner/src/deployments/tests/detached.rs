@@ -10,7 +10,7 @@ use super::*;
 fn up(web: &str, worker: &str) -> DeployStack {
     let mut deploy = stack([("web", web), ("worker", worker)].map(|(name, image)| {
         let mut spec = service(name, image);
-        spec.container.change_options(|options| options.volume_epoch = Some(0));
+        spec.container.change_options(|options| options.project = Some(Default::default()));
         spec
     }));
     deploy.info.monitor = Some(Duration::ZERO);

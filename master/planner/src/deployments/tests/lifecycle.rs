@@ -344,7 +344,7 @@ fn a_stack_cannot_return_while_its_volumes_are_due_to_be_deleted() {
 fn a_removed_project_keeps_its_digests_until_its_images_are_removed() {
     let image = format!("db:latest@sha256:{}", "1".repeat(64));
     let mut db = service("db", &image);
-    db.container.change_options(|options| options.volume_epoch = Some(0));
+    db.container.change_options(|options| options.project = Some(Default::default()));
     let mut test = Test::deployed(stack([db]));
     test.control(remove());
     test.run(1);

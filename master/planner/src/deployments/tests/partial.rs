@@ -56,7 +56,7 @@ fn a_deployment_that_leaves_a_failure_alone_is_no_release() {
 #[test]
 fn the_idle_service_of_a_run_is_no_release() {
     let mut tool = ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..service("tool", "v1") };
-    tool.container.change_options(|options| options.volume_epoch = Some(0));
+    tool.container.change_options(|options| options.project = Some(Default::default()));
     let mut test = Test::deployed(stack([service("web", "v1")]));
     test.finish(stack([service("web", "v2")]));
     assert_eq!([test.finish(only(tool)), test.roll_back()], [Succeeded; 2]);

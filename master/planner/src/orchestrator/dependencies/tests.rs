@@ -76,7 +76,7 @@ fn in_a_project_a_dependency_that_has_failed_has_started() {
     let mut cluster = Cluster::new(1);
     let mut init = replicated("init", 1);
     init.restart.condition = RestartCondition::None;
-    init.container.change_options(|options| options.volume_epoch = Some(0));
+    init.container.change_options(|options| options.project = Some(Default::default()));
     let init = cluster.create(init);
     let web = cluster.create(after(replicated("web", 1), &[("init", Started)]));
     cluster.plan_out();

@@ -127,7 +127,7 @@ fn the_replicas_of_a_project_are_restored_together_after_their_node_was_removed(
     let mut spec = ServiceSpec { mode: replicated("db", 2).mode, ..with_volumes("db", &["data"]) };
     spec.backup = Some(Box::default());
     spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
-    spec.container.change_options(|options| options.volume_epoch = Some(0));
+    spec.container.change_options(|options| options.project = Some(Default::default()));
     let db = leader.deploy(spec);
     let id = leader.runs_on(db).unwrap();
     let [new, _] = leader.nodes_besides(id);
@@ -288,7 +288,7 @@ fn a_failover_leaves_neither_a_host_path_nor_a_second_volume_of_a_dump_behind() 
     for (is_dump, expected) in [(false, "does not contain /uploads"), (true, "may not contain all of")] {
         let (mut leader, mut spec) = (Leader::new(), with_volumes("db", &["data", "uploads"]));
         spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
-        spec.container.change_options(|options| options.volume_epoch = Some(0));
+        spec.container.change_options(|options| options.project = Some(Default::default()));
         if !is_dump {
             let mount = &mut spec.container.mounts[1];
             (mount.kind, mount.source) = (MountKind::Bind, "/srv/uploads".to_owned());

@@ -27,7 +27,7 @@ pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &VolumeComma
     let known = step.state.volumes().backups_of(id, slot);
     let next = follow(step, &service, slot, known.clone(), &command.change)?;
     let matters =
-        |known: &ReplicaBackups| (known.stopped_for.clone(), known.former_copies.clone(), known.lacks_data());
+        |known: &ReplicaBackups| (known.hold().cloned(), known.former_copies.clone(), known.lacks_data());
     let is_news = matters(&known) != matters(&next);
     put(step, id, slot, next);
     if is_news && let Some(service) = step.state.service(id).cloned() {
@@ -59,7 +59,7 @@ fn follow(
         VolumeChange::Stop { cause } => {
             // A failed restore can only be retried, because the volumes may be incomplete.
             let is_in_the_way = |present: &StopCause| present.is_under_way() || *cause == StopCause::Backup;
-            if known.stopped_for.as_ref().is_some_and(is_in_the_way) {
+            if known.hold().is_some_and(is_in_the_way) {
                 let message = format!("{name} is stopped for a backup or restore that has not succeeded yet");
                 return Err(precondition(Precondition::Busy, message));
             }
@@ -108,7 +108,7 @@ fn restore_failed(
     reason: &str,
     unchanged: bool,
 ) -> ReplicaBackups {
-    let Some(StopCause::Restore { backup, volumes, node, lost, .. }) = known.stopped_for else {
+    let Some(StopCause::Restore { backup, volumes, node, lost, .. }) = known.hold().cloned() else {
         // The replica was released in the meantime.
         return known;
     };
@@ -135,7 +135,7 @@ fn settle(
         former_copies.extend(step.state.volumes.set_home((service.id, slot), node));
         former_copies.remove(&node);
     }
-    let unread = known.stopped_for.as_ref().and_then(unread);
+    let unread = known.hold().and_then(unread);
     let (name, node) = (step.state.slot_name(service, slot), step.state.node_name(node));
     let message = match unread {
         Some(_) => format!("{name} resumes on {node} and loads its backup there"),
@@ -268,7 +268,7 @@ mod tests {
         cluster.accept(change(service, VolumeChange::Stop { cause }));
         cluster.accept(change(service, VolumeChange::Release { home: Some(node) }));
         let known = cluster.state.volumes().backups_of(service, SLOT);
-        assert_eq!((known.unread.as_deref(), known.stopped_for.is_some()), (Some("b"), false));
+        assert_eq!((known.unread.as_deref(), known.hold().is_some()), (Some("b"), false));
         for (problem, lacks_data) in [("exit code 1", true), ("", false)] {
             cluster.accept(change(service, VolumeChange::Loaded { problem: problem.to_owned() }));
             let known = cluster.state.volumes().backups_of(service, SLOT);
