@@ -20,7 +20,7 @@ use std::{
 use parking_lot::Mutex;
 use skein_common::NodeId;
 use skein_master_consensus::store::Store;
-use skein_master_state::{Command, CommandKind, command::Actor, images::ImageCommand};
+use skein_master_state::{Command, CommandKind, command::Actor, workloads::images::ImageCommand};
 use tokio::sync::Semaphore;
 
 pub use self::{agents::ImageAgents, registry::TagSource, transfer::PushStep};

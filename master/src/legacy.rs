@@ -9,8 +9,8 @@ use skein_common::{
 use skein_master_state::{
     AgentCapabilities, AgentCapability, Capability, ClusterState, CommandKind, Rejection,
     command::Precondition,
-    deployments::DeployStack,
-    volume_tasks::{VolumeEffect, VolumeUpdate},
+    storage::volume_tasks::{VolumeEffect, VolumeUpdate},
+    workloads::deployments::DeployStack,
 };
 use skein_proto::v1;
 

@@ -18,7 +18,9 @@ use skein_master_consensus::store::Store;
 use skein_master_leader::volumes::VolumeLoop;
 use skein_master_planner::volume_tasks::{change, removal::replica_needing};
 use skein_master_state::{
-    AgentCapability, state::DataKind, volume_backups::VolumeChange, volume_tasks::VolumeEffect,
+    AgentCapability,
+    state::DataKind,
+    storage::{volume_backups::VolumeChange, volume_tasks::VolumeEffect},
 };
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::{

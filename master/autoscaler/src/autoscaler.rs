@@ -22,7 +22,7 @@ use skein_common::{
 };
 use skein_master_state::{
     command::AutoscaleStep,
-    scaling_decision::{Burst, DecisionRecord, ForeseenNeed, ProposalSource, ScalingReason},
+    scaling::scaling_decision::{Burst, DecisionRecord, ForeseenNeed, ProposalSource, ScalingReason},
     sleep,
     state::{AutoscaleState, ClusterState, Service},
 };

@@ -5,7 +5,7 @@
 //! follow the Kubernetes Horizontal Pod Autoscaler, and Knative for bursts.
 
 use skein_common::service::{AutoscaleMode, MetricCombination, MetricGroup};
-use skein_master_state::scaling_decision::{ProposalSource, ScalingReason};
+use skein_master_state::scaling::scaling_decision::{ProposalSource, ScalingReason};
 
 use super::{
     decision::Decision,

@@ -8,7 +8,7 @@ use skein_common::{
     Timestamp,
     service::{AutoscaleMetric, AutoscalePolicy},
 };
-use skein_master_state::scaling_decision::{
+use skein_master_state::scaling::scaling_decision::{
     Burst, LimitKind, ProposalSource, ReplicaChange, ScalingLimitRecord, ScalingReason,
 };
 

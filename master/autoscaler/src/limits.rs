@@ -8,7 +8,7 @@ use skein_common::{
     Timestamp,
     service::{DEFAULT_RATE_PERIOD, RateAmount, RateSelect, ScaleRules},
 };
-use skein_master_state::scaling_decision::{Burst, LimitKind, ScalingReason};
+use skein_master_state::scaling::scaling_decision::{Burst, LimitKind, ScalingReason};
 
 use super::{
     Decision, DecisionInput,
@@ -183,7 +183,7 @@ impl<'a> ReplicaLimiter<'a> {
         if from == to {
             return;
         }
-        self.decision.limits.push(skein_master_state::scaling_decision::ScalingLimitRecord {
+        self.decision.limits.push(skein_master_state::scaling::scaling_decision::ScalingLimitRecord {
             kind,
             from,
             to,

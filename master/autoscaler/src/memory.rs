@@ -6,7 +6,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use skein_common::Timestamp;
-use skein_master_state::scaling_decision::{Burst, ReplicaChange};
+use skein_master_state::scaling::scaling_decision::{Burst, ReplicaChange};
 
 /// Longer than every window and period of a policy.
 pub(super) const KEPT: Duration = Duration::from_secs(24 * 3600);

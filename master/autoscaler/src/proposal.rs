@@ -4,7 +4,7 @@
 //! measurements count as idle when scaling up and as fully utilized when scaling down.
 
 use skein_common::service::{AutoscaleMetric, AutoscalePolicy, ExternalTargetType, MetricTarget};
-use skein_master_state::scaling_decision::{MetricProblem, ProposalSource};
+use skein_master_state::scaling::scaling_decision::{MetricProblem, ProposalSource};
 
 use super::{
     DecisionInput,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a record renders as the same text as its decision.
 
-use skein_master_state::scaling_decision::{DecisionRecord, ForecastRecord, ProposalRecord};
+use skein_master_state::scaling::scaling_decision::{DecisionRecord, ForecastRecord, ProposalRecord};
 
 use super::{
     Decision, PredictedDemand, ReplicaProposal,

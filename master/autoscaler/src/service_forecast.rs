@@ -13,7 +13,7 @@ use skein_common::{
 };
 use skein_master_state::{
     command::DemandBucket,
-    scaling_decision::ProposalSource,
+    scaling::scaling_decision::ProposalSource,
     state::{BUCKET, DemandHistory, MAX_BUCKETS},
 };
 

@@ -18,7 +18,7 @@ use skein_common::{
     instance::{Instance, InstanceCause, Slot},
     metric::usage::{HostUsage, InstanceUsage},
 };
-use skein_master_state::{Capability, ClusterState, sizing::SizingChange, state::Service};
+use skein_master_state::{Capability, ClusterState, scaling::sizing::SizingChange, state::Service};
 
 pub use self::recommendation::Recommendation;
 use self::{

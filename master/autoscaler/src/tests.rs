@@ -13,7 +13,7 @@ use skein_common::{
         RateAmount, RatePolicy, ScaleRules,
     },
 };
-use skein_master_state::scaling_decision::{Burst, LimitKind, ReplicaChange, ScalingReason};
+use skein_master_state::scaling::scaling_decision::{Burst, LimitKind, ReplicaChange, ScalingReason};
 
 use super::*;
 

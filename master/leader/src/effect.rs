@@ -12,7 +12,7 @@ use skein_master_planner::{
     orchestrator::PullKey,
     reboots::MasterHealth,
 };
-use skein_master_state::deployments::DeploymentVerdict;
+use skein_master_state::workloads::deployments::DeploymentVerdict;
 
 #[derive(Debug)]
 pub enum Effect {

@@ -11,7 +11,7 @@ use skein_common::{NodeId, Revision, Timestamp, VolumeTaskId};
 use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner};
 use skein_master_state::{
     ClusterState,
-    volume_tasks::{TaskStep, VolumeTask, VolumeTasks},
+    storage::volume_tasks::{TaskStep, VolumeTask, VolumeTasks},
 };
 
 /// Interval between checks of deadlines and schedules, and the delay before a step is retried.

@@ -16,11 +16,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use skein_common::{InstanceId, Revision, Timestamp};
 use skein_master_state::{
     ClusterState,
-    deployments::{
+    state::{Service, completions::may_be_one_shot},
+    workloads::deployments::{
         DeployStack, Deployment, DeploymentOutcome, DeploymentResult, DeploymentVerdict, ServiceChange,
         ServiceFailure, definition,
     },
-    state::{Service, completions::may_be_one_shot},
 };
 
 use self::crash_loops::{ExitCounts, fail_crash_loops};

@@ -17,7 +17,7 @@ use skein_common::{
 use skein_master_state::{
     ClusterState,
     state::Service,
-    volume_backups::{ReplicaBackups, StopCause},
+    storage::volume_backups::{ReplicaBackups, StopCause},
 };
 
 use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
@@ -185,7 +185,7 @@ mod tests {
     use skein_common::service::{Mount, MountKind, MountOptions, NodeLossRestore, ServiceSpec};
     use skein_master_state::{
         CommandKind,
-        volume_backups::{VolumeChange, VolumeCommand},
+        storage::volume_backups::{VolumeChange, VolumeCommand},
     };
 
     use super::*;

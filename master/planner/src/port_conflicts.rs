@@ -100,7 +100,7 @@ mod tests {
     use std::sync::Arc;
 
     use skein_common::{ServiceId, service::RouteTls};
-    use skein_master_state::deployments::DeployStack;
+    use skein_master_state::workloads::deployments::DeployStack;
 
     use super::*;
     use crate::testing::{Cluster, publishing, spec};

@@ -8,7 +8,7 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 use skein_common::{NodeId, Timestamp, image::ImageBlob, node::Liveness};
 use skein_master_state::{
     ClusterState,
-    images::{ImageCommand, PushedImage},
+    workloads::images::{ImageCommand, PushedImage},
 };
 
 /// An image survives the loss of one node.

@@ -24,8 +24,8 @@ use skein_master_state::{
     Capability, ClusterState, CommandKind, Rejection,
     authorization::resulting_spec,
     command::Precondition,
-    data_locations::FoundData,
     state::{DataKind, Service},
+    storage::data_locations::FoundData,
 };
 
 use crate::data_placement::{has_project_data, keeps_replicas_together};

@@ -70,7 +70,7 @@ mod tests {
     use skein_common::service::{BackupMethod, ServiceSpec};
     use skein_master_state::{
         CommandKind,
-        volume_backups::{VolumeChange, VolumeCommand},
+        storage::volume_backups::{VolumeChange, VolumeCommand},
     };
 
     use super::*;

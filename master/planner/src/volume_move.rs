@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use skein_common::{NodeId, ServiceId, instance::Slot};
 use skein_master_state::{
     ClusterState,
-    data_locations::VolumeMove,
     state::{DataKind, DataNeed, Service},
+    storage::data_locations::VolumeMove,
 };
 
 use crate::data_placement::has_project_data;

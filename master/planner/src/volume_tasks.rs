@@ -30,8 +30,10 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    volume_backups::{VolumeChange, VolumeCommand},
-    volume_tasks::{CopyWork, TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
+    storage::{
+        volume_backups::{VolumeChange, VolumeCommand},
+        volume_tasks::{CopyWork, TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
+    },
 };
 
 use self::catalog::Snapshot;

@@ -8,7 +8,7 @@ use skein_common::{
     config::ConfigRef,
     service::{Route, RouteTls},
 };
-use skein_master_state::deployments::DeployStack;
+use skein_master_state::workloads::deployments::DeployStack;
 use skein_security::site_certificate::SiteCertificate;
 
 use super::CertificateReader;

@@ -16,7 +16,7 @@ use skein_master_state::{
     ClusterState, Command, CommandKind,
     access::AccessCommand,
     command::Actor,
-    deployments::{DeployStack, add_under},
+    workloads::deployments::{DeployStack, add_under},
 };
 use skein_security::site_certificate::{CertificateProblem, SiteCertificate};
 

@@ -18,7 +18,7 @@ use skein_master_autoscaler::{
     RawRecommendation, ReplicaProposal, SampleState, ScalingHistory, ServiceReading, Signals, decide,
     forecast_target,
 };
-use skein_master_state::scaling_decision::{Burst, ProposalSource, ReplicaChange, ScalingReason};
+use skein_master_state::scaling::scaling_decision::{Burst, ProposalSource, ReplicaChange, ScalingReason};
 use skein_os::clock;
 use skein_proto::{
     convert::{duration_from_wire, timestamp_from_wire, timestamp_to_wire},

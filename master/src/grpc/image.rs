@@ -15,7 +15,7 @@ use skein_common::{
 use skein_master_state::{
     ClusterState, CommandKind,
     authorization::authorize_images,
-    images::{ImageCommand, ImageSpec, PushedImage},
+    workloads::images::{ImageCommand, ImageSpec, PushedImage},
 };
 use skein_proto::{
     convert::timestamp_to_wire,

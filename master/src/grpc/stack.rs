@@ -16,7 +16,7 @@ use skein_master_planner::{
 };
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::authorize_read, command::ObjectKind,
-    deployments::Deployment,
+    workloads::deployments::Deployment,
 };
 use skein_proto::v1::{self, stack_service_server::StackService};
 use tokio::time::{Instant, sleep, timeout_at};

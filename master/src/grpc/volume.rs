@@ -17,7 +17,7 @@ use futures_util::{Stream, StreamExt as _, future::join_all};
 use skein_common::{NodeId, Violations, service::is_volume_name};
 use skein_master_planner::data_warnings::split_volumes;
 use skein_master_state::{
-    ClusterState, Command, CommandKind, command::Actor, data_locations::DataCommand, state::DataNeed,
+    ClusterState, Command, CommandKind, command::Actor, state::DataNeed, storage::data_locations::DataCommand,
 };
 use skein_proto::{
     convert::timestamp_to_wire,

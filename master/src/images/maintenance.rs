@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, error::Error, mem, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use skein_common::{NodeId, image::ImageBlob};
 use skein_master_planner::pushed_images;
-use skein_master_state::{ClusterState, images::PushedImage};
+use skein_master_state::{ClusterState, workloads::images::PushedImage};
 use skein_proto::v1::serve_image_tasks_response::Task;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

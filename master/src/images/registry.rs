@@ -11,7 +11,7 @@ use skein_common::{
     service::{ContainerSpec, PullPolicy},
 };
 use skein_master_planner::orchestrator::PullKey;
-use skein_master_state::images::ImageCommand;
+use skein_master_state::workloads::images::ImageCommand;
 use skein_proto::v1::{self, ImageOrigin, serve_image_tasks_response::Task};
 use tokio::{
     sync::Semaphore,

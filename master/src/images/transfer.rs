@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 use rand::seq::SliceRandom as _;
 use skein_common::{NodeId, image::ImageManifest, node::Liveness};
 use skein_master_planner::pushed_images::{self, COPIES, StoredBlob};
-use skein_master_state::images::{ImageCommand, ImageSpec};
+use skein_master_state::workloads::images::{ImageCommand, ImageSpec};
 use skein_proto::v1::{self, serve_image_tasks_response::Task};
 use tokio::time::Instant;
 

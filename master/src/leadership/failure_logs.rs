@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use skein_common::{InstanceId, instance::Instance};
 use skein_master_consensus::store::Store;
 use skein_master_planner::deployments::DraftVerdict;
-use skein_master_state::deployments::DeploymentVerdict;
+use skein_master_state::workloads::deployments::DeploymentVerdict;
 use tokio::time::timeout;
 
 use crate::agent_streams::logs::LogStreams;

@@ -10,7 +10,7 @@ use skein_master_planner::volume_tasks::{Transition, VolumePlanner};
 use skein_master_state::{
     Capability, Command, CommandKind,
     command::Actor,
-    volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
 };
 use skein_proto::v1;
 use tokio::{

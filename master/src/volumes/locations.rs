@@ -8,8 +8,10 @@ use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
 use skein_master_state::{
     AgentCapability, CommandKind,
-    data_locations::{DataCommand, VolumeMove},
-    volume_tasks::{CopyWork, VolumeEffect, VolumeWork},
+    storage::{
+        data_locations::{DataCommand, VolumeMove},
+        volume_tasks::{CopyWork, VolumeEffect, VolumeWork},
+    },
 };
 use skein_proto::v1::{self, volume_task::Task};
 use tokio::time::{sleep, timeout};

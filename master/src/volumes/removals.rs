@@ -10,7 +10,7 @@ use skein_common::NodeId;
 use skein_master_planner::volume_tasks::removal::belongs_to_others;
 use skein_master_state::{
     CommandKind,
-    lifecycle::{RemovalPhase, RemovalVerdict, StackRemoval},
+    workloads::lifecycle::{RemovalPhase, RemovalVerdict, StackRemoval},
 };
 use tokio::time::sleep;
 

@@ -7,7 +7,7 @@ use skein_master_planner::volume_tasks::{ReplicaKey, StepResult, VolumePlanner, 
 use skein_master_state::{
     ClusterState,
     state::Service,
-    volume_tasks::{TaskStep, VolumeTask, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 use skein_proto::{
     convert::{timestamp_from_wire, timestamp_to_wire},

@@ -25,12 +25,10 @@ use crate::{
     ClusterState, CommandKind,
     access::AccessCommand,
     certificates::CertificateCommand,
-    deployments::DeployStack,
-    images::ImageCommand,
-    lifecycle::StackCommand,
     maintenance::MaintenanceCommand,
     networks::NetworkCommand,
     owners::{self, NameKind, Owner, OwnerTable},
+    workloads::{deployments::DeployStack, images::ImageCommand, lifecycle::StackCommand},
 };
 
 /// Why a caller is denied. The message states the missing permission.

@@ -36,17 +36,20 @@ use skein_common::{
 };
 
 pub use self::pool::{PoolChange, PoolControl, PoolStep};
-use crate::command_runs::StepLaunch;
-use crate::deployments::{DeployStack, DeploymentVerdict};
-use crate::handovers::HandoverStep;
-use crate::images::ImageCommand;
-use crate::lifecycle::{RemovalVerdict, StackCommand};
 use crate::maintenance::MaintenanceCommand;
-use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
+use crate::scaling::scaling_decision::{Burst, DecisionRecord, ForeseenNeed};
+use crate::workloads::command_runs::StepLaunch;
+use crate::workloads::deployments::{DeployStack, DeploymentVerdict};
+use crate::workloads::handovers::HandoverStep;
+use crate::workloads::images::ImageCommand;
+use crate::workloads::lifecycle::{RemovalVerdict, StackCommand};
 
 use crate::{
-    access::AccessCommand, alerts::AlertPass, data_locations::DataCommand, feature_level::FeatureLevel,
-    owners::NameKind, volume_backups::VolumeCommand, volume_tasks::VolumeUpdate,
+    access::AccessCommand,
+    alerts::AlertPass,
+    feature_level::FeatureLevel,
+    owners::NameKind,
+    storage::{data_locations::DataCommand, volume_backups::VolumeCommand, volume_tasks::VolumeUpdate},
 };
 
 pub use self::{
@@ -277,7 +280,7 @@ pub enum CommandKind {
         demands: Vec<DemandBucket>,
     },
     /// Learned sizes, and the resizes that follow from them.
-    Sizing(Vec<crate::sizing::SizingChange>),
+    Sizing(Vec<crate::scaling::sizing::SizingChange>),
     CreatePool {
         id: PoolId,
         spec: Arc<PoolSpec>,

@@ -24,8 +24,8 @@ use skein_common::{
 
 pub use self::book::{EndpointBook, SentEndpoints, touched};
 use crate::{
-    handovers::{self, Frontend},
     state::{ClusterState, Service},
+    workloads::handovers::{self, Frontend},
 };
 
 impl ClusterState {

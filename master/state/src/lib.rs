@@ -14,35 +14,28 @@ pub mod authorization;
 pub mod capability;
 pub mod certificates;
 pub mod command;
-pub mod command_runs;
-pub mod data_locations;
-pub mod deployments;
 pub mod drain;
 mod encoding;
 pub mod endpoints;
 pub mod feature_level;
 #[cfg(test)]
 mod golden;
-pub mod handovers;
-pub mod images;
 pub mod invariant;
 mod legacy;
-pub mod lifecycle;
 pub mod maintenance;
 pub mod networks;
 pub mod owners;
 pub mod recovery;
 pub mod rollout_readiness;
-pub mod scaling_decision;
-pub mod sizing;
+pub mod scaling;
 pub mod sleep;
 pub mod state;
 pub mod status;
+pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod visibility;
-pub mod volume_backups;
-pub mod volume_tasks;
+pub mod workloads;
 
 pub use apply::{MAX_EVENTS, progress};
 pub use capability::{AgentCapabilities, AgentCapability, Capability};

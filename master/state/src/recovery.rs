@@ -27,8 +27,8 @@ pub(crate) use self::ended_work::unaccounted_runs;
 pub use self::schedules::skipped_runs;
 use crate::{
     command::{AdoptedInstance, RecoveryCommand, UNKNOWN_VERSION},
-    data_locations::VolumeMove,
     state::{ClusterState, Service},
+    storage::data_locations::VolumeMove,
 };
 
 const UNKNOWN: &str =

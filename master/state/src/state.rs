@@ -55,22 +55,24 @@ pub use self::autoscale::{AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, Ma
 pub use self::hold::{Hold, Wait};
 pub use self::volumes::{DataNeed, DataRecord, NodeData, VolumeRecord};
 pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
-pub use crate::data_locations::DataKind;
-pub use crate::scaling_decision::ForeseenNeed;
+pub use crate::scaling::scaling_decision::ForeseenNeed;
+pub use crate::storage::data_locations::DataKind;
 use crate::{
     access::AccessState,
     alerts::AlertingState,
     certificates::AcmeState,
     command::{CommandOutcome, Rejection},
-    command_runs::{PendingSteps, RunPurpose},
-    deployments::Deployment,
     feature_level::FeatureLevel,
-    handovers::{Frontend, Handover, HeldVersion},
-    images::PushedImage,
-    lifecycle::{Lifecycle, RemovedImage, StackRemoval},
     owners::OwnerTable,
-    sizing::{NodePressure, ServiceSizing},
-    volume_tasks::VolumeTasks,
+    scaling::sizing::{NodePressure, ServiceSizing},
+    storage::volume_tasks::VolumeTasks,
+    workloads::{
+        command_runs::{PendingSteps, RunPurpose},
+        deployments::Deployment,
+        handovers::{Frontend, Handover, HeldVersion},
+        images::PushedImage,
+        lifecycle::{Lifecycle, RemovedImage, StackRemoval},
+    },
 };
 
 /// The state that all masters replicate.

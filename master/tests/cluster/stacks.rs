@@ -219,7 +219,7 @@ async fn the_file_describes_omitted_services_for_longer_than_the_history() {
     let project =
         async |file: &str| deploy(&admin, in_dialect(v1::ComposeDialect::Project, file)).await.unwrap();
     project("services: { db: { <<: *a, volumes: ['data:/d'], secrets: [key] } }\nvolumes: { data: }\nsecrets: { key: { file: password.txt } }").await;
-    for version in 0..=skein_master_state::deployments::KEPT_DEPLOYMENTS {
+    for version in 0..=skein_master_state::workloads::deployments::KEPT_DEPLOYMENTS {
         project(&format!("services: {{ web: {{ <<: *a, user: '{version}' }} }}")).await;
     }
     let export = v1::DeployStackRequest { prune: true, ..upload(&get(&admin, 0).await.compose_file) };

@@ -31,7 +31,7 @@ use std::{
 
 use skein_common::{InstanceId, Resources, ServiceId, Timestamp};
 use skein_master_planner::volume_tasks::catalog::Snapshot;
-use skein_master_state::{ClusterState, FeatureLevel, volume_tasks::VolumeTask};
+use skein_master_state::{ClusterState, FeatureLevel, storage::volume_tasks::VolumeTask};
 
 pub use self::chaos::CONTROL_PLANE;
 use self::{

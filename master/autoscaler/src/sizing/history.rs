@@ -3,7 +3,7 @@
 //! Invariant: the history ages by measured periods, not by the clock, so neither an outage nor a clock jump erases it.
 
 use skein_common::{Resources, Timestamp, resources::ResourceKind, service::Generation};
-use skein_master_state::{sizing::UsageHistory, state::DemandHistory};
+use skein_master_state::{scaling::sizing::UsageHistory, state::DemandHistory};
 
 const PERIODS_PER_HOUR: u32 = 12;
 pub(super) const PERIODS_PER_DAY: u32 = 24 * PERIODS_PER_HOUR;

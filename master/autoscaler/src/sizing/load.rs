@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use skein_common::{Resources, instance::Slot, resources::ResourceKind};
-use skein_master_state::sizing::ReplicaLoad;
+use skein_master_state::scaling::sizing::ReplicaLoad;
 
 /// Time constant of the CPU load.
 const CPU_SMOOTHING: Duration = Duration::from_secs(20);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skein_common::{Resources, Timestamp, metric::usage::HostUsage, resources::ResourceKind};
-use skein_master_state::sizing::NodePressure;
+use skein_master_state::scaling::sizing::NodePressure;
 
 use crate::usage_window::WARM_UP_WHILE_READY;
 

@@ -12,7 +12,7 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    sizing::{RaisedLimit, SizingChange},
+    scaling::sizing::{RaisedLimit, SizingChange},
     state::{BUCKET, Service},
 };
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value as Json};
 use skein_common::service::ServiceSpec;
 use skein_master_state::{
     ClusterState,
-    deployments::{DeployStack, Deployment, ServiceChange, is_same_definition},
+    workloads::deployments::{DeployStack, Deployment, ServiceChange, is_same_definition},
 };
 
 use super::{image_pins::has_same_containers, project_paths::EXPORTED};

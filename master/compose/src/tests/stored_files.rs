@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use skein_master_state::{
     CommandKind,
-    deployments::{DeployStack, DeploymentInfo},
     testing::Cluster,
+    workloads::deployments::{DeployStack, DeploymentInfo},
 };
 
 use super::compose_dialect::project;

@@ -31,9 +31,11 @@ use skein_master_state::{
     alerts::{AlertChange, AlertPass, AlertStep},
     certificates::{AcmeCertificate, CertificateCommand, HostChange, SealedKey},
     maintenance::MaintenanceCommand,
-    sizing::{NodePressure, SizingChange},
-    volume_backups::{VolumeChange, VolumeCommand},
-    volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
+    scaling::sizing::{NodePressure, SizingChange},
+    storage::{
+        volume_backups::{VolumeChange, VolumeCommand},
+        volume_tasks::{TaskStep, VolumeTask, VolumeUpdate, VolumeWork},
+    },
 };
 
 use super::{

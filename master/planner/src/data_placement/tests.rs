@@ -16,7 +16,7 @@ use skein_master_state::{
     CommandKind, FeatureLevel,
     command::AgentInstanceReport,
     state::DataNeed,
-    volume_backups::{StopCause, VolumeChange, VolumeCommand},
+    storage::volume_backups::{StopCause, VolumeChange, VolumeCommand},
 };
 
 use super::*;

@@ -15,9 +15,9 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    deployments::{Deployment, ServiceChange},
     state::Service,
     status::consecutive_failures,
+    workloads::deployments::{Deployment, ServiceChange},
 };
 
 use super::progress::{ProgressState, ServiceProgress, monitor};

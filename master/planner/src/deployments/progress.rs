@@ -11,9 +11,11 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    command_runs::RunPurpose,
-    deployments::{DeployedService, Deployment, DeploymentOutcome, ServiceChange, is_same_definition},
     state::Service,
+    workloads::{
+        command_runs::RunPurpose,
+        deployments::{DeployedService, Deployment, DeploymentOutcome, ServiceChange, is_same_definition},
+    },
 };
 
 use crate::{

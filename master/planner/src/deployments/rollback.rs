@@ -8,11 +8,11 @@ use skein_common::service::{ServiceSpec, lost_access_rules};
 use skein_master_state::{
     Capability, ClusterState, Rejection,
     command::{ObjectKind, Precondition},
-    deployments::{
+    state::completions::may_be_one_shot,
+    workloads::deployments::{
         DeployStack, DeployedService, Deployment, DeploymentInfo, DeploymentOutcome, ServiceChange,
         definition,
     },
-    state::completions::may_be_one_shot,
 };
 
 /// `to`: the number of a deployment; `None` = the last one that has succeeded, before the current one.

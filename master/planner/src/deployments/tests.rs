@@ -23,13 +23,12 @@ use skein_common::{
     },
 };
 use skein_master_state::{
-    CommandKind, FeatureLevel, Rejection,
-    deployments::{
+    CommandKind, FeatureLevel, Rejection, invariant,
+    state::Service,
+    workloads::deployments::{
         DeploymentOutcome::{Failed, InProgress, Succeeded, Superseded},
         KEPT_DEPLOYMENTS,
     },
-    invariant,
-    state::Service,
 };
 
 use super::*;

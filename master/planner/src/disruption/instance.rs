@@ -11,8 +11,8 @@ use skein_common::{
 };
 use skein_master_state::{
     Capability,
-    command_runs::RunPurpose,
     state::{ClusterState, Service, completions::may_be_one_shot},
+    workloads::command_runs::RunPurpose,
 };
 
 use super::{Assessment, Blocker, Obstacle, Ruling};

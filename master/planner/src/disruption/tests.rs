@@ -14,8 +14,8 @@ use skein_common::{
 use skein_master_state::{
     CommandKind, FeatureLevel,
     command::{PoolChange, PoolControl, PoolStep},
-    images::{ImageCommand, ImageSpec},
     maintenance::MaintenanceCommand,
+    workloads::images::{ImageCommand, ImageSpec},
 };
 
 use super::*;

@@ -23,7 +23,7 @@ use skein_master_state::{
     CommandKind, CommandOutcome,
     command::{AutoscaleStep, PoolChange, PoolStep},
     invariant,
-    scaling_decision::{DecisionRecord, ForeseenNeed, ScalingReason},
+    scaling::scaling_decision::{DecisionRecord, ForeseenNeed, ScalingReason},
 };
 
 use super::{

@@ -20,9 +20,11 @@ use skein_master_state::{
         DependencyRelease, DesiredChange, JobStep, NewInstance, Plan, RebalanceStep, RolloutStep,
         ScheduleStep,
     },
-    command_runs::{RunPurpose, StepLaunch},
-    handovers::HandoverStep,
     state::{ClusterState, Service},
+    workloads::{
+        command_runs::{RunPurpose, StepLaunch},
+        handovers::HandoverStep,
+    },
 };
 
 pub use self::queue::explain;

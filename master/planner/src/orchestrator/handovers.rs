@@ -2,7 +2,7 @@
 //!
 //! Invariant: until then, the planner neither updates, scales down nor deletes the service that still serves them.
 
-use skein_master_state::{handovers::HandoverStep, state::Service};
+use skein_master_state::{state::Service, workloads::handovers::HandoverStep};
 
 use super::{draft::PlanDraft, readiness};
 

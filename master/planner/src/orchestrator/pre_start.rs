@@ -8,8 +8,8 @@
 use skein_common::service::{COMMAND_RETENTION, FailureAction, rollout::Rollout};
 use skein_master_state::{
     command::{JobStep, JobVerdict, RolloutStep, RolloutVerdict},
-    command_runs::RunPurpose,
     state::{ClusterState, Service},
+    workloads::command_runs::RunPurpose,
 };
 
 use super::{dependencies, draft::PlanDraft};

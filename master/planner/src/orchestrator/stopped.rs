@@ -5,8 +5,8 @@
 use skein_common::service::rollout::RolloutPhase;
 use skein_master_state::{
     command::{RolloutStep, RolloutVerdict},
-    lifecycle::StopPhase,
     state::{Service, completions::may_be_one_shot},
+    workloads::lifecycle::StopPhase,
 };
 
 use super::{

@@ -11,7 +11,7 @@ use skein_common::{
 use skein_master_state::{
     CommandKind,
     state::volumes::SlotVolumes,
-    volume_backups::{StopCause, VolumeChange, VolumeCommand},
+    storage::volume_backups::{StopCause, VolumeChange, VolumeCommand},
 };
 
 use super::explain;

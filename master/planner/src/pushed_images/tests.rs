@@ -9,7 +9,7 @@ use skein_common::{
 use skein_master_state::{
     CommandKind, FeatureLevel,
     authorization::authorize,
-    images::{ImageSpec, MAX_IMAGES_PER_STACK},
+    workloads::images::{ImageSpec, MAX_IMAGES_PER_STACK},
 };
 
 use skein_common::node::Availability;

@@ -7,7 +7,7 @@ use skein_common::{
     node::{Availability, Liveness, Node, maintenance::RebootOptions},
     pool::PoolPhase,
 };
-use skein_master_state::volume_tasks::VolumeWork;
+use skein_master_state::storage::volume_tasks::VolumeWork;
 
 use super::{RebootPlanner, impact::RebootImpact};
 

@@ -13,8 +13,8 @@ use skein_common::{
 };
 use skein_master_state::{
     ClusterState,
-    data_locations::FoundData,
     state::{DataKind, Service},
+    storage::data_locations::FoundData,
 };
 
 use super::{StorageAdmission, StorageReport, StorageSurvey, StorageUse, data_owner, first_use::names};

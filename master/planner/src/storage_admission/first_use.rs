@@ -8,7 +8,9 @@ use skein_common::{
     node::{Availability, Node},
     service::MountKind,
 };
-use skein_master_state::{ClusterState, CommandKind, Rejection, data_locations::FoundData, state::DataKind};
+use skein_master_state::{
+    ClusterState, CommandKind, Rejection, state::DataKind, storage::data_locations::FoundData,
+};
 
 use super::{AdmittedStorage, StorageAdmission, StorageSurvey, StorageUse, conflict, data_owner, describe};
 use crate::{

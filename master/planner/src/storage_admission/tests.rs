@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use skein_common::{Revision, ServiceId, node::Availability, service::OneOff};
 use skein_master_state::{
-    Command, FeatureLevel, command::Actor, data_locations::DataCommand, deployments::DeployStack,
+    Command, FeatureLevel, command::Actor, storage::data_locations::DataCommand,
+    workloads::deployments::DeployStack,
 };
 
 use super::*;

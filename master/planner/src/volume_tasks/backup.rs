@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_common::{NodeId, instance::Instance, service::BackupMethod};
 use skein_master_state::{
     state::DataKind,
-    volume_backups::{StopCause, VolumeChange},
-    volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+    storage::{
+        volume_backups::{StopCause, VolumeChange},
+        volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+    },
 };
 
 use super::{

@@ -1,7 +1,7 @@
 //! The backups in the repository: whose they are, which one to restore, and which ones new volumes must not supersede.
 
 use skein_common::{Timestamp, instance::Slot};
-use skein_master_state::{ClusterState, volume_tasks::BackupSource};
+use skein_master_state::{ClusterState, storage::volume_tasks::BackupSource};
 
 use super::ReplicaKey;
 

@@ -6,7 +6,7 @@ use skein_common::{NodeId, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataRecord, volumes::is_inside_saved_volume},
-    volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
+    storage::volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
 };
 
 use super::{ReplicaKey, VolumePlanner, catalog::Snapshot, sharers};

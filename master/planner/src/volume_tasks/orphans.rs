@@ -4,7 +4,7 @@
 //! Invariant: a restore that is found in a restored state never runs again, because it may have finished long ago.
 
 use skein_common::VolumeTaskId;
-use skein_master_state::{
+use skein_master_state::storage::{
     volume_backups::{StopCause, VolumeChange},
     volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
 };

@@ -7,8 +7,10 @@ use skein_common::{NodeId, instance::Slot, service::BackupMethod};
 use skein_master_state::{
     ClusterState,
     state::Service,
-    volume_backups::{StopCause, VolumeChange},
-    volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+    storage::{
+        volume_backups::{StopCause, VolumeChange},
+        volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+    },
 };
 
 use super::{

@@ -13,7 +13,7 @@ use skein_master_state::{
     ClusterState,
     authorization::{AuthorizationDenied, authorize_backup, authorize_restore},
     state::Service,
-    volume_tasks::RestoreWork,
+    storage::volume_tasks::RestoreWork,
 };
 
 use super::{

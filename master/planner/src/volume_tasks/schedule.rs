@@ -7,8 +7,10 @@ use std::time::Duration;
 use skein_common::{NodeId, Timestamp, VolumeTaskId, node::Liveness};
 use skein_master_state::{
     state::Service,
-    volume_backups::VolumeChange,
-    volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
+    storage::{
+        volume_backups::VolumeChange,
+        volume_tasks::{RestoreWork, TaskStep, VolumeTask, VolumeWork},
+    },
 };
 
 use super::{ReplicaKey, Transition, VolumePlanner, change, is_restore, sharers, shortened};

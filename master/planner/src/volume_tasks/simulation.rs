@@ -15,8 +15,10 @@ use std::{
 use skein_common::{ClusterId, NodeId, VolumeTaskId, random::SplitMix64, service::ServiceSpec};
 use skein_master_state::{
     Capability, CommandKind, FeatureLevel,
-    volume_backups::VolumeChange,
-    volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
+    storage::{
+        volume_backups::VolumeChange,
+        volume_tasks::{TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
+    },
 };
 
 use self::machines::Machine;

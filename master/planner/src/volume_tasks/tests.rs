@@ -12,9 +12,9 @@ use skein_common::{
 };
 use skein_master_state::{
     CommandKind, FeatureLevel,
-    lifecycle::{StackAction, StackCommand},
+    storage::volume_tasks::RestoreWork,
     testing::reserving,
-    volume_tasks::RestoreWork,
+    workloads::lifecycle::{StackAction, StackCommand},
 };
 
 use super::{

@@ -15,7 +15,7 @@ use skein_master_autoscaler::{
 use skein_master_state::{
     ClusterState, Rejection,
     command::Precondition,
-    scaling_decision::{DecisionRecord, ProposalRecord, ProposalSource, ScalingLimitRecord},
+    scaling::scaling_decision::{DecisionRecord, ProposalRecord, ProposalSource, ScalingLimitRecord},
     state::{BUCKET, Service},
 };
 use skein_proto::{
@@ -112,10 +112,8 @@ fn point(point: &MinutePoint) -> v1::AutoscalePoint {
 
 fn decision(service: &Service, record: &DecisionRecord) -> v1::AutoscaleDecision {
     let decision = Decision::from(record);
-    let limit = |limit: &skein_master_state::scaling_decision::ScalingLimitRecord| v1::AppliedLimit {
-        kind: limit.kind.name().to_owned(),
-        from: limit.from,
-        to: limit.to,
+    let limit = |limit: &skein_master_state::scaling::scaling_decision::ScalingLimitRecord| {
+        v1::AppliedLimit { kind: limit.kind.name().to_owned(), from: limit.from, to: limit.to }
     };
     v1::AutoscaleDecision {
         at: Some(timestamp_to_wire(record.at)),

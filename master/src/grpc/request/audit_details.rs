@@ -5,10 +5,12 @@ use skein_master_state::{
     ClusterState, CommandKind,
     access::{AccessCommand, TokenKind},
     certificates::CertificateCommand,
-    images::ImageCommand,
-    lifecycle::{StackAction, StackCommand},
     maintenance::MaintenanceCommand,
     networks::NetworkCommand,
+    workloads::{
+        images::ImageCommand,
+        lifecycle::{StackAction, StackCommand},
+    },
 };
 use skein_proto::v1::{self, exec_start::ConnectTo};
 

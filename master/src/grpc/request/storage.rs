@@ -11,7 +11,7 @@ use skein_common::{access::Caller, node::Liveness};
 use skein_master_planner::storage_admission::{
     StorageAdmission, StorageIntent, StorageReport, StorageSurvey, StorageUse, affected_services,
 };
-use skein_master_state::{Command, CommandKind, data_locations::DataCommand};
+use skein_master_state::{Command, CommandKind, storage::data_locations::DataCommand};
 use skein_proto::v1::{self, volume_service_server::VolumeService as _};
 use tonic::Request;
 

@@ -20,9 +20,9 @@ use skein_master_planner::{
 };
 use skein_master_state::{
     ClusterState,
-    command_runs::RunPurpose,
     state::{DataKind, DataNeed, NodeData, Service, volumes::SlotVolumes},
     status::{RunState, ServiceStatus, missing_data},
+    workloads::command_runs::RunPurpose,
 };
 use skein_proto::{
     convert::{duration_to_wire, timestamp_to_wire},

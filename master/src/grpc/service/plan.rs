@@ -10,8 +10,8 @@ use skein_common::{ServiceId, Timestamp, Violations, access::ReadScope, service:
 use skein_master_consensus::raft::fnv1a;
 use skein_master_planner::orchestrator::dry_run::changes::{self, SlotChange, SlotChangeKind};
 use skein_master_state::{
-    ClusterState, Rejection, authorization::authorize_read, command::Precondition, deployments::add_under,
-    visibility::HIDDEN,
+    ClusterState, Rejection, authorization::authorize_read, command::Precondition, visibility::HIDDEN,
+    workloads::deployments::add_under,
 };
 use skein_proto::v1;
 

@@ -10,7 +10,7 @@ use skein_master_planner::{
 use skein_master_state::{
     ClusterState, CommandKind, Rejection,
     command::ObjectKind,
-    lifecycle::{RemovalPhase, RemoveOptions, StackAction, StackCommand, StartOptions},
+    workloads::lifecycle::{RemovalPhase, RemoveOptions, StackAction, StackCommand, StartOptions},
 };
 use skein_proto::{convert::duration_from_wire, v1};
 use tokio::time::{Instant, sleep, timeout_at};

@@ -16,7 +16,7 @@ use skein_master_consensus::store::ProposeError;
 use skein_master_state::{
     Capability, ClusterState, Rejection,
     access::AccessCommand,
-    deployments::{DeployStack, DeploymentInfo, add_under},
+    workloads::deployments::{DeployStack, DeploymentInfo, add_under},
 };
 use skein_proto::{MAX_DEPLOYMENT_BYTES, v1};
 use skein_security::{crypto::digest, sealing};

@@ -7,7 +7,7 @@ use skein_compose::stack::{image_pins::pinned_name, stored_file};
 use skein_master_planner::deployments::{ProgressState, ServiceProgress, progress};
 use skein_master_state::{
     ClusterState,
-    deployments::{
+    workloads::deployments::{
         DeployedService, Deployment, DeploymentOutcome, ServiceChange, definition, is_same_definition,
     },
 };

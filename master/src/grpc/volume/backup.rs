@@ -3,7 +3,7 @@
 use skein_master_planner::volume_tasks::{catalog::unrestored, coverage::unsaved_data};
 use skein_master_state::{
     ClusterState,
-    volume_tasks::{TaskStep, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeWork},
 };
 use skein_proto::v1::{
     self, create_volume_backup_response::News, verify_volume_backups_response::News as VerifyNews,

@@ -5,7 +5,7 @@
 use skein_master_planner::volume_move::{self, MoveRequest};
 use skein_master_state::{
     ClusterState,
-    volume_tasks::{CopyWork, TaskStep, VolumeWork},
+    storage::volume_tasks::{CopyWork, TaskStep, VolumeWork},
 };
 use skein_proto::v1::{self, copy_volume_response::News};
 

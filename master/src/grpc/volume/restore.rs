@@ -16,7 +16,7 @@ use skein_master_planner::{
 use skein_master_state::{
     Capability, ClusterState,
     authorization::AuthorizationDenied,
-    volume_tasks::{TaskStep, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeWork},
 };
 use skein_proto::{
     convert::timestamp_from_wire,

@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use skein_master_planner::volume_tasks::VolumePlanner;
-use skein_master_state::volume_tasks::{TaskStep, VolumeTask, VolumeWork};
+use skein_master_state::storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork};
 use skein_proto::{convert::timestamp_to_wire, v1};
 
 use super::{replica::confined_stacks, required};

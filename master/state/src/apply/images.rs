@@ -10,8 +10,8 @@ use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
 use crate::{
     capability::Capability,
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
-    images::{ImageCommand, ImageSpec, MAX_IMAGES_PER_STACK, PushedImage},
     state::{ClusterState, Service},
+    workloads::images::{ImageCommand, ImageSpec, MAX_IMAGES_PER_STACK, PushedImage},
 };
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &ImageCommand) -> ApplyCommandResult {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_common::{ConfigId, ServiceId, service::ServiceSpec};
 
-use crate::{ClusterState, CommandKind, deployments::DeployStack};
+use crate::{ClusterState, CommandKind, workloads::deployments::DeployStack};
 
 /// The commands that have the same effect one by one. With `rollback_on_failure`, they include those of the rollback,
 /// because the masters start it on the author's behalf. The IDs of new objects are placeholders.

@@ -171,7 +171,7 @@ fn level_of_recovery(command: &RecoveryCommand) -> FeatureLevel {
 fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     match kind {
         CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => FeatureLevel::FIFTH,
-        CommandKind::Image(crate::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
+        CommandKind::Image(crate::workloads::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
         CommandKind::SetOwner { kind: _, name: _, stacks: _ }
         | CommandKind::Image(_)
         | CommandKind::Access(AccessCommand::SetSecret { defer_rollout: true, .. }) => FeatureLevel::THIRD,

@@ -4,7 +4,7 @@
 
 use super::CommandKind;
 use crate::access::AccessCommand;
-use crate::images::ImageCommand;
+use crate::workloads::images::ImageCommand;
 
 impl CommandKind {
     /// Whether the command adds new work, and can therefore wait until disk space is available again.

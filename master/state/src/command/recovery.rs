@@ -11,7 +11,7 @@ use skein_common::{
     service::{Generation, ServiceSpec},
 };
 
-use crate::data_locations::VolumeMove;
+use crate::storage::data_locations::VolumeMove;
 
 /// The generation of adopted instances that run a version which the restored state does not have. The first generation
 /// of a service is 1.

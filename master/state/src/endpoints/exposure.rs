@@ -15,8 +15,8 @@ use skein_common::{
 };
 
 use crate::{
-    handovers::{Frontend, Handover},
     state::{ClusterState, Service},
+    workloads::handovers::{Frontend, Handover},
 };
 
 /// An allow list with only this range denies every client. An empty list would admit all.

@@ -14,8 +14,8 @@ use crate::{
     CommandKind,
     command::AgentInstanceReport,
     endpoints::touched,
+    storage::volume_backups::{StopCause, VolumeChange, VolumeCommand},
     testing::{Cluster, global, publishing, replicated},
-    volume_backups::{StopCause, VolumeChange, VolumeCommand},
 };
 
 fn cluster(replicas: u32) -> (Cluster, ServiceId) {

@@ -12,7 +12,7 @@ use crate::{
     ClusterState, Command, CommandKind,
     command::{Actor, AutoscaleStep, DemandBucket},
     invariant,
-    scaling_decision::{
+    scaling::scaling_decision::{
         Burst, DecisionRecord, ForecastRecord, ForeseenNeed, LimitKind, MetricProblem, ProposalRecord,
         ProposalSource, ScalingLimitRecord, ScalingReason,
     },

@@ -12,8 +12,8 @@ use super::golden;
 use crate::{
     Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
-    images::ImageCommand,
     testing::spec,
+    workloads::images::ImageCommand,
 };
 
 fn commands() -> Vec<Command> {

@@ -6,8 +6,8 @@ use super::golden;
 use crate::{
     Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
-    data_locations::{DataCommand, FoundData, VolumeMove},
     state::DataKind,
+    storage::data_locations::{DataCommand, FoundData, VolumeMove},
     testing::EPOCH,
 };
 

@@ -11,11 +11,11 @@ use super::golden;
 use crate::{
     ClusterState, Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
-    deployments::{
-        DeployStack, DeploymentInfo, DeploymentOutcome, DeploymentResult, DeploymentVerdict, ServiceFailure,
-    },
     invariant,
     testing::{Cluster, publishing, spec},
+    workloads::deployments::{
+        DeployStack, DeploymentInfo, DeploymentOutcome, DeploymentResult, DeploymentVerdict, ServiceFailure,
+    },
 };
 
 /// Replaces the services of the stack with this one, which publishes a port.

@@ -22,8 +22,8 @@ use crate::{
     Command, CommandKind, FeatureLevel,
     access::{AccessCommand, SealedVersion, Token, TokenKind},
     command::{Actor, PoolChange, PoolStep, RecoveryCommand},
+    storage::volume_backups::VolumeChange,
     testing::{EPOCH, pool},
-    volume_backups::VolumeChange,
 };
 
 const fn digest(number: u8) -> Digest {

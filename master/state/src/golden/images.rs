@@ -12,7 +12,7 @@ use super::golden;
 use crate::{
     ClusterState, Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
-    images::{ImageCommand, ImageSpec},
+    workloads::images::{ImageCommand, ImageSpec},
 };
 
 const REFERENCE: &str = "skein.internal/shop/web:0123456789abcdef";

@@ -8,8 +8,10 @@ use super::golden;
 use crate::{
     Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
-    deployments::DeployStack,
-    lifecycle::{RemovalVerdict, RemoveOptions, StackAction, StackCommand, StartOptions},
+    workloads::{
+        deployments::DeployStack,
+        lifecycle::{RemovalVerdict, RemoveOptions, StackAction, StackCommand, StartOptions},
+    },
 };
 
 #[test]

@@ -15,7 +15,7 @@ use crate::{
     ClusterState, Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
     invariant,
-    sizing::{NodePressure, RaisedLimit, ReplicaLoad, SizingChange, UsageHistory},
+    scaling::sizing::{NodePressure, RaisedLimit, ReplicaLoad, SizingChange, UsageHistory},
     testing::{Cluster, GIB, replicated},
 };
 

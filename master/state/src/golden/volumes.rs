@@ -7,11 +7,13 @@ use crate::{
     ClusterState, Command, CommandKind,
     command::Actor,
     invariant,
-    testing::{Cluster, EPOCH, replicated},
-    volume_backups::{StopCause, VolumeChange, VolumeCommand},
-    volume_tasks::{
-        BackupSource, CopyWork, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork,
+    storage::{
+        volume_backups::{StopCause, VolumeChange, VolumeCommand},
+        volume_tasks::{
+            BackupSource, CopyWork, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork,
+        },
     },
+    testing::{Cluster, EPOCH, replicated},
 };
 
 fn changes() -> Vec<VolumeChange> {

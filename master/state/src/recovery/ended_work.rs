@@ -15,8 +15,8 @@ use super::{HeldInstance, RecoveryAction, RecoveryComparison, RecoveryDifference
 use crate::{
     capability::Capability,
     command::{JobStep, JobVerdict},
-    command_runs::RunPurpose,
     state::{ClusterState, Service},
+    workloads::command_runs::RunPurpose,
 };
 
 pub(super) const MAY_HAVE_RUN: &str = "it may have run since the cluster backup, and must not run twice";

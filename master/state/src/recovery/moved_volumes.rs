@@ -10,7 +10,7 @@ use skein_common::{
 };
 
 use super::{HeldInstance, RecoveryAction, RecoveryComparison, RecoveryDifference};
-use crate::{data_locations::VolumeMove, state::ClusterState};
+use crate::{state::ClusterState, storage::data_locations::VolumeMove};
 
 type Replica = (ServiceId, Slot);
 

@@ -19,8 +19,8 @@ use crate::{
     assignment_sync::SentAssignments,
     drain::ConnectionDrains,
     invariant,
+    storage::volume_backups::{VolumeChange, VolumeCommand},
     testing::{Cluster, global, node, replicated, with_image},
-    volume_backups::{VolumeChange, VolumeCommand},
 };
 
 /// The instances that this cluster's agents report.

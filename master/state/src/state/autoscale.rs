@@ -19,7 +19,7 @@ use skein_common::{
 };
 
 use super::Service;
-use crate::scaling_decision::{Burst, DecisionRecord, ForeseenNeed, MAX_DECISIONS, ReplicaChange};
+use crate::scaling::scaling_decision::{Burst, DecisionRecord, ForeseenNeed, MAX_DECISIONS, ReplicaChange};
 
 /// Maximum number of retained changes. It exceeds the number of changes in any period of a policy.
 const MAX_STEPS: usize = 256;

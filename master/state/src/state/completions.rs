@@ -8,7 +8,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, Service};
-use crate::deployments::definition;
+use crate::workloads::deployments::definition;
 
 /// Whether an exit can be the end of the service's work. One that publishes a port or a route is a server.
 #[must_use]

@@ -10,8 +10,10 @@ use skein_common::{
 use super::{ClusterState, Service};
 use crate::{
     capability::Capability,
-    deployments::{DeployStack, DeployedService, Deployment, DeploymentOutcome, is_same_definition},
-    handovers::{Frontend, Handover},
+    workloads::{
+        deployments::{DeployStack, DeployedService, Deployment, DeploymentOutcome, is_same_definition},
+        handovers::{Frontend, Handover},
+    },
 };
 
 impl ClusterState {

@@ -15,9 +15,11 @@ use skein_common::{
 pub use self::wait::Wait;
 use super::{ClusterState, Service};
 use crate::{
-    handovers::HeldVersion,
-    lifecycle::{ServiceStop, StopPhase},
-    volume_backups::StopCause,
+    storage::volume_backups::StopCause,
+    workloads::{
+        handovers::HeldVersion,
+        lifecycle::{ServiceStop, StopPhase},
+    },
 };
 
 /// Why a replica does not start.

@@ -11,7 +11,7 @@ use skein_common::{
 };
 
 use super::ClusterState;
-use crate::images::PushedImage;
+use crate::workloads::images::PushedImage;
 
 pub(super) fn has_no_replicas(spec: &ServiceSpec) -> bool {
     spec.mode == ServiceMode::Replicated { replicas: 0 }

@@ -16,7 +16,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Service, StateIndexes};
-use crate::sizing::{ReplicaLoad, ServiceSizing};
+use crate::scaling::sizing::{ReplicaLoad, ServiceSizing};
 
 /// The data of an instance that the indexes depend on.
 #[derive(PartialEq)]

@@ -8,7 +8,7 @@ use skein_common::{
 };
 
 use super::{ClusterState, Service};
-use crate::{
+use crate::workloads::{
     command_runs::RunPurpose,
     deployments::ServiceChange,
     lifecycle::{StackAction, StackCommand, StackRemoval, StartOptions},

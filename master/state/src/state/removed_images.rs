@@ -3,7 +3,7 @@
 use skein_common::{image::with_tag, service::ServiceSpec};
 
 use super::{ClusterState, Service, images::has_no_replicas};
-use crate::{capability::Capability, lifecycle::RemovedImage};
+use crate::{capability::Capability, workloads::lifecycle::RemovedImage};
 
 /// Bounds the state of a cluster that keeps deploying projects under new names. The oldest entry is dropped first.
 const MAX_REMOVED_IMAGES: usize = 4_096;

@@ -9,7 +9,7 @@ use skein_common::service::{Generation, ServiceSpec};
 use super::{ClusterState, Service};
 use crate::{
     capability::Capability,
-    deployments::{DeployedService, Deployment, ServiceChange, is_same_definition},
+    workloads::deployments::{DeployedService, Deployment, ServiceChange, is_same_definition},
 };
 
 impl ClusterState {

@@ -12,7 +12,7 @@ use skein_common::{
 use super::ClusterState;
 use crate::{
     capability::Capability,
-    sizing::{NodePressure, ServiceSizing},
+    scaling::sizing::{NodePressure, ServiceSizing},
 };
 
 /// Placement expects this share of the measured load. A node that it fills is thus well short of being overloaded,

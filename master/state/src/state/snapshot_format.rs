@@ -25,15 +25,16 @@ use crate::{
     access::AccessState,
     alerts::AlertingState,
     certificates::AcmeState,
-    deployments::Deployment,
     feature_level::FeatureLevel,
-    handovers::{Frontend, Handover},
-    images::PushedImage,
-    lifecycle::{RemovedImage, StackRemoval},
     owners::{NameKind, Owner},
-    sizing::{NodePressure, ServiceSizing},
-    volume_backups::ReplicaBackups,
-    volume_tasks::VolumeTask,
+    scaling::sizing::{NodePressure, ServiceSizing},
+    storage::{volume_backups::ReplicaBackups, volume_tasks::VolumeTask},
+    workloads::{
+        deployments::Deployment,
+        handovers::{Frontend, Handover},
+        images::PushedImage,
+        lifecycle::{RemovedImage, StackRemoval},
+    },
 };
 
 #[derive(Serialize, Deserialize)]

@@ -34,7 +34,7 @@ pub use self::{
 };
 pub(crate) use self::{records::DataOwner, releases::VolumeRelease, replicas::list};
 use super::ClusterState;
-use crate::volume_backups::ReplicaBackups;
+use crate::storage::volume_backups::ReplicaBackups;
 
 /// Answers every query about stored data.
 #[derive(Debug, Clone, Copy)]

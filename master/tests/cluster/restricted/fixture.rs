@@ -12,7 +12,7 @@ use skein_master_planner::testing::tunnel;
 use skein_master_state::{
     Command, CommandKind,
     command::Actor,
-    images::{ImageCommand, ImageSpec},
+    workloads::images::{ImageCommand, ImageSpec},
 };
 use skein_proto::{
     convert::Hello,

@@ -8,7 +8,7 @@ use skein_agent_core::{
 };
 use skein_common::InstanceId;
 use skein_master_leader::effect::Effect;
-use skein_master_state::volume_tasks::VolumeTask;
+use skein_master_state::storage::volume_tasks::VolumeTask;
 
 use super::{
     SimCluster,

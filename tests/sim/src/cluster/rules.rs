@@ -18,8 +18,8 @@ use skein_common::{
 use skein_master_state::{
     Capability, ClusterState,
     command::Plan,
-    command_runs::RunPurpose,
     state::{Service, Wait},
+    workloads::command_runs::RunPurpose,
 };
 
 /// Returns the first invariant that this commit violates.

@@ -9,7 +9,7 @@ use skein_common::{
     InstanceId, NodeId, Resources, ServiceId, Timestamp, instance::Instance, metric::usage::InstanceUsage,
 };
 use skein_master_planner::{PlanScope, plan};
-use skein_master_state::{ClusterState, Command, CommandKind, command::Plan, sizing::SizingChange};
+use skein_master_state::{ClusterState, Command, CommandKind, command::Plan, scaling::sizing::SizingChange};
 
 use super::{SimCluster, SimLeader, engine::storage_of, user::is_bad};
 use crate::{coverage::Excuse, promise::Promise, story::AUTOSCALED};

@@ -281,8 +281,8 @@ fn a_memory_target_follows_a_raised_limit() {
         (spec.resources.limit.memory_bytes, spec.sizing) = (32 << 20, Some(Box::default()));
         spec.autoscale = by_memory;
     });
-    let limit = skein_master_state::sizing::RaisedLimit { declared: 32 << 20, bytes: 132 << 20 };
-    let raise = skein_master_state::sizing::SizingChange::Limit { service: world.service, limit };
+    let limit = skein_master_state::scaling::sizing::RaisedLimit { declared: 32 << 20, bytes: 132 << 20 };
+    let raise = skein_master_state::scaling::sizing::SizingChange::Limit { service: world.service, limit };
     world.cluster.accept(CommandKind::Sizing(vec![raise]));
     let state = &world.cluster.state;
     let samples = UsageWindow::default().instances(

@@ -13,7 +13,7 @@ use skein_master_planner::testing::{EPOCH, GIB, with_image};
 use skein_master_state::{
     CommandKind,
     command::RecoveryCommand,
-    lifecycle::{StackAction, StackCommand},
+    workloads::lifecycle::{StackAction, StackCommand},
 };
 
 use super::monitored::{Monitor, World};

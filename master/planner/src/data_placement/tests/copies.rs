@@ -3,7 +3,7 @@
 use skein_common::placement::TopologySpread;
 use skein_master_state::{
     command::RecoveryCommand,
-    lifecycle::{StackAction, StackCommand, StartOptions},
+    workloads::lifecycle::{StackAction, StackCommand, StartOptions},
 };
 
 use super::*;

@@ -1,7 +1,7 @@
 //! What makes a one-shot service run again, and what does not.
 
 use skein_common::{node::Availability, service::RestartCondition};
-use skein_master_state::lifecycle::StackAction;
+use skein_master_state::workloads::lifecycle::StackAction;
 
 use super::{lifecycle::start, *};
 

@@ -5,7 +5,7 @@ use skein_common::{
     node::{Availability, Liveness},
     service::{JobPhase, Mount, MountKind, MountOptions, RestartCondition},
 };
-use skein_master_state::lifecycle::StackAction;
+use skein_master_state::workloads::lifecycle::StackAction;
 
 use super::*;
 

@@ -9,7 +9,9 @@ use skein_common::{
 use skein_master_state::{
     assignment_sync::SentAssignments,
     drain::ConnectionDrains,
-    lifecycle::{RemovalPhase, RemovalVerdict, RemoveOptions, StackAction, StackCommand, StartOptions},
+    workloads::lifecycle::{
+        RemovalPhase, RemovalVerdict, RemoveOptions, StackAction, StackCommand, StartOptions,
+    },
 };
 
 use super::*;

@@ -1,7 +1,7 @@
 //! What runs after a user or the masters have abandoned a release.
 
 use skein_common::{ServiceId, service::RESTARTED_LABEL};
-use skein_master_state::lifecycle::StackAction;
+use skein_master_state::workloads::lifecycle::StackAction;
 
 use super::{
     jobs::job,

@@ -11,9 +11,9 @@ use skein_common::{
 use skein_master_state::{
     FeatureLevel,
     command::PoolControl,
-    lifecycle::{StackAction, StackCommand},
     maintenance::MaintenanceCommand,
-    sizing::{ReplicaLoad, SizingChange},
+    scaling::sizing::{ReplicaLoad, SizingChange},
+    workloads::lifecycle::{StackAction, StackCommand},
 };
 
 use super::{unattended::database, *};

@@ -20,7 +20,7 @@ use skein_common::{
 use skein_master_state::{
     command::{PendingExplanation, Placement},
     state::{ClusterState, Hold, Service},
-    volume_backups::StopCause,
+    storage::volume_backups::StopCause,
 };
 
 use super::{

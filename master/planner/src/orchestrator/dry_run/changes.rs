@@ -15,8 +15,8 @@ use skein_common::{
 };
 use skein_master_state::{
     command::{CommandKind, Plan, Rejection},
-    deployments::DeployStack,
     state::{ClusterState, Service},
+    workloads::deployments::DeployStack,
 };
 
 use super::DryRun;

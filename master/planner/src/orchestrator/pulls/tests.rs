@@ -13,7 +13,7 @@ use skein_common::{
 };
 use skein_master_state::{
     CommandKind,
-    images::{ImageCommand, ImageSpec},
+    workloads::images::{ImageCommand, ImageSpec},
 };
 
 use super::*;

@@ -10,9 +10,9 @@ use skein_common::{
     },
 };
 use skein_master_state::{
-    lifecycle::StopPhase,
     state::{ClusterState, Service},
     status::RunState,
+    workloads::lifecycle::StopPhase,
 };
 
 use super::{ObstacleCause, ServiceReadiness};

@@ -1,7 +1,7 @@
 //! A project does not start without data that the records do not show, or that has another name.
 
 use skein_common::{instance::ObservedVolume, service::STACK_LABEL};
-use skein_master_state::lifecycle::{StackAction, StackCommand, StartOptions};
+use skein_master_state::workloads::lifecycle::{StackAction, StackCommand, StartOptions};
 
 use super::*;
 use crate::volume_tasks::removal::belongs_to_others;

@@ -14,7 +14,7 @@ use skein_common::{
 use skein_master_state::{
     CommandKind,
     command::AgentInstanceReport,
-    volume_tasks::{TaskStep, VolumeTask, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 
 use super::{Checked, Safeguard, Simulation, Violation};

@@ -10,7 +10,7 @@ use skein_common::{
 use skein_master_state::{
     CommandKind,
     command::{AdoptedInstance, RecoveryCommand},
-    volume_tasks::{CopyWork, RestoreWork, VolumeEffect, VolumeWork},
+    storage::volume_tasks::{CopyWork, RestoreWork, VolumeEffect, VolumeWork},
 };
 
 use super::{Checked, Machine, Safeguard, Simulation, Violation};

@@ -22,8 +22,8 @@ use crate::{
         workloads::service::{changeable, check_free, check_published, resolve},
     },
     command::{CommandOutcome, Precondition, Rejection},
-    command_runs::{PendingSteps, RunPurpose, StepLaunch},
     state::{ClusterState, Service},
+    workloads::command_runs::{PendingSteps, RunPurpose, StepLaunch},
 };
 
 const FIRST: Slot = Slot::Number(1);

@@ -32,8 +32,8 @@ use crate::{
     command::{
         CommandOutcome, DependencyRelease, MAX_PASSED, ObjectKind, Precondition, Rejection, ScheduleStep,
     },
-    lifecycle::Lifecycle,
     state::{Service, Wait},
+    workloads::lifecycle::Lifecycle,
 };
 
 /// Maximum number of concurrent runs of one schedule.

@@ -25,9 +25,9 @@ use crate::{
     },
     capability::Capability,
     command::{CommandOutcome, Precondition, Rejection, validation},
-    deployments::{DeployStack, DeployedService, DeploymentVerdict, ServiceChange, add_under},
     rollout_readiness,
     state::{ClusterState, Service},
+    workloads::deployments::{DeployStack, DeployedService, DeploymentVerdict, ServiceChange, add_under},
 };
 
 pub(in crate::apply) fn deploy(step: &mut ApplyContext<'_>, deploy: &DeployStack) -> ApplyCommandResult {

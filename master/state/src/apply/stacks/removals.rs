@@ -18,8 +18,10 @@ use crate::{
     },
     authorization::stack_of,
     command::{CommandOutcome, Rejection},
-    images::ImageCommand,
-    lifecycle::{RemovalPhase, RemovalVerdict, RemoveOptions, StackCommand, StackRemoval},
+    workloads::{
+        images::ImageCommand,
+        lifecycle::{RemovalPhase, RemovalVerdict, RemoveOptions, StackCommand, StackRemoval},
+    },
 };
 
 /// How long clients can read the result.

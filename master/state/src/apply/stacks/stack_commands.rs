@@ -12,8 +12,8 @@ use crate::{
         workloads::{generation::SpecOrigin, service, stops},
     },
     command::{Actor, CommandOutcome, DependencyRelease, ObjectKind, Rejection},
-    lifecycle::{StackAction, StackCommand},
     state::ClusterState,
+    workloads::lifecycle::{StackAction, StackCommand},
 };
 
 pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &StackCommand) -> ApplyCommandResult {

@@ -8,7 +8,7 @@ use skein_common::service::{
 use super::*;
 use crate::{
     command::{JobStep, JobVerdict},
-    lifecycle::{StackAction, StackCommand},
+    workloads::lifecycle::{StackAction, StackCommand},
 };
 
 fn with_job(schedule: Option<&str>) -> (Cluster, ServiceId) {

@@ -12,8 +12,8 @@ use skein_common::{
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition, workloads::service::changeable},
     command::{CommandOutcome, Precondition, Rejection},
-    data_locations::{DataCommand, FoundData, VolumeMove},
     state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
+    storage::data_locations::{DataCommand, FoundData, VolumeMove},
 };
 
 pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand) -> ApplyCommandResult {

@@ -18,7 +18,7 @@ use crate::{
     apply::ApplyContext,
     capability::Capability,
     state::{ClusterSettings, ClusterState, DataRecord, Recovery, Service},
-    volume_backups::{ReplicaBackups, StopCause},
+    storage::volume_backups::{ReplicaBackups, StopCause},
 };
 
 type Replica = (Arc<Service>, Slot);
@@ -223,8 +223,8 @@ mod tests {
         CommandKind, FeatureLevel,
         command::RecoveryCommand,
         invariant,
+        storage::volume_backups::{VolumeChange, VolumeCommand},
         testing::{Cluster, EPOCH, global, node, replicated},
-        volume_backups::{VolumeChange, VolumeCommand},
     };
 
     const FIRST: Slot = Slot::Number(1);

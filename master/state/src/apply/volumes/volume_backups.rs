@@ -14,9 +14,9 @@ use crate::{
     apply::{ApplyCommandResult, ApplyContext, jobs::job, plan, precondition},
     capability::Capability,
     command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
-    command_runs::RunPurpose,
     state::Service,
-    volume_backups::{BackupFailure, ReplicaBackups, StopCause, VolumeChange, VolumeCommand},
+    storage::volume_backups::{BackupFailure, ReplicaBackups, StopCause, VolumeChange, VolumeCommand},
+    workloads::command_runs::RunPurpose,
 };
 
 pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &VolumeCommand) -> ApplyCommandResult {

@@ -16,8 +16,10 @@ use crate::{
     capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
     state::{ClusterSettings, DataRecord, VolumeRecord},
-    volume_backups::ReplicaBackups,
-    volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
+    storage::{
+        volume_backups::ReplicaBackups,
+        volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
+    },
 };
 
 pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, update: &VolumeUpdate) -> ApplyCommandResult {

@@ -14,12 +14,11 @@ use skein_common::{
 use crate::{
     apply::ApplyContext,
     capability::Capability,
-    deployments::DeployedService,
-    lifecycle::Lifecycle,
     state::{
         ClusterState, Service,
         completions::{is_same_work, keeps_results, may_be_one_shot},
     },
+    workloads::{deployments::DeployedService, lifecycle::Lifecycle},
 };
 
 /// Stores the result of an instance, if it has one. A restored state does not know which instances were meant to run

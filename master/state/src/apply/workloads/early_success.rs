@@ -12,9 +12,9 @@ use super::history;
 use crate::{
     apply::ApplyContext,
     capability::Capability,
-    deployments::{Deployment, DeploymentOutcome, DeploymentResult},
     rollout_readiness::is_only_monitored,
     state::{ClusterState, Service},
+    workloads::deployments::{Deployment, DeploymentOutcome, DeploymentResult},
 };
 
 /// Call this before a user changes, stops or deletes a service.

@@ -13,10 +13,9 @@ use super::completions;
 use crate::{
     apply::{ApplyContext, config},
     capability::Capability,
-    command_runs::PendingSteps,
-    deployments::is_same_definition,
     rollout_readiness::is_only_monitored,
     state::{ClusterState, GenerationOrigin, Service},
+    workloads::{command_runs::PendingSteps, deployments::is_same_definition},
 };
 
 /// Why a service gets a spec.

@@ -15,11 +15,11 @@ use skein_common::{
 use crate::{
     apply::ApplyContext,
     capability::Capability,
-    deployments::{
+    state::{ClusterState, Service},
+    workloads::deployments::{
         DeployStack, DeployedService, Deployment, DeploymentInfo, DeploymentOutcome, DeploymentResult,
         KEPT_DEPLOYMENTS, ServiceChange,
     },
-    state::{ClusterState, Service},
 };
 
 /// How long the history of a stack outlives its last service, if that was a job that expired.

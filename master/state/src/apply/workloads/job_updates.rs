@@ -15,8 +15,8 @@ use super::generation::SpecOrigin;
 use crate::{
     apply::ApplyContext,
     capability::Capability,
-    deployments::{DeploymentOutcome, ServiceChange},
     state::{ClusterState, Service, completions::keeps_results},
+    workloads::deployments::{DeploymentOutcome, ServiceChange},
 };
 
 /// The spec with which a run in progress continues; `None` = the job starts over. It keeps its versions of the secrets.

@@ -26,8 +26,8 @@ use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition},
     capability::Capability,
     command::{CommandOutcome, Precondition, Rejection, RolloutStep, RolloutVerdict},
-    command_runs::PendingSteps,
     state::{ClusterState, Service, completions::is_same_work},
+    workloads::command_runs::PendingSteps,
 };
 
 pub(in crate::apply) fn control(

@@ -25,8 +25,8 @@ use crate::{
     apply::{ApplyCommandResult, ApplyContext, check_etag, config, networks, precondition},
     capability::Capability,
     command::{Actor, CommandOutcome, ObjectKind, Precondition, Rejection, validation},
-    command_runs::PendingSteps,
     state::{ClusterState, Service, completions::is_same_work},
+    workloads::command_runs::PendingSteps,
 };
 
 pub(in crate::apply) fn create(

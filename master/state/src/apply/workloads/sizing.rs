@@ -10,7 +10,7 @@ use crate::{
     apply::{ApplyCommandResult, ApplyContext},
     capability::Capability,
     command::CommandOutcome,
-    sizing::{NodePressure, RaisedLimit, SizingChange, UsageHistory},
+    scaling::sizing::{NodePressure, RaisedLimit, SizingChange, UsageHistory},
     state::{Service, StateChange},
 };
 

@@ -14,9 +14,11 @@ use skein_common::{
 use super::early_success;
 use crate::{
     apply::ApplyContext,
-    command_runs::RunPurpose,
-    lifecycle::{ServiceStop, StopPhase, StopTimeout},
     state::Service,
+    workloads::{
+        command_runs::RunPurpose,
+        lifecycle::{ServiceStop, StopPhase, StopTimeout},
+    },
 };
 
 /// Returns whether the service was not stopped before.

@@ -3,7 +3,7 @@
 use skein_common::image::{BlobDigest, ImageBlob, ImageManifest};
 
 use super::*;
-use crate::{images::ImageSpec, testing::with_image};
+use crate::{testing::with_image, workloads::images::ImageSpec};
 
 #[test]
 fn a_deployer_cannot_run_the_pushed_image_of_another_stack() {

@@ -9,9 +9,9 @@ use skein_common::{
 
 use super::*;
 use crate::{
-    command_runs::PendingSteps,
     state::AutoscaleState,
     testing::{Cluster, replicated},
+    workloads::command_runs::PendingSteps,
 };
 
 const FIRST: Slot = Slot::Number(1);

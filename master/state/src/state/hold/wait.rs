@@ -3,8 +3,8 @@
 //! Invariant: only a generation that waits has pending steps or is blocked.
 
 use crate::{
-    command_runs::{PendingSteps, RunPurpose},
     state::Service,
+    workloads::command_runs::{PendingSteps, RunPurpose},
 };
 
 /// Why the first instances of a service's generation do not start.

@@ -13,8 +13,10 @@ use super::{DataRecord, VolumeIndex};
 use crate::{
     capability::Capability,
     state::{ClusterState, Service},
-    volume_backups::{ReplicaBackups, StopCause},
-    volume_tasks::TaskStep,
+    storage::{
+        volume_backups::{ReplicaBackups, StopCause},
+        volume_tasks::TaskStep,
+    },
 };
 
 /// What is known about a volume, independently of a service ID.

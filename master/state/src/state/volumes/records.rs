@@ -17,9 +17,9 @@ use skein_common::{
 use super::VolumeIndex;
 use crate::{
     capability::Capability,
-    data_locations::DataKind,
     owners::has_prefix,
     state::{ClusterState, Service},
+    storage::data_locations::DataKind,
 };
 
 /// A service's name and a replica's number, which is 0 for a global service. Unlike IDs, it survives a redeployment.

@@ -18,8 +18,10 @@ use skein_common::{
 use super::VolumeIndex;
 use crate::{
     state::{ClusterState, Service},
-    volume_backups::{ReplicaBackups, StopCause},
-    volume_tasks::VolumeTasks,
+    storage::{
+        volume_backups::{ReplicaBackups, StopCause},
+        volume_tasks::VolumeTasks,
+    },
 };
 
 /// The local volumes of one slot.

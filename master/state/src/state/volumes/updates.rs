@@ -9,7 +9,7 @@ use skein_common::{NodeId, ServiceId, Timestamp, instance::Slot};
 use super::{DataOwner, DataRecord, VolumeRecord, VolumeStore};
 use crate::{
     state::{ClusterState, Service},
-    volume_backups::ReplicaBackups,
+    storage::volume_backups::ReplicaBackups,
 };
 
 impl VolumeStore {

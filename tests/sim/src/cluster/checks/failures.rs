@@ -11,7 +11,8 @@ use skein_common::{
     service::{Generation, JobPhase, rollout::RolloutPhase},
 };
 use skein_master_state::{
-    ClusterState, Command, CommandKind, command_runs::RunPurpose, state::Service, volume_backups::StopCause,
+    ClusterState, Command, CommandKind, state::Service, storage::volume_backups::StopCause,
+    workloads::command_runs::RunPurpose,
 };
 
 use crate::{

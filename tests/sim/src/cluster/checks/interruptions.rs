@@ -13,7 +13,9 @@ use skein_common::{
     node::Availability,
     service::{RestartCondition, ServiceSpec, UpdateOrder},
 };
-use skein_master_state::{AppliedCommand, ClusterState, command_runs::RunPurpose, state::StateChange};
+use skein_master_state::{
+    AppliedCommand, ClusterState, state::StateChange, workloads::command_runs::RunPurpose,
+};
 
 use crate::{
     cluster::{SimCluster, engine::storage_of, sizing::memory_of, user::is_bad},

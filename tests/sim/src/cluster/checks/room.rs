@@ -10,7 +10,7 @@ use skein_common::{
     node::{Availability, Node},
     service::{Mount, MountKind, PortPublishing, ServiceSpec},
 };
-use skein_master_state::{ClusterState, command::Plan, volume_backups::StopCause};
+use skein_master_state::{ClusterState, command::Plan, storage::volume_backups::StopCause};
 
 use crate::{
     cluster::{SimCluster, engine::storage_of, rules, sizing::memory_of},

@@ -12,8 +12,8 @@ use skein_common::{
 use skein_master_state::{
     AppliedCommand, Capability, ClusterState, Command, CommandKind, StateChange,
     command::Actor,
-    lifecycle::{RemoveOptions, StackAction, StackCommand, StartOptions, StopPhase},
     state::{Service, completions::may_be_one_shot},
+    workloads::lifecycle::{RemoveOptions, StackAction, StackCommand, StartOptions, StopPhase},
 };
 
 use crate::{

@@ -20,9 +20,11 @@ use skein_master_planner::{
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, StateChange,
     command::Actor,
-    data_locations::DataCommand,
-    deployments::{DeployStack, DeploymentInfo, DeploymentOutcome},
-    lifecycle::{RemoveOptions, StackAction, StackCommand, StartOptions},
+    storage::data_locations::DataCommand,
+    workloads::{
+        deployments::{DeployStack, DeploymentInfo, DeploymentOutcome},
+        lifecycle::{RemoveOptions, StackAction, StackCommand, StartOptions},
+    },
 };
 
 use crate::{

@@ -9,7 +9,7 @@ use skein_master_planner::deployments::rollback;
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, Rejection,
     command::{Actor, Precondition, RequestKey},
-    deployments::{DeployStack, Deployment, DeploymentInfo, DeploymentOutcome},
+    workloads::deployments::{DeployStack, Deployment, DeploymentInfo, DeploymentOutcome},
 };
 
 use crate::{

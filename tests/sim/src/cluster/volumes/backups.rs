@@ -15,7 +15,7 @@ use skein_master_planner::volume_tasks::{
 };
 use skein_master_state::{
     CommandKind,
-    volume_tasks::{TaskStep, VolumeTask, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 
 use crate::{

@@ -13,8 +13,8 @@ use skein_common::{
 };
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, StateChange,
-    lifecycle::StackAction,
-    volume_tasks::{TaskStep, VolumeWork},
+    storage::volume_tasks::{TaskStep, VolumeWork},
+    workloads::lifecycle::StackAction,
 };
 
 use crate::{

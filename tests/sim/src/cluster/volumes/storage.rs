@@ -5,8 +5,8 @@
 use skein_master_planner::volume_tasks::removal::replica_needing;
 use skein_master_state::{
     CommandKind,
-    lifecycle::{RemovalPhase, RemovalVerdict},
-    volume_tasks::{VolumeEffect, VolumeUpdate},
+    storage::volume_tasks::{VolumeEffect, VolumeUpdate},
+    workloads::lifecycle::{RemovalPhase, RemovalVerdict},
 };
 
 use crate::cluster::{ProposalOrigin, SimCluster};

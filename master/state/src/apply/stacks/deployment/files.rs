@@ -20,7 +20,7 @@ use crate::{
     apply::{ApplyContext, access, config, workloads::service},
     capability::Capability,
     command::{Rejection, validation},
-    deployments::{DeployStack, FileChange},
+    workloads::deployments::{DeployStack, FileChange},
 };
 
 /// The names of the configs and secrets that a spec uses, each with the version that it was resolved to.

@@ -15,9 +15,11 @@ use crate::{
     apply::{ApplyContext, precondition, workloads::service},
     capability::Capability,
     command::{Precondition, Rejection},
-    deployments::DeployedService,
-    handovers::{self, Frontend, Handover, HandoverStep, HeldVersion},
     state::{ClusterState, Service},
+    workloads::{
+        deployments::DeployedService,
+        handovers::{self, Frontend, Handover, HandoverStep, HeldVersion},
+    },
 };
 
 fn owner(state: &ClusterState, frontend: &Frontend) -> Option<ServiceId> {

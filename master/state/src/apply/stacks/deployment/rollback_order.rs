@@ -4,8 +4,8 @@
 
 use crate::{
     apply::ApplyContext,
-    deployments::DeployedService,
     state::{ClusterState, Service},
+    workloads::deployments::DeployedService,
 };
 
 pub(super) fn hold_dependents(

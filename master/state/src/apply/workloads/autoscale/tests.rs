@@ -10,7 +10,7 @@ use skein_common::{
 use super::*;
 use crate::{
     CommandKind, FeatureLevel,
-    scaling_decision::{DecisionRecord, ScalingReason},
+    scaling::scaling_decision::{DecisionRecord, ScalingReason},
     state::{BUCKET, MAX_BUCKETS, NOT_MEASURED},
     testing::{Cluster, EPOCH, publishing, replicated},
 };
@@ -154,7 +154,7 @@ fn duplicate_and_stale_decisions_are_skipped() {
         decide(&mut cluster, id, from, to);
     }
     let state = cluster.state.service(id).unwrap().autoscale.clone().unwrap();
-    assert_eq!(state.decisions.len(), crate::scaling_decision::MAX_DECISIONS);
+    assert_eq!(state.decisions.len(), crate::scaling::scaling_decision::MAX_DECISIONS);
     assert!(state.steps.len() <= 256);
 }
 

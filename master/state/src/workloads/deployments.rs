@@ -15,7 +15,7 @@ use skein_common::{
     service::{Generation, RESTARTED_LABEL, ServiceSpec},
 };
 
-use crate::{access::AccessCommand, lifecycle::check_timeout};
+use crate::{access::AccessCommand, workloads::lifecycle::check_timeout};
 
 /// Number of deployments in the history of a stack.
 pub const KEPT_DEPLOYMENTS: usize = 10;

@@ -11,7 +11,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
 
-use crate::volume_backups::VolumeCommand;
+use crate::storage::volume_backups::VolumeCommand;
 
 /// The number of finished backups, restores and copies that are kept.
 const HISTORY: usize = 100;
