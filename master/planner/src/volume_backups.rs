@@ -59,7 +59,7 @@ fn due_since(
 ) -> Option<Timestamp> {
     let known = state.volumes().backups_of(instance.service, instance.slot);
     let (scheduled, lacks_data) = (policy.due(known.last, now)?, known.lacks_data());
-    let since = known.failure.map_or(scheduled, |failure| scheduled.max(failure.retry_at()));
+    let since = known.failure.as_ref().map_or(scheduled, |failure| scheduled.max(failure.retry_at()));
     (since <= now && known.hold().is_none() && !lacks_data).then_some(since)
 }
 

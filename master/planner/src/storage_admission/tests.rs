@@ -240,7 +240,7 @@ fn a_written_anonymous_volume_is_not_replaced_by_accident() {
     spec.container.options = None;
     site.rejects(spec.clone(), "a new anonymous volume");
     spec.container.change_options(|options| {
-        options.project = Some(skein_common::service::ProjectMembership { volume_epoch: 7 })
+        options.project = Some(skein_common::service::ProjectMembership { volume_epoch: 7 });
     });
     site.deploy(spec).unwrap();
 }

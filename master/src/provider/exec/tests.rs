@@ -161,7 +161,7 @@ async fn executable_failures_and_invalid_output_are_reported() {
 async fn a_hanging_executable_times_out() {
     for script in ["sleep 600", "sleep 600 & wait"] {
         let (_folder, mut exec) = exec(script);
-        exec.spec.pace.call_timeout = Some(Duration::from_secs(1));
+        Arc::make_mut(&mut exec.spec).pace.call_timeout = Some(Duration::from_secs(1));
         let error = exec.list().await.unwrap_err().to_string();
         assert!(error.contains("did not exit within 1s"), "{script}: {error}");
     }

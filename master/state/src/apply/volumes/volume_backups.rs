@@ -135,7 +135,7 @@ fn settle(
         former_copies.extend(step.state.volumes.set_home((service.id, slot), node));
         former_copies.remove(&node);
     }
-    let unread = known.hold().and_then(unread);
+    let unread = known.stopped_for.as_ref().and_then(unread);
     let (name, node) = (step.state.slot_name(service, slot), step.state.node_name(node));
     let message = match unread {
         Some(_) => format!("{name} resumes on {node} and loads its backup there"),
