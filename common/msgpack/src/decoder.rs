@@ -40,9 +40,13 @@ impl<'de> Decoder<'de> {
 
     #[inline(never)]
     fn string(&mut self) -> Result<&'de str> {
-        let length = decode::read_str_len(&mut self.input)? as usize;
+        let length = decode::read_str_len(&mut self.input)?;
+        Ok(str::from_utf8(self.take(length)?)?)
+    }
+
+    fn take(&mut self, length: u32) -> Result<&'de [u8]> {
         let truncated = || Error::InvalidDataRead(io::ErrorKind::UnexpectedEof.into());
-        Ok(str::from_utf8(self.input.split_off(..length).ok_or_else(truncated)?)?)
+        self.input.split_off(..length as usize).ok_or_else(truncated)
     }
 
     #[inline(never)]
@@ -79,7 +83,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 f32 f64 char bytes byte_buf unit ignored_any
+        bool i8 i16 i32 i64 f32 f64 char unit ignored_any
     }
 
     fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -118,6 +122,15 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     #[inline(never)]
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_str(visitor)
+    }
+
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let length = decode::read_bin_len(&mut self.input)?;
+        visitor.visit_borrowed_bytes(self.take(length)?)
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.deserialize_bytes(visitor)
     }
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
