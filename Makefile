@@ -86,7 +86,7 @@ test-system: setup build ## Install Docker and other tools, and run the tests th
 .NOTPARALLEL:
 RELEASE_STAGES := $(addprefix test-all-,workflows schema simulator slow packages demo)
 OTHER_STAGES := $(addprefix test-all-,macos unit system docker upgrade source)
-SLOW_TESTS := SKEIN_TEST_ALL=1 SKEIN_BINARIES=$(TARGET)/checked tests/run.sh --system
+SLOW_TESTS := SKEIN_TEST_ALL=1 SKEIN_TEST_BINARIES=$(TARGET)/checked tests/run.sh --system
 PACKAGE_TESTS := test(/^install::release::|debian_13/)
 SOURCE_TESTS := test(/^install::source::/)
 .PHONY: release-check test-all $(RELEASE_STAGES) $(OTHER_STAGES)

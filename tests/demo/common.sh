@@ -4,7 +4,7 @@
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
 home="$root/.demo"
-# A link to the directory of the binaries.
+# Links to the binaries.
 bin="$home/bin"
 masters=(m1 m2 m3)
 agents=(n1 n2 n3)

@@ -18,8 +18,8 @@ prepare() {
     else
         step "Set up Docker and compile Skein, which takes some minutes the first time"
     fi
-    mkdir -p "$home/logs"
-    ln -s "$(realpath -m "${SKEIN_BINARIES:-${CARGO_TARGET_DIR:-target}/debug}")" "$bin"
+    mkdir -p "$home/logs" "$bin"
+    ln -s "$(realpath -m "${SKEIN_BINARIES:-${CARGO_TARGET_DIR:-target}/debug}")"/skein{,-master,-agent} "$bin"
     begin
     : >"$setup_log" >"$compiler_log"
     # Debian's Rust brings a C compiler, rustup does not.

@@ -22,14 +22,14 @@ const END_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of a command. Many commands wait until the cluster has reached the desired state.
 const RUN_TIMEOUT: Duration = Duration::from_mins(3);
 
-/// Returns the path of a binary, which is in `SKEIN_BINARIES`, or else in the parent of the test executables' directory.
+/// Returns the path of a binary, in `SKEIN_TEST_BINARIES` or else in the parent of the test executables' directory.
 ///
 /// # Errors
 /// When there is no such binary.
 pub fn binary(name: &str) -> Result<PathBuf> {
-    if let Some(directory) = std::env::var_os("SKEIN_BINARIES") {
+    if let Some(directory) = std::env::var_os("SKEIN_TEST_BINARIES") {
         let path = Path::new(&directory).join(name);
-        return path.canonicalize().with_context(|| format!("{} in SKEIN_BINARIES", path.display()));
+        return path.canonicalize().with_context(|| format!("{} in SKEIN_TEST_BINARIES", path.display()));
     }
     let own = std::env::current_exe().context("the path of this executable")?;
     // The path is target/debug/deps/<test> or target/debug/<program>.

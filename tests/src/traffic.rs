@@ -20,6 +20,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use crate::wait;
+
 /// A request without a complete response after this long counts as hanging.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of clients whose node may vanish. Two lost packets at the start of a connection alone cost 3 s.
@@ -49,6 +51,8 @@ pub struct TrafficCounts {
     pub slowest: Duration,
     /// Reasons of the first failures: time since the start, address, and error.
     pub reasons: Vec<String>,
+    /// When each request that is in flight was sent.
+    open: Vec<Instant>,
 }
 
 /// Running clients, which stop when this value is dropped.
@@ -95,6 +99,17 @@ impl Traffic {
     #[must_use]
     pub fn counts(&self) -> TrafficCounts {
         self.counts.lock().clone()
+    }
+
+    /// Waits until the requests that are in flight have finished. Before the end of an outage, this shows that none of
+    /// them is waiting for that end.
+    pub async fn wait_for_open_requests(&self) -> Result<()> {
+        let now = Instant::now();
+        wait::until("the open requests have finished", HANG_TIMEOUT * 2, async || {
+            let open = self.counts.lock().open.iter().filter(|sent| **sent <= now).count();
+            wait::expect(open == 0, || format!("{open} are in flight"))
+        })
+        .await
     }
 
     /// Stops the clients after each has received its last response.
@@ -149,8 +164,10 @@ impl TrafficClient {
     /// Waits for the response and counts it.
     async fn note<T>(&self, kind: TrafficMethod, asked: impl Future<Output = Result<T>>) -> Option<T> {
         let asked_at = Instant::now();
+        self.counts.lock().open.push(asked_at);
         let answer = time::timeout(self.timeout, asked).await.context("no whole answer").flatten();
         let mut counts = self.counts.lock();
+        counts.open.retain(|sent| *sent != asked_at);
         counts.slowest = counts.slowest.max(asked_at.elapsed());
         match answer {
             Ok(answer) => {

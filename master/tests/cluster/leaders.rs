@@ -61,12 +61,13 @@ async fn a_new_leader_takes_over_the_sessions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn graceful_leader_shutdown_avoids_the_election_timeout() {
-    // The write would time out long before a follower starts an election.
+    // The wait for a new leader ends long before these timeouts.
     let timing = RaftTiming { election_min_ms: 600_000, election_max_ms: 1_200_000, ..RaftTiming::default() };
     let mut cluster = MasterTestCluster::start_with(3, |config| config.timing = timing.clone()).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     cluster.stop_one(leader).await;
+    cluster.leader().await;
     cluster.apply(follower, &spec("web")).await;
     cluster.stop().await;
 }

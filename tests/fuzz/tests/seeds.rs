@@ -1,4 +1,4 @@
-//! Runs the fuzz targets without libFuzzer, so that `make test` fails if one no longer works.
+//! Runs the fuzz targets without libFuzzer, so that `make check` fails if one no longer works.
 
 #[test]
 fn fuzz_targets_accept_their_seeds() {

@@ -20,7 +20,7 @@ use crate::{
     http,
     machines::Machine,
     tools,
-    traffic::{Traffic, TrafficShape},
+    traffic::{OUTAGE_TIMEOUT, Traffic, TrafficShape},
 };
 
 const REPLICAS: usize = 20;
@@ -200,7 +200,8 @@ async fn rollouts(node: &Machine, rounds: usize) -> Result<ResultTable> {
     let (mut table, failed) = (ResultTable::new("Rollouts", "Swarm"), Cell::new(0));
     let turns = take_turns(rounds, async |side, round| {
         let address = [format!("{}:{}", node.address(), side.first_port + 40)];
-        let traffic = (side == SKEIN && round > 0).then(|| Traffic::start(&address, ROLLOUT_TRAFFIC));
+        let traffic = (side == SKEIN && round > 0)
+            .then(|| Traffic::start_with_timeout(&address, ROLLOUT_TRAFFIC, OUTAGE_TIMEOUT));
         let turn = roll_out(node, side, round).await?;
         if let Some(traffic) = traffic {
             failed.set(failed.get() + traffic.stop().await.failed);

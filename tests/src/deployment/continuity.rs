@@ -84,7 +84,7 @@ pub async fn run(
     let mut all = Vec::new();
     for step in steps {
         let (began, before) = (Instant::now(), traffic.counts());
-        take(cluster, *step).await.with_context(|| format!("{step:?}, {:#?}", traffic.counts()))?;
+        take(cluster, &traffic, *step).await.with_context(|| format!("{step:?}, {:#?}", traffic.counts()))?;
         let after = traffic.counts();
         let taken_along =
             if matches!(step, ContinuityStep::Death) { after.failed_posts - before.failed_posts } else { 0 };
@@ -95,7 +95,7 @@ pub async fn run(
     Ok((all, traffic.stop().await))
 }
 
-async fn take(cluster: &Deployment, step: ContinuityStep) -> Result<()> {
+async fn take(cluster: &Deployment, traffic: &Traffic, step: ContinuityStep) -> Result<()> {
     match step {
         ContinuityStep::StartFirst => {
             deploy(cluster, "v2", "start-first").await?;
@@ -141,6 +141,7 @@ async fn take(cluster: &Deployment, step: ContinuityStep) -> Result<()> {
                 master.kill().await?;
             }
             wait::let_pass(time).await;
+            traffic.wait_for_open_requests().await?;
             for master in &cluster.masters {
                 master.start().await?;
             }

@@ -262,7 +262,7 @@ fn test(name: &str, function: impl AsyncFnOnce() -> Result<()> + Send + 'static)
     MachineTest { name: name.to_owned(), run: Box::new(|| machines::isolated(function)) }
 }
 
-/// Adds the suffix that `tests/run.sh` skips except in `make test-all`.
+/// Adds the suffix that `tests/run.sh` skips without `SKEIN_TEST_ALL`.
 fn slow(test: MachineTest) -> MachineTest {
     MachineTest { name: test.name + "::slow", ..test }
 }

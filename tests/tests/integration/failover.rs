@@ -205,7 +205,7 @@ fn synced_at(watcher: &Watcher) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_writes_fail_fast_and_stale_reads_succeed() -> Result<()> {
+async fn without_a_quorum_writes_are_rejected_and_stale_reads_succeed() -> Result<()> {
     let mut cluster = InProcessCluster::start(3, 2).await?;
     cluster.client.apply(service("web").replicas(2)).await?;
     let instances = cluster.ready("web", 2).await?;

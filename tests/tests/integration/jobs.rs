@@ -64,6 +64,7 @@ async fn each_due_time_is_run_once_although_leaders_die() -> Result<()> {
     let mut cluster = InProcessCluster::start(3, 1).await?;
     cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(50), 0)));
     let stride = if std::env::var_os("SKEIN_TEST_ALL").is_some() { 1 } else { 4 };
+    cluster.client.apply(scheduled("steady", "*/2 * * * * *")).await?;
     let mut schedules = Vec::new();
     for kill in (0..KILLS).step_by(stride) {
         let (name, time) = schedule_one_run(&cluster, kill).await?;
@@ -85,6 +86,12 @@ async fn each_due_time_is_run_once_although_leaders_die() -> Result<()> {
         .await?;
         ensure!(seen == [time], "{name} ran for {seen:?} instead of {time}");
     }
+    let since = now_ms() / 1000;
+    wait::until("the last leader continues a schedule that has run before", LIMIT, async || {
+        let runs = runs(&cluster, "steady").await?;
+        wait::expect(runs.iter().any(|run| due(run) > since), || format!("{} runs", runs.len()))
+    })
+    .await?;
     cluster.stop().await
 }
 

@@ -30,7 +30,7 @@ use skein_common::{
     endpoint::{BalancedPort, Endpoint, EndpointsUpdate, ServiceEndpoints},
     service::{BalanceMode, BalancePolicy, BalancingAlgorithm, Protocol},
 };
-use skein_tests::traffic::{Traffic, TrafficShape};
+use skein_tests::traffic::{OUTAGE_TIMEOUT, Traffic, TrafficShape};
 use tokio::{net::TcpListener, runtime, sync::Semaphore, task, time};
 use tokio_util::sync::CancellationToken;
 
@@ -144,8 +144,12 @@ async fn clients(address: SocketAddr, per_second: u32) -> ExitCode {
     let none = TrafficShape { kept: 0, per_second: 0, fresh_per_second: 0 };
     let began = Instant::now();
     let persistent = TrafficShape { kept: PERSISTENT, per_second: per_second - fresh, ..none };
-    let persistent = Traffic::start(&addresses, persistent);
-    let new = Traffic::start(&addresses, TrafficShape { fresh_per_second: fresh, ..none });
+    let persistent = Traffic::start_with_timeout(&addresses, persistent, OUTAGE_TIMEOUT);
+    let new = Traffic::start_with_timeout(
+        &addresses,
+        TrafficShape { fresh_per_second: fresh, ..none },
+        OUTAGE_TIMEOUT,
+    );
     task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink()))
         .await
         .expect("a thread")

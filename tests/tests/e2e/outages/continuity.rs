@@ -1,6 +1,6 @@
 //! Tests with real processes and real Docker that no request is lost when instances start and stop.
 //!
-//! Invariant tested: there is no 5xx, reset, refused connection or late response during any operation on the service.
+//! Invariant tested: there is no 5xx, reset, refused connection or hanging request during any operation on the service.
 //! `make bench ARGS=continuity` runs the long form, with the masters dead for a minute.
 
 use std::time::Duration;

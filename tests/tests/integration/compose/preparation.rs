@@ -54,6 +54,7 @@ impl Shop {
         let request = DeployStackRequest {
             compose: Some(self.upload(names)?),
             validate_only: true,
+            include_services: true,
             ..Default::default()
         };
         let mut stacks = StackServiceClient::new(self.cluster.client.master(0));
