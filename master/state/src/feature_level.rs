@@ -25,8 +25,10 @@ impl FeatureLevel {
     pub const FOURTH: Self = Self(4);
     /// Version 0.5: data is released, and instances and machines are disrupted, only on evidence that this is safe.
     pub const FIFTH: Self = Self(5);
+    /// Version 0.6: projects keep their containers and their directories, and containers see their clients.
+    pub const SIXTH: Self = Self(6);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::FIFTH;
+    pub const NEWEST: Self = Self::SIXTH;
     /// The level from which a cluster is upgraded to [`Self::NEWEST`].
     pub const PREVIOUS: Self = Self(Self::NEWEST.0 - 1);
 
@@ -43,7 +45,8 @@ impl FeatureLevel {
             2 => "0.2",
             3 => "0.3",
             4 => "0.4",
-            _ => "0.5",
+            5 => "0.5",
+            _ => "0.6",
         }
     }
 
