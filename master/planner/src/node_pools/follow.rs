@@ -49,12 +49,18 @@ pub(super) struct Delistings {
     since: BTreeMap<NodeId, Timestamp>,
     /// The nodes that a list has contained. Any other may have disproved the list under an earlier leader.
     once_listed: BTreeSet<NodeId>,
+    /// Since when each node has not been ready. Its own timestamp starts again when it is marked as down.
+    silences: BTreeMap<NodeId, Timestamp>,
 }
 
 impl Delistings {
     pub(super) fn update(&mut self, state: &ClusterState, listings: &ProviderListings, now: Timestamp) {
         self.since.retain(|node, _| state.node(*node).is_some());
         self.once_listed.retain(|node| state.node(*node).is_some());
+        let members =
+            state.pools().flat_map(|pool| pool.nodes.values()).filter_map(|one| state.node(one.node?));
+        let silent = members.filter(|node| node.liveness != Liveness::Ready);
+        self.silences = silent.map(|node| (node.id, self.silent_since(node))).collect();
         for (pool, listing) in state.pools().filter_map(|pool| Some((pool, fresh(listings, pool, now)?))) {
             for (node, record) in pool.nodes.values().filter_map(|record| Some((record.node?, record))) {
                 if machine_of(listing, record).is_none_or(|machine| machine.state == MachineState::Deleting) {
@@ -71,13 +77,21 @@ impl Delistings {
         self.since.contains_key(&node)
     }
 
+    fn silent_since(&self, node: &Node) -> Timestamp {
+        // A node that is only unresponsive may have been ready since the last pass.
+        let earlier = self.silences.get(&node.id).filter(|_| node.liveness == Liveness::Down);
+        earlier.copied().unwrap_or(node.liveness_at)
+    }
+
     fn is_confirmed(&self, pool: &Pool, node: &Node, listing: &ProviderListing) -> bool {
         let max_wait = if self.once_listed.contains(&node.id) {
             GONE_AFTER
         } else {
             pool.spec.pace.repair_after().unwrap_or(PoolPace::DEFAULT_REPAIR_AFTER).max(GONE_AFTER)
         };
-        self.since.get(&node.id).is_some_and(|since| listing.at >= node.liveness_at.max(*since) + max_wait)
+        self.since
+            .get(&node.id)
+            .is_some_and(|since| listing.at >= self.silent_since(node).max(*since) + max_wait)
     }
 
     /// Whether the node has been responding for a while, although its provider reports it as gone.
@@ -87,7 +101,7 @@ impl Delistings {
     }
 
     pub(super) fn is_disproved(&self, node: &Node) -> bool {
-        self.since.get(&node.id).is_some_and(|since| node.liveness_at.since(*since) >= DISPROVED_AFTER)
+        self.since.get(&node.id).is_some_and(|since| self.silent_since(node).since(*since) >= DISPROVED_AFTER)
     }
 }
 
