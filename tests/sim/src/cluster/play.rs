@@ -27,8 +27,8 @@ const SETTLING_INTERVALS: usize = 10;
 impl SimCluster {
     #[must_use]
     pub fn play(story: &Story) -> SimOutcome {
-        let Conditions { shares_machines, hostile_network: hostile, previous_level } = story.conditions;
-        let level = if previous_level { FeatureLevel::PREVIOUS } else { FeatureLevel::NEWEST };
+        let Conditions { shares_machines, hostile_network: hostile, first_level } = story.conditions;
+        let level = first_level.unwrap_or(FeatureLevel::NEWEST);
         let settings = SimSettings { shares_machines, hostile, level, ..SimSettings::of_story(story.nodes) };
         let mut cluster = Self::new(story.seed, settings);
         cluster.narrate(&format!("create a cluster of size {}{}", story.nodes, story.conditions));

@@ -6,6 +6,7 @@
 use skein_master_leader::controller::Signal;
 
 use super::{SimCluster, SimEvent};
+use crate::story::Fault;
 
 pub const DAY: u64 = 24 * 60 * 60_000;
 const FIRST_JUMP: u64 = 10 * 60_000;
@@ -81,7 +82,7 @@ impl SimCluster {
             let (node, state) = (&self.nodes[node], &self.raft.state);
             let is_unwanted = |id| state.instance(id).is_some_and(|one| !one.is_live());
             node.is_connected()
-                && node.fault.is_none()
+                && node.fault.is_none_or(|fault| fault.kind == Fault::FullDisk)
                 && node.engine.running().any(|one| is_unwanted(one.instance))
         };
         self.raft.leader.is_none()

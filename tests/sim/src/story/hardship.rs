@@ -5,20 +5,21 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use skein_master_state::FeatureLevel;
 
 use super::{Action, ServiceAction, Step, Story};
 use crate::rng::SimRng;
 
 /// What applies during the whole story.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Conditions {
     /// The first three machines each run a master, or only the first if there are fewer.
     pub shares_machines: bool,
     /// Messages are duplicated and reordered.
     pub hostile_network: bool,
-    /// The cluster is formed at the previous feature level.
-    pub previous_level: bool,
+    /// The feature level at which the cluster is formed; `None` = the newest.
+    pub first_level: Option<FeatureLevel>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +51,7 @@ impl Conditions {
         let variants = [
             Self { shares_machines: false, ..self },
             Self { hostile_network: false, ..self },
-            Self { previous_level: false, ..self },
+            Self { first_level: None, ..self },
         ];
         variants.into_iter().filter(move |variant| *variant != self)
     }
@@ -61,9 +62,9 @@ impl fmt::Display for Conditions {
         let conditions = [
             (self.shares_machines, "masters on its machines"),
             (self.hostile_network, "a network that duplicates and reorders"),
-            (self.previous_level, "masters of the previous release"),
         ];
-        conditions.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, one)| write!(f, ", with {one}"))
+        conditions.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, one)| write!(f, ", with {one}"))?;
+        self.first_level.map_or(Ok(()), |level| write!(f, ", with masters of version {}", level.version()))
     }
 }
 

@@ -1,6 +1,6 @@
-//! Starts some stories at the previous feature level, and upgrades the cluster while they run.
+//! Starts some stories at an earlier feature level, and upgrades the cluster while they run.
 
-use skein_master_state::Capability;
+use skein_master_state::{Capability, FeatureLevel};
 
 use super::{Action, CloudAction, Fault, Hardship, Step, Story};
 use crate::rng::SimRng;
@@ -8,9 +8,10 @@ use crate::rng::SimRng;
 pub(super) fn add_to(story: &mut Story) {
     let mut rng = SimRng::new(story.seed ^ 0x0075_9a4d);
     if rng.percent(25) {
-        story.conditions.previous_level = true;
         let position = 1 + rng.index(story.steps.len());
         story.steps.insert(position, Step { action: Action::Upgrade, pause: 0 });
+        let level = if rng.percent(30) { FeatureLevel::FOURTH } else { FeatureLevel::PREVIOUS };
+        story.conditions.first_level = Some(level);
     }
 }
 

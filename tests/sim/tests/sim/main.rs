@@ -8,6 +8,7 @@ mod isolation;
 mod stored;
 mod visibility;
 
+use skein_master_state::FeatureLevel;
 use skein_sim::{
     Action, CONTROL_PLANE, Conditions, Defect, Promise, Release, SimCluster, SimOutcome, SimSettings,
     StackControl, Step, Story, Survey, Workload,
@@ -136,7 +137,7 @@ fn a_deployment_survives_an_upgrade_at_any_time() {
             (Action::RollBackStack, 90),
         ];
         let steps = steps.map(|(action, pause)| Step { action, pause }).to_vec();
-        let conditions = Conditions { previous_level: true, ..Conditions::default() };
+        let conditions = Conditions { first_level: Some(FeatureLevel::PREVIOUS), ..Conditions::default() };
         let outcome = SimCluster::play(&Story { seed: seconds, nodes: 2, conditions, steps });
         let happened = outcome.happened.clone();
         passed(outcome);

@@ -1,4 +1,4 @@
-//! Simulates a cluster at the previous feature level, and the end of its upgrade.
+//! Simulates a cluster at an earlier feature level, and the end of its upgrade.
 //!
 //! Invariant: every promise applies at both levels. The user finishes the upgrade before a step that needs it.
 

@@ -1,0 +1,10 @@
+{"seed":1662,"nodes":3,"conditions":{"shares_machines":true,"hostile_network":false,"first_level":5},"reaches":["DaysPassed"]}
+[{"Deploy":{"name":"worker","replicas":3,"storage":null,"route":false,"reservation":false,"probe":false,"stops_for_backups":false}},0]
+["Upgrade",0]
+[{"Deploy":{"name":"wiki","replicas":1,"storage":"SharedVolume","route":false,"reservation":false,"probe":false,"stops_for_backups":false}},0]
+[{"Node":[48,"Drain"]},23]
+[{"Service":["worker",{"Release":{"defect":null,"changes_port":false}}]},98]
+[{"Hardship":{"machine":55,"fault":"FullDisk","seconds":null}},18]
+[{"Hardship":{"machine":0,"fault":"PowerLoss","seconds":null}},22]
+[{"Service":["worker","RollBack"]},6]
+[{"Idle":{"days":1}},7]
