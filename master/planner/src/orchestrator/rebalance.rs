@@ -213,7 +213,7 @@ fn may_leave(state: &ClusterState, now: Timestamp, service: &Service, instance: 
 /// How many more instances of the service may leave overloaded nodes now. A paused rollout can last indefinitely.
 fn relief_budget(service: &Service, moving: usize) -> usize {
     let spec = &service.spec;
-    let Some(replicas) = spec.replicas() else { return 0 };
+    let Some(replicas) = service.wanted_replicas() else { return 0 };
     let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
     if !service.is_active() || rolls {
         return 0;
@@ -226,13 +226,13 @@ fn relief_budget(service: &Service, moving: usize) -> usize {
 fn is_complete(service: &Service, ready: usize) -> bool {
     !service.is_stopped()
         && service.rollout.as_ref().is_none_or(|rollout| !rollout.is_in_progress())
-        && service.spec.replicas().is_some_and(|replicas| ready >= replicas as usize)
+        && service.wanted_replicas().is_some_and(|replicas| ready >= replicas as usize)
 }
 
 /// Whether the service may allow moves later, so that a run waits for it. `settled`: number of instances that serve or
 /// cannot be placed.
 fn is_unsettled(service: &Service, settled: usize) -> bool {
-    let Some(replicas) = service.spec.replicas() else { return false };
+    let Some(replicas) = service.wanted_replicas() else { return false };
     let rolls = service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running);
     let settled = settled + service.lifecycle.finished().count();
     service.is_active() && (rolls || settled < usize::try_from(replicas).unwrap_or(usize::MAX))

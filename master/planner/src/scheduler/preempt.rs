@@ -399,6 +399,6 @@ fn budget(state: &ClusterState, service: ServiceId, gone: &BTreeSet<InstanceId>)
         there += 1;
         ready += usize::from(instance.is_ready());
     }
-    let wanted = service.spec.replicas().unwrap_or_else(|| count(there));
+    let wanted = service.wanted_replicas().unwrap_or_else(|| count(there));
     service.spec.max_unavailable(wanted).saturating_sub(wanted.saturating_sub(count(ready)))
 }

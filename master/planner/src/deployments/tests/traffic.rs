@@ -8,7 +8,10 @@ use skein_common::{
 };
 
 use super::*;
-use crate::reboots::RebootPlanner;
+use crate::{
+    orchestrator::readiness::{readiness, summary},
+    reboots::RebootPlanner,
+};
 
 /// Gives the service the route and the published port.
 fn front(name: &str, image: &str, port: u16) -> ServiceSpec {
@@ -95,6 +98,16 @@ fn a_reboot_counts_the_replicas_that_a_handover_keeps() {
         planner.assess(state.node(host).unwrap(), RebootOptions::default()).interruptions.concat()
     });
     assert_eq!(interruptions, ["blue would be unavailable"; 2]);
+}
+
+#[test]
+fn the_summary_counts_the_replicas_that_a_handover_keeps() {
+    let scaled = ServiceSpec { mode: ServiceMode::Replicated { replicas: 0 }, ..service("blue", "v1") };
+    let mut test = Test::deployed(stack([front("blue", "v1", 80)]));
+    assert_eq!(test.follow(stack([front("green", BROKEN, 80), scaled])), ["blue=v1"]);
+    let (state, blue) = (&test.cluster.state, test.service("blue"));
+    let text = summary::summary(state, blue, &readiness(state, blue));
+    assert!(text.contains(" of 1 updated") && !text.contains("stopping"), "{text}");
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub fn stopping(state: &ClusterState, service: &Service) -> usize {
     }
     let reachable = || state.instances_of(service.id).filter(|one| !state.is_out_of_reach(one));
     let wanted = reachable().filter(|one| one.is_live() && one.beside.is_none()).count();
-    let surplus = service.spec.replicas().map_or(0, |replicas| wanted.saturating_sub(replicas as usize));
+    let surplus = service.wanted_replicas().map_or(0, |replicas| wanted.saturating_sub(replicas as usize));
     surplus + reachable().filter(|one| one.desired > DesiredState::Run && one.occupies().is_some()).count()
 }
 
@@ -110,7 +110,7 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
     let finished =
         service.lifecycle.finished().filter(|slot| here.iter().all(|one| one.slot != *slot)).count();
     let ready = new.iter().filter(|one| RunState::of(state, one) == RunState::Ready).count();
-    let desired = service.spec.replicas().map_or(here.len() + away.len(), |replicas| replicas as usize);
+    let desired = service.wanted_replicas().map_or(here.len() + away.len(), |replicas| replicas as usize);
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
     if rollout.is_none() && desired > 0 && completed.len() == desired {
         return format!("{desired}/{desired} completed");
