@@ -42,6 +42,8 @@ pub enum BenchmarkKind {
     Writes,
     /// Committed writes of a secured cluster beside one in plain text.
     Encryption,
+    /// The cost of a write with 1,500 services beside that with 16.
+    ManyServices,
     /// Apply → running beside the bare engine; killed container → replaced.
     Instances,
     /// Recovery from the loss of the leader or of a machine.
@@ -111,6 +113,7 @@ impl BenchmarkKind {
         let table = match self {
             Self::Writes => Box::pin(writes::measure(plan)).await,
             Self::Encryption => Box::pin(writes::encryption(plan)).await,
+            Self::ManyServices => Box::pin(writes::many_services(plan)).await,
             Self::Instances => Box::pin(instances::measure(plan)).await,
             Self::Failover => Box::pin(failover::measure(plan)).await,
             Self::Deploy => return Box::pin(deploy::measure(plan)).await,

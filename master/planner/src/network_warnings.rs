@@ -73,14 +73,13 @@ pub fn network_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String>
 }
 
 fn other_proxies(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
-    let ranges =
-        |spec: &ServiceSpec| spec.balance.proxy_from.iter().map(ToString::to_string).collect::<BTreeSet<_>>();
     let ports: BTreeSet<_> =
         spec.routes.iter().flat_map(Route::claimed_keys).map(|(key, _)| key.listen).collect();
-    let mut sharing = ports.into_iter().flat_map(|port| state.sharing(port).map(move |(id, _)| (port, id)));
-    sharing.find_map(|(port, id)| {
-        let other = &state.service(id)?.spec;
-        (other.name != spec.name && ranges(other) != ranges(spec)).then(|| {
+    let mut sharing = ports
+        .into_iter()
+        .flat_map(|port| state.sharing_with_other_proxies(port, spec).map(move |one| (port, &one.spec)));
+    sharing.find_map(|(port, other)| {
+        (other.name != spec.name).then(|| {
             format!(
                 "spec.balance.proxy_from: service {} has another value, and port {port} expects a PROXY header from \
                  the addresses of both: give all services on the port the same value",

@@ -23,7 +23,11 @@ pub fn check(state: &ClusterState, kind: &CommandKind) -> Result<(), Rejection> 
         }
         _ => return Ok(()),
     };
-    if specs.iter().all(|spec| node_ports(spec).next().is_none()) {
+    let keeps_ports = |spec: &ServiceSpec| {
+        let known = state.service_by_name(&spec.name);
+        known.is_some_and(|known| known.spec.ports == spec.ports && known.spec.routes == spec.routes)
+    };
+    if specs.iter().all(|spec| node_ports(spec).next().is_none() || keeps_ports(spec)) {
         return Ok(());
     }
     let replaced = specs.iter().copied().chain(pruned.iter().map(|one| &*one.spec));

@@ -198,6 +198,10 @@ pub(crate) struct StateIndexes {
     pub(crate) ingress_ports: OrdMap<(Protocol, u16), ServiceId>,
     /// Routes on shared ports: the service that owns them, and whether they use TLS.
     pub(crate) routes: OrdMap<RouteKey, (ServiceId, bool)>,
+    /// The owners of the same routes, with those that use TLS apart.
+    pub(crate) routes_by_tls: OrdMap<(bool, RouteKey), ServiceId>,
+    /// Services with `balance.proxy_from`.
+    pub(crate) behind_proxies: OrdSet<ServiceId>,
     /// Services with an anti-affinity to the service with this name.
     pub(crate) repelling: OrdMap<String, OrdSet<ServiceId>>,
     /// Runs by the service whose schedule created them.

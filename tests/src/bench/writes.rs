@@ -9,8 +9,9 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::access::Digest;
-use skein_proto::v1::{ServiceSpec, UpdateServiceRequest};
+use skein_proto::v1::{Route, ServiceSpec, UpdateServiceRequest};
 use skein_security::tls::{self, SuccessorPin};
 
 use super::{
@@ -28,6 +29,7 @@ use crate::{
 const CLIENTS: [usize; 3] = [1, 16, 256];
 /// The lowest expected ratio to etcd's rate for each of these: the usual result, less its variation between runs.
 const TARGETS: [f64; 3] = [1.0, 1.6, 1.85];
+const MANY_SERVICES: usize = 1_500;
 const VALUE_BYTES: usize = 256;
 /// Parts of a round. The speed of a shared machine changes within seconds, so the sides take short turns.
 const TURNS: u32 = 4;
@@ -112,7 +114,7 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let etcd = EtcdCluster::start(&skein).await?;
     let counts = plan.clients.map_or(CLIENTS.to_vec(), |clients| vec![clients]);
     let most = counts.iter().copied().max().unwrap_or_default();
-    let ours = masters(&skein, most, true).await?;
+    let ours = masters(&skein, &services(most), true).await?;
     let value = "v".repeat(VALUE_BYTES);
     let theirs = SystemUnderTest {
         server: etcd.leader.clone(),
@@ -147,13 +149,36 @@ pub async fn encryption(plan: &BenchSettings) -> Result<ResultTable> {
     compare_clusters(plan, &DeploymentSetup { secured: false, ..crate::bench::options() }, "plain text").await
 }
 
+/// Measures a cluster with many services against one that has only the services that are written. All have a route on
+/// the same port.
+///
+/// # Errors
+/// When one of the clusters does not work.
+pub async fn many_services(plan: &BenchSettings) -> Result<ResultTable> {
+    let clients = plan.clients.unwrap_or(CLIENTS[1]);
+    let large = Deployment::start(3, 0, &crate::bench::options()).await?;
+    let small = Deployment::start(3, 0, &crate::bench::options()).await?;
+    let create = async |number| large.client.apply(routed_service(number)).await.map(drop);
+    stream::iter(clients..MANY_SERVICES).map(Ok).try_for_each_concurrent(CLIENTS[1], create).await?;
+    let written: Vec<_> = (0..clients).map(routed_service).collect();
+    let (ours, theirs) = (masters(&large, &written, true).await?, masters(&small, &written, true).await?);
+    let (many, few) = measure_alternately(&ours, &theirs, clients, plan).await?;
+    let title = format!("Committed writes with {MANY_SERVICES} services, {clients} clients");
+    let mut table = ResultTable::new(title, format!("{clients} services"));
+    table.add("writes", many.rate, Some(few.rate), None);
+    table.add("CPU of a write", many.cpu, Some(few.cpu), Some(BenchTarget::AtMostTimesBeside(1.2)));
+    large.machines.passed();
+    small.machines.passed();
+    Ok(table)
+}
+
 async fn compare_clusters(plan: &BenchSettings, setup: &DeploymentSetup, name: &str) -> Result<ResultTable> {
     let secured = Deployment::start(3, 0, &crate::bench::options()).await?;
     let other = Deployment::start(3, 0, setup).await?;
     let counts = plan.clients.map_or(CLIENTS.to_vec(), |clients| vec![clients]);
     let most = counts.iter().copied().max().unwrap_or_default();
-    let ours = masters(&secured, most, true).await?;
-    let theirs = masters(&other, most, setup.secured).await?;
+    let ours = masters(&secured, &services(most), true).await?;
+    let theirs = masters(&other, &services(most), setup.secured).await?;
     let mut table = ResultTable::new("Committed writes of a secured cluster, 256 bytes, three masters", name);
     for clients in counts {
         let (with, without) = measure_alternately(&ours, &theirs, clients, plan).await?;
@@ -167,9 +192,13 @@ async fn compare_clusters(plan: &BenchSettings, setup: &DeploymentSetup, name: &
 }
 
 /// Creates a service for each client, and returns the masters as one side.
-async fn masters(cluster: &Deployment, clients: usize, is_secured: bool) -> Result<SystemUnderTest> {
-    for number in 0..clients {
-        cluster.client.apply(service(number)).await?;
+async fn masters(
+    cluster: &Deployment,
+    services: &[ServiceSpec],
+    is_secured: bool,
+) -> Result<SystemUnderTest> {
+    for spec in services {
+        cluster.client.apply(spec.clone()).await?;
     }
     let value = "v".repeat(VALUE_BYTES);
     let address = cluster.api_addresses().swap_remove(cluster.leader().await?);
@@ -181,7 +210,7 @@ async fn masters(cluster: &Deployment, clients: usize, is_secured: bool) -> Resu
             TargetServer { address, tls: None, token: None }
         },
         pids: pids.collect::<Result<_>>()?,
-        templates: (0..clients).map(|number| update(number, &value)).collect::<Result<_>>()?,
+        templates: services.iter().map(|spec| update(spec.clone(), &value)).collect::<Result<_>>()?,
     })
 }
 
@@ -199,13 +228,18 @@ async fn log_in(cluster: &Deployment, address: String) -> Result<TargetServer> {
     })
 }
 
-fn service(number: usize) -> ServiceSpec {
-    spec::service(&format!("bench-{number}")).replicas(0).build()
+fn services(count: usize) -> Vec<ServiceSpec> {
+    (0..count).map(|number| spec::service(&format!("bench-{number}")).replicas(0).build()).collect()
+}
+
+fn routed_service(number: usize) -> ServiceSpec {
+    let name = format!("bench-{number}");
+    let route = Route { host: format!("{name}.example"), port: 8080, ..Route::default() };
+    ServiceSpec { routes: vec![route], ..spec::service(&name).port(8080).replicas(0).build() }
 }
 
 /// Returns writes that set a label to a new value each time.
-fn update(number: usize, value: &str) -> Result<RequestTemplate> {
-    let mut spec = service(number);
+fn update(mut spec: ServiceSpec, value: &str) -> Result<RequestTemplate> {
     spec.labels.insert("value".to_owned(), value.to_owned());
     let request = UpdateServiceRequest {
         service: spec.name.clone(),

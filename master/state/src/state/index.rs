@@ -63,6 +63,7 @@ fn has_same_index(before: &Service, after: &Service) -> bool {
         && old.name == new.name
         && old.ports == new.ports
         && old.routes == new.routes
+        && old.balance.proxy_from == new.balance.proxy_from
         && old.depends_on == new.depends_on
         && old.placement.affinities == new.placement.affinities
 }
@@ -108,7 +109,12 @@ impl ClusterState {
         for port in ingress_ports(&service.spec) {
             self.index.ingress_ports.insert(port, service.id);
         }
+        if !service.spec.balance.proxy_from.is_empty() {
+            self.index.behind_proxies.insert(service.id);
+        }
         for (key, has_tls) in service.spec.routes.iter().flat_map(Route::claimed_keys) {
+            self.index.routes_by_tls.remove(&(!has_tls, key.clone()));
+            self.index.routes_by_tls.insert((has_tls, key.clone()), service.id);
             self.index.routes.insert(key, (service.id, has_tls));
         }
     }
@@ -161,9 +167,13 @@ impl ClusterState {
                 self.index.ingress_ports.remove(&port);
             }
         }
+        self.index.behind_proxies.remove(&service.id);
         for (key, _) in service.spec.routes.iter().flat_map(Route::claimed_keys) {
-            if self.index.routes.get(&key).is_some_and(|(owner, _)| *owner == service.id) {
+            if let Some(&(owner, has_tls)) = self.index.routes.get(&key)
+                && owner == service.id
+            {
                 self.index.routes.remove(&key);
+                self.index.routes_by_tls.remove(&(has_tls, key));
             }
         }
     }

@@ -110,6 +110,30 @@ impl ClusterState {
         self.index.routes.range(first..).take_while(move |(key, _)| key.listen == listen).map(|(_, of)| *of)
     }
 
+    /// The services on this port whose `proxy_from` differs from the spec's. None is read unless one has that setting.
+    pub fn sharing_with_other_proxies(
+        &self,
+        listen: u16,
+        spec: &ServiceSpec,
+    ) -> impl Iterator<Item = &Arc<Service>> {
+        let own = &spec.balance.proxy_from;
+        let may_differ = !(own.is_empty() && self.index.behind_proxies.is_empty());
+        let sharing = may_differ.then(|| self.sharing(listen)).into_iter().flatten();
+        sharing.filter_map(|(id, _)| self.service(id)).filter(|service| {
+            let other = &service.spec.balance.proxy_from;
+            own.iter().any(|range| !other.contains(range)) || other.iter().any(|range| !own.contains(range))
+        })
+    }
+
+    /// Those of [`Self::sharing`] that do, or do not, use TLS. The others are not read.
+    pub(crate) fn sharing_with_tls(&self, listen: u16, has_tls: bool) -> impl Iterator<Item = ServiceId> {
+        let first = RouteKey { listen, host: String::new(), path: String::new() };
+        let routes = self.index.routes_by_tls.range((has_tls, first)..);
+        routes
+            .take_while(move |((tls, key), _)| (*tls, key.listen) == (has_tls, listen))
+            .map(|(_, owner)| *owner)
+    }
+
     /// Runs that the schedule of this service created, in the order of ids, including those that are being deleted.
     pub fn runs_of(&self, owner: ServiceId) -> impl Iterator<Item = &Arc<Service>> {
         let first = (owner, ServiceId::from_random(1));

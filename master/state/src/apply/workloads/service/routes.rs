@@ -6,7 +6,6 @@
 
 use skein_common::{
     FieldViolation, ServiceId,
-    network::cidr::Cidr,
     service::{Protocol, Route, ServiceSpec},
 };
 
@@ -41,13 +40,13 @@ pub(super) fn check(
             if let Some(owner) = state.ingress_owner(Protocol::Tcp, listen).filter(others) {
                 return refuse(format!("{listen}/tcp is published by service {}", name(owner)));
             }
-            let mut sharing = state.sharing(listen);
-            if let Some((owner, _)) = sharing.find(|(owner, other)| others(owner) && *other != has_tls) {
+            if let Some(owner) = state.sharing_with_tls(listen, !has_tls).find(others) {
                 let (is, other) = if has_tls { ("with", "without") } else { ("without", "with") };
                 return refuse(format!("port {listen} {is} TLS: service {} shares it {other}", name(owner)));
             }
-            if let Some(owner) = proxy_conflicts(state, spec, listen).find(others)
-                && exempt.iter().flat_map(Route::claimed_keys).all(|(own, _)| own.listen != listen)
+            if exempt.iter().flat_map(Route::claimed_keys).all(|(own, _)| own.listen != listen)
+                && let Some(owner) =
+                    state.sharing_with_other_proxies(listen, spec).map(|one| one.id).find(others)
             {
                 return refuse(format!(
                     "port {listen} is shared with service {}: both must have the same balance.proxy_from",
@@ -57,18 +56,6 @@ pub(super) fn check(
         }
     }
     Ok(())
-}
-
-/// Services on this port whose `proxy_from` differs from the spec's.
-fn proxy_conflicts(state: &ClusterState, spec: &ServiceSpec, listen: u16) -> impl Iterator<Item = ServiceId> {
-    let ranges = &spec.balance.proxy_from;
-    let is_same = move |other: &[Cidr]| {
-        ranges.iter().all(|range| other.contains(range)) && other.iter().all(|range| ranges.contains(range))
-    };
-    let hears = move |owner: &ServiceId| {
-        state.services.get(owner).is_some_and(|other| !is_same(&other.spec.balance.proxy_from))
-    };
-    state.sharing(listen).map(|(owner, _)| owner).filter(hears)
 }
 
 /// Rejects a config that contains no certificate at all. The API checks whether a certificate is usable.
