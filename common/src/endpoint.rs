@@ -27,6 +27,11 @@ pub struct ServiceEndpoints {
     pub ports: Vec<BalancedPort>,
     /// The service's routes on shared ports.
     pub routes: Vec<Route>,
+    /// Nodes may store the keys and password hashes of these routes on disk.
+    pub route_keys_on_disk: bool,
+    /// When this number changes, the service takes the ports that nodes have reserved for another process, if they are
+    /// free. 0 = unknown.
+    pub port_claim: u64,
 }
 
 /// A port of a service and its endpoints.

@@ -4,6 +4,7 @@
 
 pub mod acme;
 pub mod cidr;
+pub mod filter_table;
 
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 

@@ -2401,6 +2401,10 @@ pub struct NetworkingConfig {
     /// lowest MTU of the nodes' own routes. Default: 1500.
     #[prost(uint32, optional, tag = "70")]
     pub mtu: ::core::option::Option<u32>,
+    /// Whether nodes store the private keys and password hashes of routes on disk, to serve HTTPS after a reboot without
+    /// masters. If unset in an update, it is unchanged. Default: true, except in clusters created before version 0.6.
+    #[prost(bool, optional, tag = "88")]
+    pub route_keys_on_disk: ::core::option::Option<bool>,
 }
 /// How instances are placed on nodes. score = priority × w₁ + resources × w₂ + constraints × w₃.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3411,6 +3415,10 @@ pub struct BalancePolicy {
     /// In tcp mode, sends the client address to the instance at the start of each connection (PROXY protocol version 2).
     #[prost(bool, tag = "31")]
     pub send_proxy: bool,
+    /// Whether connections in tcp mode, TLS passthrough and UDP arrive from the client's address instead of a node's.
+    /// Default: true, except for services that were created before version 0.6.
+    #[prost(bool, optional, tag = "88")]
+    pub keep_client_address: ::core::option::Option<bool>,
     /// Up to 64 address ranges (10.0.0.0/8, fd00::/8, or a single address) of trusted proxies. Connections from these
     /// ranges must start with a PROXY protocol header, which supplies the client address. Other connections are
     /// unaffected. The header precedes the first request, so services that share a port through routes must use the same
@@ -4214,7 +4222,7 @@ pub struct NodeCondition {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
     /// Unreachable, Isolated, NetworkUnavailable, NetworkBroken, NameServerDown, DiskUnusable, Withdrawn, ClockSkew,
-    /// SharedNetworkInUse, EngineUnresponsive, PortInUse or Duplicate. Later versions may add types.
+    /// SharedNetworkInUse, EngineUnresponsive, PortInUse, ClientAddressesHidden or Duplicate. Later versions may add types.
     #[prost(string, tag = "2")]
     pub r#type: ::prost::alloc::string::String,
     /// Whether requests fail because of it.
@@ -6685,6 +6693,10 @@ pub struct Service {
     /// is deleted. Empty for a job without ports, or if no address is available.
     #[prost(string, tag = "24")]
     pub virtual_address: ::prost::alloc::string::String,
+    /// Why the containers see a node's address instead of their clients', and how to change that. Empty if they see their
+    /// clients, or if the spec declines that.
+    #[prost(string, tag = "88")]
+    pub client_address_warning: ::prost::alloc::string::String,
 }
 /// The rollout of a spec change to a service's instances.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9863,6 +9875,13 @@ pub struct ServiceEndpoints {
     /// shares a host with such a route.
     #[prost(message, repeated, tag = "15")]
     pub all_routes: ::prost::alloc::vec::Vec<Route>,
+    /// Whether nodes may store the keys and password hashes of these routes on disk.
+    #[prost(bool, tag = "88")]
+    pub route_keys_on_disk: bool,
+    /// When this number changes, the service takes the ports that nodes have reserved for another process, if they are
+    /// free. 0 means unknown.
+    #[prost(uint64, tag = "89")]
+    pub port_claim: u64,
 }
 /// A service port and the instances that serve it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -13731,6 +13750,9 @@ pub struct NodeChecks {
     /// The ports of services and routes on which another process listens.
     #[prost(uint32, repeated, tag = "72")]
     pub taken_ports: ::prost::alloc::vec::Vec<u32>,
+    /// Why the node cannot pass the addresses of clients to containers. Empty if it can, or has no routed network.
+    #[prost(string, tag = "88")]
+    pub client_address_error: ::prost::alloc::string::String,
 }
 /// A problem that a node has found on its own machine.
 #[derive(Debug)]

@@ -12,8 +12,10 @@ mod handle;
 mod health_checks;
 mod host_names;
 pub(crate) mod load_meter;
+mod port_claims;
 mod port_warnings;
 pub(crate) mod saved_endpoints;
+mod saved_keys;
 mod served_port;
 mod service_firewall;
 pub(crate) mod service_names;
@@ -34,6 +36,7 @@ use skein_agent_core::{
     EndedInstances, HeldInstances,
     balance::{self, EndpointLoad},
 };
+use skein_agent_network::DockerUserJump;
 use skein_common::{
     InstanceId, NodeId,
     endpoint::{Endpoint, EndpointsUpdate, ServiceEndpoints},
@@ -120,6 +123,7 @@ pub struct Balancer {
     signals: PortSignals,
     virtual_addresses: Option<VirtualAddresses>,
     firewall: Option<FirewallTable>,
+    docker_user: Option<DockerUserJump>,
     network: Option<watch::Receiver<Arc<NetworkView>>>,
     /// The addresses that the threads do not connect to.
     lost: LostAddresses,
@@ -174,6 +178,7 @@ impl Balancer {
             meter,
             virtual_addresses: None,
             firewall: None,
+            docker_user: None,
             network: None,
             lost: Arc::default(),
             avoided: BTreeSet::new(),
@@ -263,6 +268,8 @@ impl Balancer {
         let (stop, feed) = (self.stop.clone(), Arc::clone(&self.feed));
         if feed.newest().table.services().next().is_some() {
             tracing::info!("serving saved endpoints until a master sends an update");
+            // Before any other event, because inherited sessions and reserved ports are matched against them.
+            self.apply_latest_endpoints().await;
         }
         let mut repair = time::interval(FirewallTable::REPAIR_EVERY);
         repair.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
@@ -285,6 +292,7 @@ impl Balancer {
                 () = changed(&mut self.network) => self.follow_network().await,
                 _ = repair.tick(), if self.firewall.is_some() => if let Some(table) = &mut self.firewall {
                     table.repair().await;
+                    self.sync_docker_user(DockerUserJump::is_stale).await;
                 },
                 () = self.hosts.changed() => {
                     self.serve().await;
@@ -336,7 +344,9 @@ impl Balancer {
         let hosts: Vec<_> =
             endpoints.map(|endpoint| endpoint.host.as_str()).chain(down_nodes::hosts(&view, true)).collect();
         self.retry_at = self.hosts.refresh_due_hosts(hosts.into_iter()).await;
+        self.claim_ports(&services).await;
         self.serve_tcp_ports(&services).await;
+        self.resume_sessions().await;
         self.abort_lost_connections().await;
         self.serve_datagrams(&services).await;
         let of = |served: &BTreeMap<PortKey, ServedPort>, protocol| -> Vec<_> {
@@ -347,6 +357,8 @@ impl Balancer {
         self.serve_names(&services).await;
         self.serve_routes(&services).await;
         self.update_firewall(&services).await;
+        // Other processes may turn out to have some of the ports, or to have released them.
+        self.sync_docker_user(|_| false).await;
         // The saved endpoints may lack a port that was opened just before the previous run exited.
         if self.told.table.is_synced() {
             self.sockets.close_unused(ListeningPart::Balancer);

@@ -9,7 +9,7 @@ use tokio::{sync::OwnedSemaphorePermit, time};
 use tokio_util::sync::CancellationToken;
 
 use super::shared_port::AdmittedClient;
-use crate::host::file_descriptors::DescriptorPermit;
+use crate::host::{file_descriptors::DescriptorPermit, socket_store::SocketStore};
 
 /// After a port is closed, a connection that is inactive for this long is assumed to have no request in transit.
 pub(crate) const LAST_CALL: Duration = Duration::from_millis(200);
@@ -21,6 +21,8 @@ pub(crate) struct ConnectionPermit {
     stop: CancellationToken,
     /// Cancelled when the agent stops.
     ending: CancellationToken,
+    /// Keeps the connection open after that.
+    pub(crate) store: SocketStore,
 }
 
 impl ConnectionPermit {
@@ -28,8 +30,9 @@ impl ConnectionPermit {
         held: (OwnedSemaphorePermit, AdmittedClient, DescriptorPermit),
         stop: CancellationToken,
         ending: CancellationToken,
+        store: SocketStore,
     ) -> Self {
-        Self { _held: held, stop, ending }
+        Self { _held: held, stop, ending, store }
     }
 
     /// Whether the port is closed: in-flight requests are completed, and the client is told to reconnect.

@@ -3,4 +3,5 @@
 pub(crate) mod file_descriptors;
 pub(crate) mod firewall_table;
 pub(crate) mod port_holders;
+pub(crate) mod session_queue;
 pub(crate) mod socket_store;

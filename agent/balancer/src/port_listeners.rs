@@ -38,7 +38,8 @@ use super::{
     http,
     service_port::ServicePort,
     shared_port::{PortOwner, SharedPortTls},
-    tcp, tls, udp,
+    tcp::{self, ResumedSession},
+    tls, udp,
 };
 use crate::{
     host::{
@@ -92,6 +93,7 @@ struct TcpListenCommand {
 #[derive(Debug)]
 enum ListenerCommand {
     Accept(TcpListenCommand),
+    Resume(Vec<ResumedSession>),
     Abort(LostAddresses, oneshot::Sender<()>),
     Receive { socket: UdpSocket, port: Arc<ServicePort>, stop: CancellationToken, taken: DescriptorPermit },
 }
@@ -122,7 +124,7 @@ impl Drop for OpenPort {
 }
 
 impl ListenerThreads {
-    /// Starts the threads. They exit when `stop` is cancelled.
+    /// Starts the threads. They stop accepting when `stop` is cancelled, and exit after this handle is dropped.
     ///
     /// # Errors
     /// The system cannot create a thread or an event queue.
@@ -138,8 +140,9 @@ impl ListenerThreads {
             let (sender, receiver) = mpsc::channel(ORDERS);
             let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
             let (descriptors, stop, running) = (Arc::clone(&descriptors), stop.clone(), running.token());
+            let store = sockets.clone();
             thread::Builder::new().name(format!("proxy-{number}")).spawn(move || {
-                task::LocalSet::new().block_on(&runtime, run(receiver, descriptors, stop));
+                task::LocalSet::new().block_on(&runtime, run(receiver, descriptors, store, stop));
                 drop(running);
             })?;
             orders.push(sender);
@@ -161,6 +164,14 @@ impl ListenerThreads {
             let (done, is_done) = oneshot::channel();
             drop(thread.send(ListenerCommand::Abort(Arc::clone(lost), done)).await);
             let _ = is_done.await;
+        }
+    }
+
+    /// Spreads the sessions over the threads.
+    pub(crate) async fn resume(&self, sessions: Vec<ResumedSession>) {
+        let (share, mut sessions) = (sessions.len().div_ceil(self.orders.len()), sessions.into_iter());
+        for thread in &self.orders {
+            drop(thread.send(ListenerCommand::Resume(sessions.by_ref().take(share).collect())).await);
         }
     }
 
@@ -257,6 +268,7 @@ fn bind(address: SocketAddr) -> io::Result<Socket> {
 async fn run(
     mut orders: mpsc::Receiver<ListenerCommand>,
     descriptors: Arc<FileDescriptors>,
+    store: SocketStore,
     stop: CancellationToken,
 ) {
     let pool = Rc::new(ConnectionPool::default());
@@ -271,8 +283,16 @@ async fn run(
                     Some(ListenerCommand::Accept(order)) => {
                         let (pool, permits) = (Rc::clone(&pool), Arc::clone(&permits));
                         let (descriptors, ending) = (Arc::clone(&descriptors), ending.clone());
-                        task::spawn_local(accept(order, pool, permits, descriptors, ending));
+                        task::spawn_local(accept(order, pool, permits, descriptors, store.clone(), ending));
                     }
+                    Some(ListenerCommand::Resume(sessions)) => for session in sessions {
+                        let slot = Arc::clone(&permits).try_acquire_owned().ok();
+                        let client = PortOwner::Service(Arc::clone(&session.port)).admit();
+                        let Some((slot, client)) = slot.zip(client) else { continue };
+                        let held = (slot, client, descriptors.take_always(OF_A_CLIENT));
+                        let permit = ConnectionPermit::new(held, ending.clone(), ending.clone(), store.clone());
+                        task::spawn_local(session.serve(permit));
+                    },
                     Some(ListenerCommand::Receive { socket, port, stop, taken }) => {
                         let serving = udp::serve(socket, port, Arc::clone(&descriptors), stop);
                         task::spawn_local(async move {
@@ -288,7 +308,6 @@ async fn run(
                 pool.sweep(Instant::now());
                 lost_nodes::sweep();
             }
-            () = stop.cancelled() => break,
         }
     }
     let all = u32::try_from(MAX_CONNECTIONS).unwrap_or(u32::MAX);
@@ -300,6 +319,7 @@ async fn accept(
     pool: Rc<ConnectionPool>,
     permits: Arc<Semaphore>,
     descriptors: Arc<FileDescriptors>,
+    store: SocketStore,
     ending: CancellationToken,
 ) {
     let TcpListenCommand { listener, owner, stop, mut admission, _taken } = order;
@@ -350,7 +370,12 @@ async fn accept(
         let Some(client) = owner.admit() else { continue };
         let by_others = u64::from(client.others()) * OF_A_CLIENT;
         let Some(taken) = descriptors.take(OF_A_CLIENT, by_others) else { continue };
-        let permit = Rc::new(ConnectionPermit::new((permit, client, taken), closing.clone(), ending.clone()));
+        let permit = Rc::new(ConnectionPermit::new(
+            (permit, client, taken),
+            closing.clone(),
+            ending.clone(),
+            store.clone(),
+        ));
         task::spawn_local(serve(stream, peer, owner.clone(), Rc::clone(&pool), permit));
     }
     // Closing the socket would not be enough, because systemd holds a duplicate.

@@ -26,6 +26,7 @@ use skein_agent_core::balance::{
     AttemptResult, EndpointLease, EndpointLoad, EndpointRequest, EndpointSet, NoEndpoint, ResolvedEndpoint,
     RetryBudget,
 };
+use skein_agent_network::ClientTag;
 use skein_common::{
     InstanceId,
     metric::load::{EjectionStatus, FrontLoad, InstanceLoad, RequestCounts},
@@ -37,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{client_affinity::ClientAffinity, client_filter::ClientFilter};
 use super::access_log::{AccessLog, AccessLogRecord};
+use crate::balancer::load_meter::PortKey;
 
 thread_local! {
     /// One for each thread.
@@ -74,6 +76,8 @@ pub(crate) struct PortState {
 #[derive(Debug)]
 pub(crate) struct ServicePort {
     pub(crate) name: String,
+    /// Identifies the port to the next agent process. `None` = it is no longer served.
+    pub(crate) key: Option<PortKey>,
     state: ArcSwap<PortState>,
     budget: RetryBudget,
     /// For session affinity in mode `tcp`.
@@ -134,6 +138,7 @@ impl ServicePort {
             connected: AtomicU32::new(0),
             clients: ClientAffinity::default(),
             filter: None,
+            key: None,
             departed: Mutex::default(),
             departures: Mutex::default(),
             told: Mutex::default(),
@@ -357,6 +362,17 @@ impl ServicePort {
         })
     }
 
+    /// Leases the endpoint of a connection that the previous agent process has opened and counted.
+    pub(crate) fn resume_lease(
+        self: &Arc<Self>,
+        instance: InstanceId,
+        address: SocketAddr,
+    ) -> Option<LeasedEndpoint> {
+        let state = self.state();
+        let (lease, port) = (state.set.resume(instance, address)?, WakeWaiting(Arc::clone(self)));
+        Some(LeasedEndpoint { lease, state, taken: Instant::now(), is_noted: true, port })
+    }
+
     async fn wait(
         self: &Arc<Self>,
         hint: EndpointHint,
@@ -460,6 +476,13 @@ impl LeasedEndpoint {
 
     pub(crate) const fn endpoint(&self) -> &ResolvedEndpoint {
         &self.lease.endpoint
+    }
+
+    /// The source address that the instance should see for this client; `None` = the node's.
+    pub(crate) fn client_tag(&self, client: IpAddr) -> Option<ClientTag> {
+        let filter =
+            self.port.0.filter.as_ref().filter(|_| self.policy().keep_client_address == Some(true))?;
+        ClientTag::new(client, self.endpoint().address.ip(), filter.network.borrow().settings.as_ref()?)
     }
 
     /// Whether the endpoint was removed, and a retry could go to another one.

@@ -4,9 +4,11 @@
 //! either side closes the connection. There is one exception: if the endpoint is removed and the client speaks
 //! HTTP/1.1, its next request goes to another endpoint, so a rollout does not drop requests on keep-alive connections.
 //! An inactive connection is closed after the idle timeout, unless [`outlasts_timeout`]. On shutdown, a connection is
-//! closed once no response is outstanding.
+//! passed to the next agent process; see `handover`.
 //!
 //! See `balance::http1` in `agent/core` for how request boundaries are detected.
+
+mod handover;
 
 use std::{
     cell::{Cell, RefCell},
@@ -32,16 +34,21 @@ use tokio::{
     time,
 };
 
+use self::handover::OpenSession;
+pub(crate) use self::handover::ResumedSession;
 use super::{
     access_log::AccessLogRecord,
     connection_permit::{ConnectionPermit, LAST_CALL},
     service_port::{EndpointHint, LeasedEndpoint, ServicePort},
 };
-use crate::transport::{
-    dial::dial,
-    idle_connections::{ConnectionActivity, until_timeout},
-    lost_nodes::NodeWatch,
-    proxy_header,
+use crate::{
+    host::session_queue::{SessionState, UnsentBytes},
+    transport::{
+        dial::dial_as,
+        idle_connections::{ConnectionActivity, until_timeout},
+        lost_nodes::NodeWatch,
+        proxy_header,
+    },
 };
 
 const BUFFER_BYTES: usize = 32 << 10;
@@ -63,6 +70,8 @@ enum RelayOutcome {
     Ended,
     /// The endpoint was removed and no request is open: the client's next request goes to another endpoint.
     Released,
+    /// The agent stops, and no response is outstanding.
+    Suspended,
     /// One side has reset its connection.
     Reset(io::Error),
     /// The endpoint's node is down.
@@ -92,7 +101,20 @@ struct TcpRelay<'a> {
 }
 
 /// Serves one client's connection until either side closes it, or until the agent stops and no response is outstanding.
-pub(crate) async fn serve(
+pub(crate) fn serve(
+    client: TcpStream,
+    peer: SocketAddr,
+    port: Arc<ServicePort>,
+    permit: &ConnectionPermit,
+) -> impl Future<Output = ()> {
+    serve_from(None, client, peer, port, permit)
+}
+
+/// The connection to an endpoint that the previous agent process has opened.
+type InheritedEndpoint = Box<(LeasedEndpoint, TcpStream, SessionState)>;
+
+async fn serve_from(
+    inherited: Option<InheritedEndpoint>,
     mut client: TcpStream,
     peer: SocketAddr,
     port: Arc<ServicePort>,
@@ -101,7 +123,8 @@ pub(crate) async fn serve(
     let Ok(destination) = client.local_addr() else { return };
     let mut record = port.record("tcp", peer);
     if let Err(error) =
-        forward_connection(&mut client, (peer, destination), &port, record.as_deref_mut(), permit).await
+        forward_connection(inherited, &mut client, (peer, destination), &port, record.as_deref_mut(), permit)
+            .await
     {
         tracing::debug!(service = port.name, %peer, error, "connection closed");
         if let Some(record) = &mut record {
@@ -112,6 +135,7 @@ pub(crate) async fn serve(
 
 /// Forwards the connection to an endpoint, and between two requests to another one if the first was removed.
 async fn forward_connection(
+    mut inherited: Option<InheritedEndpoint>,
     client: &mut TcpStream,
     (peer, destination): (SocketAddr, SocketAddr),
     port: &Arc<ServicePort>,
@@ -119,13 +143,30 @@ async fn forward_connection(
     permit: &ConnectionPermit,
 ) -> Result<(), String> {
     loop {
-        let (mut held, mut endpoint) =
-            connect_to_any_endpoint(peer, destination, port, record.as_deref_mut()).await?;
-        held.record_result(AttemptResult::Reached);
-        let idle = held.policy().timeouts.idle;
-        let relay = TcpRelay::new(held, record.as_deref());
-        match relay.run(client, &mut endpoint, (port, permit), idle).await? {
-            RelayOutcome::Ended => return Ok(()),
+        let (relay, mut endpoint, unsent) = if let Some(inherited) = inherited.take() {
+            let (held, endpoint, state) = *inherited;
+            (TcpRelay::resume(held, record.as_deref_mut(), &state), endpoint, state.unsent)
+        } else {
+            let (mut held, endpoint) =
+                connect_to_any_endpoint(peer, destination, port, record.as_deref_mut()).await?;
+            held.record_result(AttemptResult::Reached);
+            (TcpRelay::new(held, record.as_deref()), endpoint, UnsentBytes::default())
+        };
+        let idle = relay.held.policy().timeouts.idle;
+        let outcome = OpenSession {
+            relay: &relay,
+            client,
+            endpoint: &mut endpoint,
+            unsent,
+            peer,
+            port,
+            permit,
+            is_over: false,
+        }
+        .run(idle)
+        .await?;
+        match outcome {
+            RelayOutcome::Ended | RelayOutcome::Suspended => return Ok(()),
             RelayOutcome::Released => {}
             RelayOutcome::Reset(error) => {
                 drop(relay);
@@ -215,14 +256,21 @@ impl<'a> TcpRelay<'a> {
         &self,
         client: &mut TcpStream,
         endpoint: &mut TcpStream,
+        unsent: &mut UnsentBytes,
         (port, permit): (&ServicePort, &ConnectionPermit),
         idle: Duration,
     ) -> Result<RelayOutcome, String> {
         let (from_client, to_client) = client.split();
         let (from_endpoint, to_endpoint) = endpoint.split();
-        let asking = copy_direction(from_client, to_endpoint, &self.held_up, |bytes| self.received(bytes));
+        let asking =
+            copy_direction(from_client, to_endpoint, &mut unsent.to_endpoint, &self.held_up, |bytes| {
+                self.received(bytes)
+            });
         let answering = async {
-            copy_direction(from_endpoint, to_client, &self.held_up, |bytes| self.sent(bytes)).await?;
+            copy_direction(from_endpoint, to_client, &mut unsent.to_client, &self.held_up, |bytes| {
+                self.sent(bytes)
+            })
+            .await?;
             self.count_open(AttemptResult::Broken);
             Ok(())
         };
@@ -275,7 +323,7 @@ impl<'a> TcpRelay<'a> {
             if permit.is_agent_stopping()
                 && (self.is_between_requests() || quiet.as_mut().poll(context).is_ready())
             {
-                return Poll::Ready(Ok(RelayOutcome::Ended));
+                return Poll::Ready(Ok(RelayOutcome::Suspended));
             }
             still.as_mut().poll(context).map(|()| Err(no_data(idle)))
         })
@@ -433,7 +481,9 @@ async fn connect_to_any_endpoint(
 }
 
 async fn connect(held: &LeasedEndpoint, peer: SocketAddr, destination: SocketAddr) -> io::Result<TcpStream> {
-    let mut stream = dial(held.endpoint().address).await?;
+    // An instance accepts a PROXY header only from its proxy's address.
+    let client = held.client_tag(peer.ip()).filter(|_| !held.policy().send_proxy);
+    let mut stream = dial_as(client, held.endpoint().address).await?;
     if held.policy().send_proxy {
         proxy_header::send(&mut stream, peer, destination).await?;
     }
@@ -441,24 +491,33 @@ async fn connect(held: &LeasedEndpoint, peer: SocketAddr, destination: SocketAdd
 }
 
 /// Copies one direction until EOF, and forwards the EOF. `seen` receives all bytes that were read. `held_up` counts the
-/// directions that hold unwritten bytes or have reached EOF.
+/// directions that hold unwritten bytes or have reached EOF. If the future is dropped, those bytes are in `unsent`.
 async fn copy_direction(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
+    unsent: &mut Vec<u8>,
     held_up: &Cell<u32>,
     seen: impl Fn(&[u8]),
 ) -> io::Result<()> {
     loop {
-        let (count, rest) = poll_fn(|context| copy_available(&mut from, &mut to, &seen, context)).await?;
-        if count == 0 {
-            held_up.set(held_up.get() + 1);
-            return to.shutdown().await;
-        }
-        if !rest.is_empty() {
+        if !unsent.is_empty() {
             // Backpressure: stop reading until the slow receiver has accepted these bytes.
             held_up.set(held_up.get() + 1);
-            to.write_all(&rest).await?;
+            while !unsent.is_empty() {
+                let written = to.write(unsent).await?;
+                *unsent = unsent.split_off(written);
+            }
             held_up.set(held_up.get() - 1);
+        }
+        let (count, rest) = poll_fn(|context| copy_available(&mut from, &mut to, &seen, context)).await?;
+        *unsent = rest;
+        if count == 0 {
+            held_up.set(held_up.get() + 1);
+            return match to.shutdown().await {
+                // The previous agent process has forwarded this EOF. The other direction may still have bytes to read.
+                Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
+                result => result,
+            };
         }
     }
 }

@@ -183,6 +183,8 @@ impl TestBalancer {
             policy: self.policy.clone(),
             ports: vec![port],
             routes: Vec::new(),
+            route_keys_on_disk: false,
+            port_claim: 0,
         }
     }
 

@@ -17,6 +17,7 @@ use std::{
 };
 
 use skein_agent_core::balance::{AttemptResult, EndpointLoad, key};
+use skein_agent_network::ClientTag;
 use skein_common::{InstanceId, service::BalancingAlgorithm};
 use socket2::SockRef;
 use tokio::{
@@ -260,7 +261,8 @@ impl UdpSessionTable {
             record.upstream = Some((held.endpoint().instance, held.endpoint().address));
             record.retries = failed.iter().count();
         }
-        let endpoint = connect(held.endpoint().address).map_err(|_| "failed to open a socket")?;
+        let endpoint = connect(held.client_tag(source.ip()), held.endpoint().address)
+            .map_err(|_| "failed to open a socket")?;
         let endpoint = Rc::new(endpoint);
         let talk = Rc::new(UdpSessionState::begin(now));
         let (instance, load) = (held.endpoint().instance, Arc::clone(held.load()));
@@ -343,7 +345,7 @@ impl ResponsePath {
     }
 }
 
-fn connect(endpoint: SocketAddr) -> io::Result<UdpSocket> {
+fn connect(client: Option<ClientTag>, endpoint: SocketAddr) -> io::Result<UdpSocket> {
     // Docker's proxy replies from 127.0.0.1 regardless of which loopback address was used, and a connected socket
     // receives only from the address it is connected to.
     let mut endpoint = endpoint;
@@ -356,6 +358,7 @@ fn connect(endpoint: SocketAddr) -> io::Result<UdpSocket> {
     };
     let socket = StdUdpSocket::bind(any)?;
     socket.set_nonblocking(true)?;
+    client.map_or(Ok(()), |client| client.attach(&socket))?;
     socket.connect(endpoint)?;
     UdpSocket::from_std(socket)
 }

@@ -99,6 +99,8 @@ mod tests {
             policy: BalancePolicy::default(),
             ports: Vec::new(),
             routes: Vec::new(),
+            route_keys_on_disk: false,
+            port_claim: 0,
         }
     }
 

@@ -370,6 +370,8 @@ mod tests {
             policy: BalancePolicy::default(),
             ports: ports.collect(),
             routes: Vec::new(),
+            route_keys_on_disk: false,
+            port_claim: 0,
         })
     }
 

@@ -120,6 +120,10 @@ impl NetworkController {
         Some(self.running.as_ref()?.0.tunnel.as_ref()?.implementation)
     }
 
+    pub(crate) fn client_address_error(&self) -> Option<String> {
+        self.running.as_ref()?.0.client_address_error.clone()
+    }
+
     pub(crate) const fn is_running(&self) -> bool {
         self.running.is_some()
     }

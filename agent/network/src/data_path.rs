@@ -12,6 +12,7 @@ use std::{
 use skein_common::{InstanceId, network::Ipv4Network};
 
 use crate::{
+    client_tag::ClientTag,
     command::failed_to,
     conntrack,
     firewall::{OtherFirewalls, docker_bridges},
@@ -47,6 +48,8 @@ pub struct DataPath {
     sweep: FlowSweep,
     /// Stopping instances that have connections from this node's kernel path.
     pub(crate) draining: BTreeSet<InstanceId>,
+    /// Why containers see this node instead of their clients.
+    pub(crate) client_address_error: Option<String>,
 }
 
 impl DataPath {
@@ -59,7 +62,7 @@ impl DataPath {
     }
 
     /// Like [`Self::start`], on a node that has used the `claimed` instance ranges before.
-    pub(crate) fn resume(plan: NodePlan, claimed: &[Ipv4Network]) -> io::Result<Self> {
+    pub(crate) fn resume(mut plan: NodePlan, claimed: &[Ipv4Network]) -> io::Result<Self> {
         // Agents of 0.4 did not record their ranges, but their address is still there.
         if !(claimed.is_empty() && links::on_loopback()?.contains(&plan.address)) {
             routes::check_overlap(&plan.settings, claimed)?;
@@ -68,11 +71,22 @@ impl DataPath {
         add_rules_and_addresses(&plan)?;
         routes::remove_rules_around(&plan.settings.instance_addresses)?;
         let bridges = docker_bridges(&BTreeSet::new());
-        let table = Table::new(&plan, &bridges);
+        let mut table = Table::new(&plan, &bridges);
+        let mut clients =
+            ClientTag::check_permission().map_err(failed_to("set IP options, which needs CAP_NET_RAW"));
+        // The rest of the network does not need conntrack zones.
+        let handle = load(&table).or_else(|error| {
+            clients =
+                Err(io::Error::other(format!("the kernel may lack CONFIG_NF_CONNTRACK_ZONES: {error}")));
+            plan.translates_clients = false;
+            table = Table::new(&plan, &bridges);
+            load(&table)
+        })?;
         let mut sweep = FlowSweep::default();
         sweep.is_due = true;
         Ok(Self {
-            handle: load(&table)?,
+            handle,
+            client_address_error: clients.err().map(|error| error.to_string()),
             plan,
             table,
             verified: None,
@@ -96,6 +110,7 @@ impl DataPath {
             add_rules_and_addresses(&plan)?;
         }
         plan.keep_backend_order(&self.plan);
+        plan.translates_clients = self.plan.translates_clients;
         let table = Table::new(&plan, &self.bridges);
         let script = table.changes_since(&self.table);
         if !script.is_empty() {

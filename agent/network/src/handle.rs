@@ -48,6 +48,7 @@ struct Shared {
     probe: ContainerProbe,
     status: Mutex<NetworkStatus>,
     tunnel: Mutex<Option<&'static str>>,
+    client_address_error: Mutex<Option<String>>,
     view: watch::Sender<Arc<NetworkView>>,
     progress: watch::Sender<NetworkProgress>,
 }
@@ -87,6 +88,12 @@ impl NetworkHandle {
     #[must_use]
     pub fn tunnel_implementation(&self) -> Option<&'static str> {
         *self.0.tunnel.lock()
+    }
+
+    /// Why containers see this node instead of their clients.
+    #[must_use]
+    pub fn client_address_error(&self) -> Option<String> {
+        self.0.client_address_error.lock().clone()
     }
 
     /// Holds the checkpoint's view at first, and each later view once it is in the kernel.
@@ -149,6 +156,7 @@ impl NetworkTask {
             arrived: Notify::new(),
             probe: ContainerProbe::default(),
             tunnel: Mutex::default(),
+            client_address_error: Mutex::default(),
             view: watch::Sender::new(Arc::clone(&controller.published)),
             progress: watch::Sender::default(),
             status: Mutex::new(controller.status()),
@@ -198,6 +206,7 @@ impl NetworkTask {
                 shared.view.send_replace(Arc::clone(&controller.published));
             }
             *shared.status.lock() = controller.status();
+            *shared.client_address_error.lock() = controller.client_address_error();
             *shared.tunnel.lock() = controller.tunnel_implementation();
             let progress = NetworkProgress {
                 is_running: controller.is_running(),

@@ -6,10 +6,12 @@
 //! `plan`, `table` and `flows` are pure and make the decisions, and `data_path` applies them. See
 //! docs/design/routed-networks.md.
 
+mod client_tag;
 mod command;
 mod conntrack;
 mod controller;
 mod data_path;
+mod docker_user;
 pub mod driver;
 mod firewall;
 #[cfg(test)]
@@ -35,8 +37,10 @@ mod tunnel;
 mod veth;
 
 pub use self::{
+    client_tag::ClientTag,
     controller::{NetworkConfig, NetworkController, disconnect, uninstall},
     data_path::DataPath,
+    docker_user::DockerUserJump,
     handle::{NetworkHandle, NetworkProgress, NetworkTask},
     host_ports::{HostPorts, is_port_taken},
     keys::PrivateKey,

@@ -56,6 +56,8 @@ pub struct NodePlan {
     pub(crate) backends: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     pub(crate) proxied: BTreeSet<(Ipv4Addr, Protocol, u16)>,
     pub(crate) host_ports: HostPorts,
+    /// Unset if the kernel has rejected the rules for the addresses of clients.
+    pub(crate) translates_clients: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,6 +104,7 @@ impl NodePlan {
             backends: BTreeMap::new(),
             proxied: BTreeSet::new(),
             host_ports,
+            translates_clients: true,
         };
         plan.fill_networks(view, node, &facts.unreachable);
         Some(plan)

@@ -4,6 +4,7 @@
 //!
 //! See `rules` for the content.
 
+mod client_addresses;
 mod requests;
 mod rules;
 

@@ -76,7 +76,7 @@ pub(super) fn open(
     ))
 }
 
-/// Route certificates contain private keys, which a secured cluster never writes to disk.
+/// Route certificates contain private keys, which a secured cluster writes to disk only if its settings allow that.
 fn keys_in_memory(saved: SavedEndpoints, folder: &SecretsDirectory) -> SavedEndpoints {
     let folder = folder.open().inspect_err(|error| {
         let error = error as &dyn Error;

@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use skein_agent_balancer::{Admission, BalancerHandle};
+use skein_agent_balancer::Admission;
 use skein_agent_core::shutdown::DrainNews;
 use skein_common::node::maintenance::OPEN_REQUESTS_LIMIT;
 use skein_os::systemd;
@@ -20,7 +20,6 @@ const EXIT_WITHIN: Duration = Duration::from_secs(30);
 impl Machine {
     pub(crate) async fn shut_down(&self) {
         self.update(|state| state.facts.shutting_down = true);
-        self.parts.balancer.iter().for_each(BalancerHandle::note_shutdown);
         // The next response may belong to an earlier heartbeat.
         let recorded = self.responses.load(Relaxed) + 2;
         let _ = timeout(ANNOUNCE_LIMIT, until(|| self.responses.load(Relaxed) >= recorded)).await;

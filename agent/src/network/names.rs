@@ -187,6 +187,7 @@ pub fn uninstall(node: skein_common::NodeId) -> io::Result<usize> {
     held.iter().try_for_each(|address| loopback.remove_address(*address))?;
     FirewallTable::SERVICES.remove()?;
     FirewallTable::PORTS.remove()?;
+    skein_agent_network::DockerUserJump::remove()?;
     Ok(held.len())
 }
 

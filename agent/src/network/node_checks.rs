@@ -119,6 +119,11 @@ impl NodeChecks {
             probes,
             tunnel: tunnel.unwrap_or_default().to_owned(),
             faults: faults.collect(),
+            client_address_error: self
+                .network
+                .as_ref()
+                .and_then(NetworkHandle::client_address_error)
+                .unwrap_or_default(),
             container_address: container.map(|address| address.to_string()).unwrap_or_default(),
             silent_node_ids: self.machines.silent(),
             shared_network_uses: pairs.collect(),

@@ -44,6 +44,8 @@ pub fn scaled_to_zero_update(term: u64, port: u16) -> EndpointsUpdate {
         policy,
         ports: vec![port],
         routes: Vec::new(),
+        route_keys_on_disk: false,
+        port_claim: 0,
     };
     EndpointsUpdate {
         term,

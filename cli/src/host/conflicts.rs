@@ -26,9 +26,10 @@ const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 83, 75, 1);
 /// `filters_input` is whether a firewall drops packets for the machine's own ports.
 pub fn checks(host: &Installation, filters_input: bool) -> Vec<CheckResult> {
     let (settings, is_new) = (&host.agent.settings, host.node_id().is_none());
-    let list = |chain: &str| execute("iptables", &["-S", chain]).unwrap_or_default();
+    // iptables cannot list a table that has native nftables rules, but it can list the other chains.
+    let listing = execute("iptables", &["-S"]).or_else(|_| execute("iptables", &["-S", "DOCKER-USER"]));
     let mut results = Vec::from_iter(docker_user_chain::check(
-        &list,
+        &listing.unwrap_or_default(),
         if is_new && !filters_input { Failed } else { Warning },
     ));
     if settings.get("ingress-address").is_none() {

@@ -53,6 +53,9 @@ pub struct NetworkingConfig {
     /// The MTU of the network between the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
+    /// Set when a cluster is created. In a command, `None` keeps the current value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub route_keys_on_disk: Option<bool>,
 }
 
 impl NetworkingConfig {
@@ -86,6 +89,11 @@ impl NetworkingConfig {
         self.encryption.unwrap_or(true)
     }
 
+    #[must_use]
+    pub fn route_keys_on_disk(&self) -> bool {
+        self.route_keys_on_disk.unwrap_or(false)
+    }
+
     /// Never empty.
     #[must_use]
     pub fn instance_addresses(&self) -> &[Ipv4Network] {
@@ -98,6 +106,7 @@ impl NetworkingConfig {
             mode: Some(self.mode()),
             encryption: Some(self.encryption()),
             mtu: Some(self.mtu()),
+            route_keys_on_disk: Some(self.route_keys_on_disk()),
             instance_addresses: self.instance_addresses().to_vec(),
         }
     }

@@ -90,7 +90,7 @@ pub struct NetworkService {
     /// The spec's host name, with `*` for what differs between instances; empty = the spec sets none.
     #[serde(default)]
     pub hostname: String,
-    /// It belongs to a Compose project, so each member resolves the service's names to itself.
+    /// It belongs to a Compose project, so each member resolves the service's names to itself first.
     #[serde(default)]
     pub in_project: bool,
     /// While no member serves, idle connections do not delay the stop of one.

@@ -79,6 +79,10 @@ pub struct BalancePolicy {
     pub ports: Vec<PortProtocol>,
     /// Each connection to an instance begins with the client's address (PROXY protocol, version 2). Only in mode tcp.
     pub send_proxy: bool,
+    /// Whether connections in mode tcp and datagrams arrive from their client's address. `None` in a spec = they do,
+    /// unless the service was created before version 0.6. Balancers receive the result, and treat `None` as false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_client_address: Option<bool>,
     /// Clients in these ranges are proxies. They must start each connection with their client's address (PROXY
     /// protocol, version 2), or the connection is closed. At most [`MAX_TRUSTED`].
     pub proxy_from: Vec<Cidr>,
@@ -322,6 +326,7 @@ impl Default for BalancePolicy {
             upstream: UpstreamProtocol::default(),
             ports: Vec::new(),
             send_proxy: false,
+            keep_client_address: None,
             proxy_from: Vec::new(),
             forwarded_from: Vec::new(),
             loopback_ports: Vec::new(),

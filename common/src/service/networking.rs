@@ -123,6 +123,7 @@ impl ServiceSpec {
         plain.timeouts.explicit_drain = self.balance.timeouts.explicit_drain;
         plain.timeouts.explicit_idle = self.balance.timeouts.explicit_idle;
         plain.copy_addresses(&self.balance);
+        plain.keep_client_address = self.balance.keep_client_address;
         if self.balance == plain {
             self.autoscale.is_some().then_some("autoscaling")
         } else {

@@ -307,6 +307,7 @@ pub const BALANCE: KeyTable = &[
     ("ejection", Read),
     ("forwarded_from", Read),
     ("hash_by", Read),
+    ("keep_client_address", Read),
     ("max_body", Read),
     ("max_connections", Read),
     ("max_in_flight", Read),

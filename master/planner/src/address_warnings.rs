@@ -2,22 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use skein_common::{
-    cluster::NetworkMode,
-    network::cidr::Cidr,
-    service::{PortPublishing, ServiceSpec},
-};
+use skein_common::{cluster::NetworkMode, network::cidr::Cidr, service::ServiceSpec};
 use skein_master_state::ClusterState;
-
-/// The container ports of servers that commonly trust private addresses, each with that setting.
-const TRUSTING_PORTS: [(u16, &str); 6] = [
-    (25, "mynetworks"),
-    (53, "a list of allowed clients"),
-    (587, "mynetworks"),
-    (3128, "localnet"),
-    (3306, "the host of an account"),
-    (5432, "pg_hba.conf"),
-];
 
 /// Returns one sentence per warning, prefixed with the field.
 #[must_use]
@@ -52,31 +38,19 @@ fn range_with_containers(state: &ClusterState, ranges: &[Cidr]) -> Option<(Cidr,
     ranges.iter().all(|range| range.to_string() != instances).then_some((*wide, instances))
 }
 
-/// Under Docker Compose, a server sees the addresses of outside clients. This warns until the version has started.
+/// Warns if the spec asks for the addresses of clients in vain. `skein doctor` covers the default.
 fn hidden_clients(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
-    let (position, port, setting) = spec.ports.iter().enumerate().find_map(|(position, port)| {
-        let PortPublishing::Ingress { port: Some(published) } = port.publish else { return None };
-        let (_, setting) = TRUSTING_PORTS.iter().find(|(number, _)| *number == port.container_port)?;
-        spec.balance.address_of(port.protocol, published).is_none().then_some((position, published, setting))
-    })?;
-    let has_started = state.service_by_name(&spec.name).is_some_and(|service| {
-        let mut current = state.instances_of(service.id).filter(|one| one.generation == service.generation);
-        current.any(|one| one.observed.progress.phase.is_running())
-    });
-    (spec.is_in_project() && !spec.balance.send_proxy && !has_started).then(|| {
-        format!(
-            "spec.ports[{position}]: all clients of port {port} appear to come from a private address, so {setting} \
-             cannot tell outside clients apart: if it trusts private addresses, publish the port with mode: host"
-        )
-    })
+    let service = state.service_by_name(&spec.name).filter(|_| spec.balance.keep_client_address.is_some())?;
+    let cause = service.client_address_warning()?;
+    Some(format!("spec.balance.keep_client_address: has no effect, because {cause}"))
 }
 
 #[cfg(test)]
 mod tests {
-    use skein_common::service::Route;
+    use skein_common::service::{PortPublishing, Route};
 
     use super::*;
-    use crate::testing::{Cluster, Planning, publishing, spec};
+    use crate::testing::{Cluster, publishing, spec};
 
     #[test]
     fn a_range_that_silently_includes_the_containers_warns() {
@@ -93,17 +67,17 @@ mod tests {
     }
 
     #[test]
-    fn a_new_mail_server_of_a_project_warns_unless_it_sees_its_clients() {
-        let mail = |publish| {
-            let mut spec = publishing(spec("mail"), 25, publish);
-            spec.container.change_options(|options| options.project = Some(Default::default()));
-            spec
-        };
-        let (mut cluster, balanced) = (Cluster::routed(1), mail(PortPublishing::Ingress { port: Some(25) }));
-        assert!(address_warnings(&cluster.state, &mail(PortPublishing::Host { port: 25 })).is_empty());
-        cluster.create(balanced.clone());
-        assert_eq!(address_warnings(&cluster.state, &balanced).len(), 1);
-        cluster.settle();
-        assert!(address_warnings(&cluster.state, &balanced).is_empty());
+    fn a_service_or_node_that_cannot_keep_client_addresses_says_so() {
+        use crate::node_conditions::{NodeChecks, conditions};
+        let mut mail = publishing(spec("mail"), 25, PortPublishing::Ingress { port: Some(25) });
+        mail.balance.keep_client_address = Some(true);
+        for (mut cluster, is_routed) in [(Cluster::new(1), false), (Cluster::routed(1), true)] {
+            cluster.create(mail.clone());
+            assert_eq!(address_warnings(&cluster.state, &mail).is_empty(), is_routed);
+            let checks = NodeChecks { client_address_error: "no zones".to_owned(), ..NodeChecks::default() };
+            let checks = [(cluster.state.nodes().next().unwrap().id, checks)].into();
+            let found = conditions(&cluster.state, &Default::default(), &checks);
+            assert_eq!(found.iter().any(|one| one.message.ends_with("no zones")), is_routed);
+        }
     }
 }

@@ -11,7 +11,7 @@ use skein_common::{
     node::Liveness,
     routed::{HostFault, LARGE_PACKETS_LOST, TUNNEL_PORT},
 };
-use skein_master_state::ClusterState;
+use skein_master_state::{AgentCapabilities, AgentCapability, ClusterState};
 
 use crate::reachability::{PeerContact, Reachability};
 
@@ -28,6 +28,7 @@ pub struct NodeChecks {
     /// How far cluster time was ahead of the masters' own clocks.
     pub cluster_ahead: Duration,
     pub name_server_error: String,
+    pub client_address_error: String,
     pub shared_network_uses: Vec<(ServiceId, ServiceId)>,
     /// Another machine recently tried to connect with this node's identity.
     pub has_duplicate: bool,
@@ -58,6 +59,23 @@ impl NodeCondition {
     }
 }
 
+/// The nodes through which, or on which, a service does not see the clients that it should see.
+fn hiding_clients(state: &ClusterState, checks: &BTreeMap<NodeId, NodeChecks>) -> Vec<NodeCondition> {
+    let condition = |(id, latest): (&NodeId, &NodeChecks)| {
+        let agent = AgentCapabilities::of_version(&state.node(*id)?.description.agent_version);
+        let (cause, remedy) = match latest.client_address_error.as_str() {
+            "" if agent.supports(AgentCapability::ClientAddresses) => return None,
+            "" => ("its agent is older than version 0.6", "upgrade the agent"),
+            error => (error, "fix the cause, then run systemctl restart skein-agent on the node"),
+        };
+        let message = format!("clients of published ports appear as a private address: {cause}");
+        Some(NodeCondition::new(*id, "ClientAddressesHidden", false, message, remedy))
+    };
+    let mut routed = state.services().filter(|one| one.spec.networking.routed);
+    let matters = routed.any(|one| one.keeps_client_address() && one.needs_client_address());
+    checks.iter().filter(|_| matters).filter_map(condition).collect()
+}
+
 /// Returns all conditions, sorted by node. A node's own findings come first, because they explain those of its peers.
 pub fn conditions(
     state: &ClusterState,
@@ -65,6 +83,7 @@ pub fn conditions(
     checks: &BTreeMap<NodeId, NodeChecks>,
 ) -> Vec<NodeCondition> {
     let mut conditions = without_network(state);
+    conditions.extend(hiding_clients(state, checks));
     let mut add = |node: &NodeId, kind, breaks_traffic, message, remedy: &str| {
         conditions.push(NodeCondition::new(*node, kind, breaks_traffic, message, remedy));
     };
@@ -82,9 +101,11 @@ pub fn conditions(
             add(node, "NameServerDown", true, message, remedy);
         }
         for port in &latest.taken_ports {
-            let message = format!("another process has the published port {port}, and loses it if it stops");
-            let remedy =
-                format!("find it with ss -lnptu 'sport = :{port}', and change its port or the service's");
+            let message =
+                format!("the published port {port} is in use by another process, or reserved for it");
+            let remedy = format!(
+                "find it with ss -lnptu 'sport = :{port}', and change its port or the service's; if it is gone, deploy again"
+            );
             add(node, "PortInUse", false, message, &remedy);
         }
         for message in latest.shared_network_uses.iter().filter_map(|pair| shared_use(state, *pair)) {

@@ -82,6 +82,7 @@ impl NodeConditions {
                 skew: now.since(sent).max(sent.since(now)),
                 cluster_ahead: now.since(wall),
                 name_server_error: sanitized(&checks.name_server_error),
+                client_address_error: sanitized(&checks.client_address_error),
                 shared_network_uses: service_pairs(&checks.shared_network_uses),
                 has_duplicate: false,
                 network_fault: fault(false),

@@ -150,6 +150,12 @@ capabilities! {
         /// Logs can follow a schedule, and select a replica of a global service.
         LogNameResolution,
     }
+    SIXTH {
+        /// The containers of a new service see the addresses of their clients.
+        ClientAddresses,
+        /// The nodes of a new cluster store the keys of routes on disk.
+        RouteKeysOnDisk,
+    }
 }
 
 impl Capability {
@@ -186,6 +192,8 @@ pub enum AgentCapability {
     ProcessControl,
     /// It mounts a single writable project file from a volume. An earlier agent would mount a directory.
     WritableProjectFiles,
+    /// It passes the addresses of clients to containers.
+    ClientAddresses,
 }
 
 impl AgentCapability {
@@ -198,6 +206,7 @@ impl AgentCapability {
             | Self::StorageSurveys
             | Self::MultiplexedLogs => None,
             Self::ProjectSettings => Some(1..=3),
+            Self::ClientAddresses => Some(1..=5),
             // These serve projects, which earlier agents do not run.
             Self::ProcessControl | Self::WritableProjectFiles => Some(4..=4),
         }

@@ -10,7 +10,9 @@
 
 mod book;
 mod certificates;
+mod client_addresses;
 mod exposure;
+mod port_claim;
 mod weights;
 
 use std::collections::BTreeSet;
@@ -84,6 +86,8 @@ impl ClusterState {
             aliases: service.spec.aliases.clone(),
             address: service.address.filter(|_| !uses_host),
             policy: self.policy_of(service, &earlier, &ports),
+            route_keys_on_disk: !routes.is_empty() && self.settings.config.networking.route_keys_on_disk(),
+            port_claim: self.port_claim(service, &ports, &routes),
             ports,
             routes: self.with_certificates(self.with_plain_routes(&service.spec, routes)),
         })

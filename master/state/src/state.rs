@@ -292,6 +292,9 @@ pub struct Service {
     pub(crate) blocked_by: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) falls_back: bool,
+    /// The default of `balance.keep_client_address`. An earlier service may trust the node's address as its proxy's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) sees_clients_by_default: bool,
     /// The virtual address of the service. It stays the same until the service is deleted.
     #[serde(default)]
     pub address: Option<Ipv4Addr>,

@@ -48,6 +48,7 @@ pub(super) fn of_cluster(found: &mut Violations, wire: &v1::NetworkingConfig) ->
         service_addresses: services.and_then(|text| range("service_addresses", text)),
         mode,
         encryption: wire.encryption,
+        route_keys_on_disk: wire.route_keys_on_disk,
         mtu: wire.mtu.map(|mtu| mtu.try_into().unwrap_or(u16::MAX)),
         instance_addresses: wire
             .instance_addresses
@@ -63,6 +64,7 @@ impl From<&NetworkingConfig> for v1::NetworkingConfig {
             service_addresses: config.service_addresses.map(|range| range.to_string()).unwrap_or_default(),
             mode: config.mode.map_or(v1::NetworkMode::Unspecified, Into::into).into(),
             encryption: config.encryption,
+            route_keys_on_disk: config.route_keys_on_disk,
             mtu: config.mtu.map(Into::into),
             instance_addresses: config.instance_addresses.iter().map(ToString::to_string).collect(),
         }

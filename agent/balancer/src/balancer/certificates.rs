@@ -1,7 +1,7 @@
 //! Route certificates: fetched from the leader by config id, validated, and cached while a route uses them.
 //!
-//! Invariant: the content of an id is immutable, so each id is fetched once. Keys stay in memory. If a route's new
-//! certificate is missing or invalid, the route keeps its previous one.
+//! Invariant: the content of an id is immutable, so each id is fetched once. If a route's new certificate is missing or
+//! invalid, the route keeps its previous one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

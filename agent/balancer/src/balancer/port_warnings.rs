@@ -6,7 +6,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::atomic::Ordering::Relaxed,
 };
 
 use skein_common::{ServiceId, cause::recorded::PORT_IN_USE, service::Route};
@@ -22,11 +21,6 @@ impl BalancerHandle {
     #[must_use]
     pub fn taken_ports(&self) -> BTreeSet<u16> {
         self.conflicts.taken.lock().clone()
-    }
-
-    /// Keeps the record of those processes for the next boot, although they stop now.
-    pub fn note_shutdown(&self) {
-        self.conflicts.is_shutting_down.store(true, Relaxed);
     }
 }
 
@@ -67,7 +61,9 @@ impl Balancer {
 
 fn warning(port: u16, error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::AddrInUse {
-        format!("{PORT_IN_USE} {port}; find it with: ss -lnptu 'sport = :{port}'")
+        format!(
+            "{PORT_IN_USE} {port}; find it with: ss -lnptu 'sport = :{port}'; if it is gone, deploy again"
+        )
     } else if error.kind() == io::ErrorKind::AddrNotAvailable {
         format!(
             "this node does not listen on published port {port}, because it does not have the port's address"

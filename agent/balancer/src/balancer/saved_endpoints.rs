@@ -2,13 +2,13 @@
 //! down.
 //!
 //! Invariant: saving never delays traffic. Only one write runs at a time. It saves the latest endpoints and is followed
-//! by a pause, which a change of who may reach a service ends. An unreadable file is treated as missing. The
-//! certificates include private keys, so their directory is readable only by the agent's user.
+//! by a pause, which a change of who may reach a service ends. An unreadable file is treated as missing.
+//!
+//! See `saved_keys` for where certificates are stored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
-    os::unix::fs::DirBuilderExt,
     path::Path,
     sync::Arc,
     time::Duration,
@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use skein_common::{
     ConfigId,
@@ -32,8 +32,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::saved_keys::SavedKeys;
+
 const FILE: &str = "endpoints";
-const CERTIFICATES: &str = "certificates";
 const FORMAT: FileFormat = FileFormat { mark: *b"SKEINEND", version: 1 };
 /// The longest pause between two writes. In a large cluster endpoints change all the time.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -52,35 +53,20 @@ pub(crate) struct EndpointsToSave {
 #[derive(Debug, Clone)]
 pub struct SavedEndpoints {
     folder: Arc<Path>,
-    /// `None` = certificates are not saved.
-    certificates: Option<Arc<Path>>,
-    /// Certificates saved after the snapshot of the endpoints being written, which may not refer to them yet. The lock
-    /// must be held while changing the certificate directory.
-    newer_certificates: Arc<Mutex<BTreeSet<ConfigId>>>,
+    keys: Arc<Mutex<SavedKeys>>,
 }
 
 impl SavedEndpoints {
     #[must_use]
     pub fn new(folder: &Path) -> Self {
-        let certificates = Some(folder.join(CERTIFICATES).into());
-        Self { folder: folder.into(), certificates, newer_certificates: Arc::default() }
+        Self { folder: folder.into(), keys: Arc::new(Mutex::new(SavedKeys::new(folder, Some(folder)))) }
     }
 
-    /// Saves certificates in this directory instead, because their private keys must not be written to disk. Removes
-    /// any that are already on disk. `None` = certificates are not saved. Blocks.
+    /// Saves certificates in this directory instead, unless the masters allow their keys on disk. `None` = such
+    /// certificates are not saved.
     #[must_use]
     pub fn with_certificates_in(self, folder: Option<&Path>) -> Self {
-        match fs::remove_dir_all(self.folder.join(CERTIFICATES)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                let error = &error as &dyn std::error::Error;
-                tracing::warn!(
-                    error,
-                    "failed to remove certificates with private keys from the data directory"
-                );
-            }
-            _ => {}
-        }
-        Self { certificates: folder.map(|folder| folder.join(CERTIFICATES).into()), ..self }
+        Self { keys: Arc::new(Mutex::new(SavedKeys::new(&self.folder, folder))), ..self }
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -117,7 +103,7 @@ impl SavedEndpoints {
                 return;
             }
             // The order matters: a certificate is fetched only after its endpoints have been published.
-            self.newer_certificates().clear();
+            self.keys.lock().newer.clear();
             let (memory, remembered) = (self.clone(), told.borrow_and_update().clone());
             let (began, written) = (Instant::now(), remembered.services.clone());
             let saved = task::spawn_blocking(move || memory.save(&remembered)).await;
@@ -146,50 +132,32 @@ impl SavedEndpoints {
             ..v1::EndpointsUpdate::default()
         };
         durable_file::replace(&self.folder, FILE, &FORMAT.encode(&wire.encode_to_vec()))?;
-        let routes = remembered.services.iter().flat_map(|service| &service.routes);
-        self.keep_only(&routes.flat_map(Route::configs).filter_map(|config| config.id).collect())
+        let configs = |is_included: fn(&ServiceEndpoints) -> bool| -> BTreeSet<ConfigId> {
+            let routes =
+                remembered.services.iter().filter(|one| is_included(one)).flat_map(|one| &one.routes);
+            routes.flat_map(Route::configs).filter_map(|config| config.id).collect()
+        };
+        self.keys.lock().arrange(&configs(|_| true), configs(|service| service.route_keys_on_disk))
     }
 
     /// Returns a saved certificate by the id of its config.
     pub async fn certificate(&self, id: ConfigId) -> Option<Bytes> {
-        let path = self.certificates.as_ref()?.join(id.to_string());
-        task::spawn_blocking(move || fs::read(path)).await.ok()?.ok().map(Bytes::from)
+        let keys = Arc::clone(&self.keys);
+        task::spawn_blocking(move || keys.lock().read(id)).await.ok()?.map(Bytes::from)
     }
 
     /// Saves a certificate until no route uses it. If that fails, the next run fetches it again.
     pub async fn save_certificate(&self, id: ConfigId, content: Bytes) {
-        let (memory, Some(folder)) = (self.clone(), self.certificates.clone()) else { return };
+        let keys = Arc::clone(&self.keys);
         let kept = task::spawn_blocking(move || {
-            let mut newer = memory.newer_certificates();
-            newer.insert(id);
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-            durable_file::replace(&folder, &id.to_string(), &content)
+            let mut keys = keys.lock();
+            keys.newer.insert(id);
+            keys.write(id, &content)
         });
         if let Ok(Err(error)) = kept.await {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(config = %id, error, "failed to save a certificate; if the agent restarts, the certificate will be unavailable until a master is reachable");
         }
-    }
-
-    fn keep_only(&self, configs: &BTreeSet<ConfigId>) -> io::Result<()> {
-        let newer = self.newer_certificates();
-        let Some(folder) = &self.certificates else { return Ok(()) };
-        let entries = match fs::read_dir(folder) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            entries => entries?,
-        };
-        for entry in entries {
-            let entry = entry?;
-            let id = entry.file_name().to_str().and_then(|name| name.parse().ok());
-            if !id.is_some_and(|id| configs.contains(&id) || newer.contains(&id)) {
-                fs::remove_file(entry.path())?;
-            }
-        }
-        Ok(())
-    }
-
-    fn newer_certificates(&self) -> MutexGuard<'_, BTreeSet<ConfigId>> {
-        self.newer_certificates.lock()
     }
 }
 
@@ -220,22 +188,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificates_can_be_kept_off_the_disk() {
-        let (disk, memory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (id, pem) = (ConfigId::from_random(1), Bytes::from_static(b"pem"));
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let saved = SavedEndpoints::new(disk.path());
-        runtime.block_on(saved.save_certificate(id, pem.clone()));
-        for folder in [Some(memory.path()), None] {
-            let saved = saved.clone().with_certificates_in(folder);
-            assert_eq!(runtime.block_on(saved.certificate(id)), None);
-            runtime.block_on(saved.save_certificate(id, pem.clone()));
-            assert_eq!(runtime.block_on(saved.certificate(id)), folder.map(|_| pem.clone()));
-            assert_eq!(fs::read_dir(disk.path()).unwrap().count(), 0);
-        }
-    }
-
-    #[test]
     fn a_certificate_newer_than_the_endpoints_being_written_stays() {
         let folder = tempfile::tempdir().unwrap();
         let saved = SavedEndpoints::new(folder.path());
@@ -244,7 +196,7 @@ mod tests {
         runtime.block_on(saved.save_certificate(id, Bytes::from_static(b"pem")));
         saved.save(&EndpointsToSave::default()).unwrap();
         assert_eq!(runtime.block_on(saved.certificate(id)).as_deref(), Some(&b"pem"[..]));
-        saved.newer_certificates().clear();
+        saved.keys.lock().newer.clear();
         saved.save(&EndpointsToSave::default()).unwrap();
         assert_eq!(runtime.block_on(saved.certificate(id)), None);
     }
@@ -271,6 +223,8 @@ mod tests {
             policy: BalancePolicy::default(),
             ports: vec![port],
             routes: Vec::new(),
+            route_keys_on_disk: false,
+            port_claim: 0,
         };
         let is_same = |change: fn(&mut ServiceEndpoints)| {
             let mut now = before.clone();

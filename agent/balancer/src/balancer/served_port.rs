@@ -34,11 +34,13 @@ pub(super) struct ServedPort {
 impl ServedPort {
     pub(super) fn new(
         service: &ServiceEndpoints,
+        key: PortKey,
         signals: &PortSignals,
         network: Option<watch::Receiver<Arc<NetworkView>>>,
     ) -> Self {
         let (name, policy) = (service.name.clone(), service.policy.clone());
         let mut port = ServicePort::new(name, policy, signals.clone());
+        port.key = Some(key);
         port.filter = network.map(|network| ClientFilter { service: service.service, network });
         Self { service_port: Arc::new(port), listening: None, address: None, checking: None, trouble: None }
     }
@@ -50,9 +52,7 @@ impl ServedPort {
         service: &ServiceEndpoints,
         port: &BalancedPort,
     ) -> Option<SocketAddr> {
-        let published = port.published?;
-        let limited = service.policy.address_of(port.protocol, published);
-        let address = SocketAddr::new(listen_address(ingress, limited), published);
+        let address = published_address(ingress, service, port)?;
         if self.address.replace(address) != Some(address) {
             self.listening = None;
         }
@@ -85,6 +85,15 @@ impl ServedPort {
             }
         }
     }
+}
+
+pub(super) fn published_address(
+    ingress: IpAddr,
+    service: &ServiceEndpoints,
+    port: &BalancedPort,
+) -> Option<SocketAddr> {
+    let limited = service.policy.address_of(port.protocol, port.published?);
+    Some(SocketAddr::new(listen_address(ingress, limited), port.published?))
 }
 
 /// A service cannot open a port at an address that the agent's `ingress` address excludes, except on loopback.

@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
+use skein_agent_network::DockerUserJump;
 use skein_common::{endpoint::ServiceEndpoints, service::Protocol};
 
 use super::{Balancer, served_port::key};
@@ -16,10 +17,11 @@ use crate::host::firewall_table::FirewallTable;
 type ListeningPorts = BTreeMap<(Ipv4Addr, Protocol, u16), u16>;
 
 impl Balancer {
-    /// Protects service addresses with an nftables table. Only one balancer on a machine may do so.
+    /// Protects service addresses with an nftables table, and published ports with `DOCKER-USER`. Only one balancer on
+    /// a machine may do so.
     #[must_use]
     pub fn with_firewall(self) -> Self {
-        Self { firewall: Some(FirewallTable::SERVICES), ..self }
+        Self { firewall: Some(FirewallTable::SERVICES), docker_user: Some(DockerUserJump::default()), ..self }
     }
 
     pub(super) async fn update_firewall(&mut self, services: &[Arc<ServiceEndpoints>]) {

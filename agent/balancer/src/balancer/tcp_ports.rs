@@ -11,7 +11,7 @@ use std::{
 use skein_agent_core::balance;
 use skein_common::{
     endpoint::{BalancedPort, ServiceEndpoints},
-    service::Protocol,
+    service::{BalancePolicy, Protocol},
 };
 use tokio::time::Instant;
 
@@ -20,7 +20,9 @@ use super::{
     load_meter::PortKey,
     served_port::{ServedPort, key},
 };
-use crate::{port_listeners::OpenPort, shared_port::PortOwner};
+use crate::{
+    port_listeners::OpenPort, service_port::ServicePort, shared_port::PortOwner, tcp::ResumedSession,
+};
 
 impl Balancer {
     /// Makes the ports of services match the endpoints.
@@ -40,13 +42,43 @@ impl Balancer {
         }
     }
 
+    /// Continues the sessions of the previous process. Call it before the first report of applied endpoints, so that
+    /// their instances do not appear drained.
+    pub(super) async fn resume_sessions(&mut self) {
+        let mut resumed = Vec::new();
+        for session in self.sockets.take_sessions() {
+            let state = &session.state;
+            // A session outlives its port.
+            let port = match state.port.and_then(|key| self.served.get(&key)) {
+                Some(served) => Arc::clone(&served.service_port),
+                None => {
+                    Arc::new(ServicePort::new(String::new(), BalancePolicy::default(), self.signals.clone()))
+                }
+            };
+            let Some(held) = port.resume_lease(state.instance, state.endpoint) else { continue };
+            if held.load().is_closed() {
+                self.leaving.push((state.instance, Arc::clone(held.load())));
+            }
+            resumed.push(ResumedSession { session, port, held });
+        }
+        if !resumed.is_empty()
+            && let Ok(threads) = self.threads()
+        {
+            tracing::info!(
+                sessions = resumed.len(),
+                "took over the TCP sessions of the previous agent process"
+            );
+            threads.resume(resumed).await;
+        }
+    }
+
     async fn serve_port(
         &mut self,
         service: &ServiceEndpoints,
         port: &BalancedPort,
         endpoints: Vec<balance::ResolvedEndpoint>,
     ) {
-        let new = || ServedPort::new(service, &self.signals, self.network.clone());
+        let new = || ServedPort::new(service, key(service, port), &self.signals, self.network.clone());
         let served = self.served.entry(key(service, port)).or_insert_with(new);
         self.leaving
             .extend(served.service_port.update(&service.policy.for_port(port.container_port), &endpoints));
@@ -101,7 +133,7 @@ impl Balancer {
             self.shared.insert(port, listened);
         }
         // Routes come last in a pass.
-        self.holders.end_pass(&self.conflicts);
+        self.holders.end_pass();
         let served = self
             .shared_ports
             .served(services, |port| self.shared.get(&port)?.as_ref().err().map(ToString::to_string));
@@ -110,7 +142,8 @@ impl Balancer {
 
     async fn listen(&mut self, address: SocketAddr, owner: &PortOwner) -> io::Result<OpenPort> {
         self.holders.check(Protocol::Tcp, address).await?;
-        self.threads()?.listen(address, owner).await
+        let opened = self.threads()?.listen(address, owner).await;
+        self.holders.record_bind(Protocol::Tcp, address, opened)
     }
 }
 

@@ -33,7 +33,8 @@ impl Balancer {
         for service in services {
             for port in ports(service) {
                 let endpoints = self.resolve(&port.endpoints, service.policy.prefer.as_ref());
-                let new = || ServedPort::new(service, &self.signals, self.network.clone());
+                let new =
+                    || ServedPort::new(service, key(service, port), &self.signals, self.network.clone());
                 let served = self.datagrams.entry(key(service, port)).or_insert_with(new);
                 self.leaving.extend(served.service_port.update(&service.policy, &endpoints));
                 self.open_udp_port(service, port).await;
@@ -48,7 +49,10 @@ impl Balancer {
         let Some(address) = served.address_to_open(self.config.ingress, service, port) else { return };
         let service_port = Arc::clone(&served.service_port);
         let opened = match self.holders.check(Protocol::Udp, address).await.and_then(|()| self.threads()) {
-            Ok(threads) => threads.receive(address, &service_port).await,
+            Ok(threads) => {
+                let opened = threads.receive(address, &service_port).await;
+                self.holders.record_bind(Protocol::Udp, address, opened)
+            }
             Err(error) => Err(error),
         };
         let Some(served) = self.datagrams.get_mut(&key) else { return };

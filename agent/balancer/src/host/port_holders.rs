@@ -4,7 +4,7 @@
 //! option, and the kernel then splits the traffic. The kernel's socket tables show such a process.
 //!
 //! Invariant: a socket of the balancer is never a conflict, even while a thread or a forked child still holds it after
-//! its port was closed.
+//! its port was closed. No timer ends a reservation: only a new claim by the service does.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,6 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsFd,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -24,8 +23,6 @@ use tokio::{task, time::Instant};
 
 /// A process that has kept a wanted port for this long is not just shutting down.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(60);
-/// How long such a process keeps its port after it was last seen there, so that it can restart.
-const RESTART_GRACE: Duration = Duration::from_secs(14);
 /// Lists the ports of such processes, because they may start after the agent at the next boot.
 const FILE: &str = "port-holders";
 /// The states in the kernel's tables: `TCP_LISTEN`, and `TCP_CLOSE` for a UDP socket without a peer.
@@ -44,36 +41,59 @@ pub(crate) fn record_own(socket: &impl AsFd) {
 pub(crate) struct PortConflicts {
     /// The published ports and the ports of routes that other processes have.
     pub(crate) taken: Mutex<BTreeSet<u16>>,
-    /// A process that stops now has not given up its port.
-    pub(crate) is_shutting_down: AtomicBool,
+}
+
+type MachinePort = (Protocol, SocketAddr);
+/// The wanted ports, each with its `ServiceEndpoints::port_claim`.
+pub(crate) type PortClaims = BTreeMap<MachinePort, u64>;
+
+/// Another process at a wanted port.
+#[derive(Debug, Clone, Copy)]
+enum Holder {
+    /// It was first seen at this time, and may be making way for the service.
+    Recent(Instant),
+    /// The port is reserved for it, even while it is stopped, until this claim changes.
+    Established(u64),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct PortHolders {
     /// Where other processes listen. Each protocol is read at most once per pass.
     listeners: BTreeMap<Protocol, BTreeSet<SocketAddr>>,
-    /// When another process was first and last seen at a wanted address.
-    contested: BTreeMap<(Protocol, SocketAddr), (Instant, Instant)>,
+    /// `None` = the services are not known yet.
+    claims: Option<PortClaims>,
+    holders: BTreeMap<MachinePort, Holder>,
     /// The directory of [`FILE`], and the file's content.
     saved: Option<(PathBuf, String)>,
 }
 
 impl PortHolders {
-    /// Gives the holders that the previous run knew a minute to return.
     pub(crate) fn load(directory: &Path) -> Self {
-        let (text, now) = (fs::read_to_string(directory.join(FILE)).unwrap_or_default(), Instant::now());
-        let ports = text.lines().filter_map(|line| {
-            let (protocol, address) = line.split_once(' ')?;
+        let text = fs::read_to_string(directory.join(FILE)).unwrap_or_default();
+        let holders = text.lines().filter_map(|line| {
+            let mut words = line.split(' ');
+            let (protocol, address) = (words.next()?, words.next()?.parse().ok()?);
             let protocol =
                 [Protocol::Tcp, Protocol::Udp].into_iter().find(|one| one.to_string() == protocol)?;
-            Some(((protocol, address.parse().ok()?), (now, now + ESTABLISHED_AFTER)))
+            // Version 0.5 wrote no claim.
+            let claim = words.next().and_then(|claim| claim.parse().ok()).unwrap_or(0);
+            Some(((protocol, address), Holder::Established(claim)))
         });
-        let contested = ports.collect();
-        Self { listeners: BTreeMap::new(), contested, saved: Some((directory.to_owned(), text)) }
+        Self { holders: holders.collect(), saved: Some((directory.to_owned(), text)), ..Self::default() }
+    }
+
+    pub(crate) fn begin_pass(&mut self, claims: PortClaims) {
+        self.holders.retain(|port, _| claims.contains_key(port));
+        self.claims = Some(claims);
+    }
+
+    /// The wanted ports that no other process is known to have.
+    pub(crate) fn own_ports(&self) -> Option<BTreeSet<MachinePort>> {
+        Some(self.claims.as_ref()?.keys().copied().filter(|port| !self.holders.contains_key(port)).collect())
     }
 
     /// # Errors
-    /// Another process has the port, or may be restarting.
+    /// Another process has the port, or a reservation for it.
     pub(crate) async fn check(&mut self, protocol: Protocol, address: SocketAddr) -> io::Result<()> {
         let listeners = match self.listeners.remove(&protocol) {
             Some(known) => known,
@@ -88,31 +108,52 @@ impl PortHolders {
         Ok(())
     }
 
-    /// Call this after all ports have been tried.
-    pub(crate) fn end_pass(&mut self, conflicts: &PortConflicts) {
-        self.listeners.clear();
-        if conflicts.is_shutting_down.load(Relaxed) {
-            return;
+    /// Notes the result of the bind that has followed a check. It also finds a listener at a more specific address.
+    pub(crate) fn record_bind<T>(
+        &mut self,
+        protocol: Protocol,
+        address: SocketAddr,
+        bound: io::Result<T>,
+    ) -> io::Result<T> {
+        let mut others = self.listeners.get(&protocol).into_iter().flatten();
+        if bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+            && others.any(|at| at.port() == address.port())
+        {
+            self.must_wait((protocol, address), true, Instant::now());
+        } else {
+            self.holders.remove(&(protocol, address));
         }
-        self.contested.retain(|_, (_, last)| last.elapsed() < RESTART_GRACE);
+        bound
+    }
+
+    /// Call this after all ports have been tried.
+    pub(crate) fn end_pass(&mut self) {
+        self.listeners.clear();
         let Some((directory, saved)) = &mut self.saved else { return };
-        let established =
-            self.contested.iter().filter(|(_, (first, last))| *last - *first >= ESTABLISHED_AFTER);
-        let text =
-            Vec::from_iter(established.map(|((protocol, at), _)| format!("{protocol} {at}"))).join("\n");
-        // This blocks, but it happens only when another process gains or loses a port.
+        let lines = self.holders.iter().filter_map(|((protocol, at), holder)| match holder {
+            Holder::Recent(_) => None,
+            Holder::Established(claim) => Some(format!("{protocol} {at} {claim}")),
+        });
+        let text = Vec::from_iter(lines).join("\n");
+        // This blocks, but it happens only when a reservation changes.
         if text != *saved && durable_file::replace(directory, FILE, text.as_bytes()).is_ok() {
             *saved = text;
         }
     }
 
-    fn must_wait(&mut self, key: (Protocol, SocketAddr), is_held: bool, now: Instant) -> bool {
-        if is_held {
-            self.contested.entry(key).or_insert((now, now)).1 = now;
-            return true;
-        }
-        let seen = self.contested.get(&key);
-        seen.is_some_and(|&(first, last)| last - first >= ESTABLISHED_AFTER && now - last < RESTART_GRACE)
+    fn must_wait(&mut self, port: MachinePort, is_held: bool, now: Instant) -> bool {
+        let claim = self.claims.as_ref().and_then(|claims| claims.get(&port)).copied().unwrap_or(0);
+        let holder = match self.holders.get(&port).copied() {
+            Some(Holder::Established(known)) if known == claim || known == 0 || claim == 0 => {
+                Holder::Established(claim)
+            }
+            _ if !is_held => return false,
+            None => Holder::Recent(now),
+            Some(Holder::Recent(since)) if now - since < ESTABLISHED_AFTER => Holder::Recent(since),
+            Some(_) => Holder::Established(claim),
+        };
+        self.holders.insert(port, holder);
+        true
     }
 }
 
@@ -176,32 +217,23 @@ mod tests {
     }
 
     #[test]
-    fn an_established_holder_keeps_its_port_during_a_boot() {
-        let directory = tempfile::tempdir().unwrap();
+    fn an_established_holder_keeps_its_port_until_the_service_claims_it_again() {
+        let (directory, start) = (tempfile::tempdir().unwrap(), Instant::now());
         let key = |port: u16| (Protocol::Tcp, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)));
-        let (mut holders, start) = (PortHolders::load(directory.path()), Instant::now());
+        let claims = |claim| [80, 81, 82].map(|port| (key(port), claim)).into();
+        fs::write(directory.path().join(FILE), "tcp [::]:82").unwrap();
+        let mut holders = PortHolders::load(directory.path());
+        holders.begin_pass(claims(1));
         for (port, at) in [(80, start), (80, start + ESTABLISHED_AFTER), (81, start)] {
-            holders.must_wait(key(port), true, at);
+            assert!(holders.must_wait(key(port), true, at));
         }
-        let conflicts = PortConflicts::default();
-        holders.end_pass(&conflicts);
-        // The process stops long before the agent does.
-        conflicts.is_shutting_down.store(true, Relaxed);
-        holders.contested.clear();
-        holders.end_pass(&conflicts);
-        let (mut holders, boot) = (PortHolders::load(directory.path()), Instant::now());
-        for (port, seconds, waits) in [(80, 50, true), (80, 80, false), (81, 0, false)] {
-            assert_eq!(holders.must_wait(key(port), false, boot + Duration::from_secs(seconds)), waits);
-        }
-    }
-
-    #[test]
-    fn an_established_holder_keeps_its_port_during_a_restart() {
-        let (key, start) = ((Protocol::Tcp, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 80))), Instant::now());
-        for (held_for, free_for, waits) in [(5, 5, false), (60, 10, true), (60, 15, false)] {
-            let (mut holders, at) = (PortHolders::default(), |seconds| start + Duration::from_secs(seconds));
-            assert!(holders.must_wait(key, true, start) && holders.must_wait(key, true, at(held_for)));
-            assert_eq!(holders.must_wait(key, false, at(held_for + free_for)), waits);
+        holders.end_pass();
+        let next_week = start + Duration::from_hours(7 * 24);
+        for mut holders in [holders, PortHolders::load(directory.path())] {
+            for (claim, expected) in [(1, [true, false, true]), (2, [false; 3])] {
+                holders.begin_pass(claims(claim));
+                assert_eq!([80, 81, 82].map(|port| holders.must_wait(key(port), false, next_week)), expected);
+            }
         }
     }
 }

@@ -8,14 +8,14 @@
 //! connections to a socket without a reader would wait forever. When a port is closed, its sockets are closed for all
 //! processes.
 //!
-//! See `skein_os::systemd` for the messages to systemd.
+//! See `skein_os::systemd` for the messages to systemd, and `session_queue` for open connections.
 
 use std::{
     collections::BTreeMap,
     env, fmt, io,
     iter::repeat,
     net::{Shutdown, SocketAddr},
-    os::fd::AsFd as _,
+    os::fd::{AsFd as _, BorrowedFd},
     sync::Arc,
 };
 
@@ -25,7 +25,10 @@ use skein_common::service::Protocol;
 use skein_os::systemd::ServiceManager;
 use socket2::{Socket, Type};
 
-use super::port_holders;
+use super::{
+    port_holders,
+    session_queue::{self, SessionQueue, SessionState, SuspendedSession},
+};
 
 /// Which part of the agent listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +65,7 @@ pub struct SocketStore(Option<Arc<SocketStoreState>>);
 #[derive(Debug)]
 struct SocketStoreState {
     manager: ServiceManager,
+    sessions: Mutex<SessionQueue>,
     sockets: Mutex<BTreeMap<SocketKey, StoredSockets>>,
 }
 
@@ -85,10 +89,12 @@ impl SocketStore {
     #[must_use]
     pub fn new(manager: ServiceManager, passed: Vec<(String, Socket)>) -> Self {
         let mut sockets = BTreeMap::<SocketKey, StoredSockets>::new();
+        let mut sessions = SessionQueue::default();
         for (name, socket) in passed {
             port_holders::record_own(&socket);
             match key(&name, &socket) {
                 Some(key) => sockets.entry(key).or_default().sockets.push(socket),
+                None if name == session_queue::NAME => sessions.inherited.push(socket.into()),
                 None => tracing::warn!(name, "ignored a socket from systemd that the agent had not stored"),
             }
         }
@@ -98,7 +104,11 @@ impl SocketStore {
                 "took over the listening sockets from the previous agent process"
             );
         }
-        Self(Some(Arc::new(SocketStoreState { manager, sockets: Mutex::new(sockets) })))
+        Self(Some(Arc::new(SocketStoreState {
+            manager,
+            sessions: Mutex::new(sessions),
+            sockets: Mutex::new(sockets),
+        })))
     }
 
     /// Returns at least `count` non-blocking sockets that listen on this address. Sockets of the previous run are
@@ -129,9 +139,23 @@ impl SocketStore {
         }
     }
 
+    /// Keeps a session open for the next agent process.
+    pub(crate) fn suspend(&self, state: &SessionState, sockets: [BorrowedFd<'_>; 2]) {
+        if let Some(store) = &self.0 {
+            store.sessions.lock().push(&store.manager, state, sockets);
+        }
+    }
+
+    pub(crate) fn take_sessions(&self) -> Vec<SuspendedSession> {
+        self.0.as_ref().map(|store| store.sessions.lock().take(&store.manager)).unwrap_or_default()
+    }
+
     /// Closes all unused sockets, including the ones inherited from earlier runs.
     pub fn close_unused(&self, part: ListeningPart) {
         let Some(store) = &self.0 else { return };
+        if part == ListeningPart::Balancer {
+            drop(self.take_sessions());
+        }
         store.lock().retain(|key, stored| {
             let is_unused = key.part == part && stored.users == 0;
             if is_unused {
@@ -214,6 +238,9 @@ fn passed_sockets() -> Vec<(String, Socket)> {
     for (position, name) in (0..passed.len()).zip(names.split(':').chain(repeat(""))) {
         let socket = match passed.take_tcp_listener(position) {
             Ok(listener) => Ok(listener.map(Socket::from)),
+            Err(_) if name == session_queue::NAME => {
+                passed.take_unix_datagram(position).map(|queue| queue.map(Socket::from))
+            }
             Err(_) => passed.take_udp_socket(position).map(|socket| socket.map(Socket::from)),
         };
         match socket {

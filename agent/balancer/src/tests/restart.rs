@@ -13,17 +13,20 @@ use std::{
 };
 
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use skein_common::service::BalancePolicy;
 use skein_os::systemd::ServiceManager;
 use socket2::Socket;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpStream, UdpSocket},
+    net::{TcpListener, TcpStream, UdpSocket},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    TestBalancer, TestEndpoint, free_port, get_from, http,
+    TestBalancer, TestEndpoint,
+    endpoint::KeepAliveClient,
+    free_port, get_from, http,
     udp::{ask, echo, serve},
 };
 use crate::{ProxyConfig, host::socket_store::SocketStore};
@@ -205,4 +208,80 @@ async fn shutdown_finishes_open_requests_and_closes_connections() {
     };
     let ((), answer) = tokio::join!(rig.stop(), finish);
     assert!(answer.ends_with("\r\n\r\nread") && answer.contains("connection: close\r\n"), "{answer}");
+}
+
+async fn start_tcp(manager: &mut FakeSystemd, port: u16, endpoints: &[&TestEndpoint]) -> TestBalancer {
+    let sockets = manager.sockets();
+    let with = |balancer: crate::Balancer| balancer.with_sockets(sockets);
+    TestBalancer::begin_at(port, threads(2), BalancePolicy::default(), endpoints, with).await
+}
+
+#[tokio::test]
+async fn a_stalled_and_half_closed_session_loses_no_byte_and_still_drains() {
+    let (mut manager, port) = (FakeSystemd::start().await, free_port().await);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let one = TestEndpoint::at(1, listener.local_addr().unwrap());
+    let rig = start_tcp(&mut manager, port, &[&one]).await;
+    let mut client = rig.connect().await;
+    client.shutdown().await.unwrap();
+    let mut server = listener.accept().await.unwrap().0;
+    // More than the kernel buffers, so the balancer holds some bytes when it stops.
+    let sent = Vec::from_iter(0..=250_u8).repeat(200_000);
+    let sending = async {
+        server.write_all(&sent).await.unwrap();
+        server.shutdown().await.unwrap();
+    };
+    let receiving = async {
+        let mut received = vec![client.read_u8().await.unwrap()];
+        rig.stop().await;
+        // This process exits before it knows any service.
+        drop(manager.sockets());
+        start_tcp(&mut manager, port, &[&one]).await.stop().await;
+        let rig = start_tcp(&mut manager, port, &[]).await;
+        assert_eq!(rig.handle.applied().busy, [one.instance]);
+        client.read_to_end(&mut received).await.unwrap();
+        assert!(received == sent, "{} of {} bytes", received.len(), sent.len());
+        rig.handle.begin_session().await.wait_for(|now| now.busy.is_empty()).await.unwrap();
+        rig.stop().await;
+    };
+    timeout(SOON * 3, async { tokio::join!(sending, receiving) }).await.unwrap();
+    assert!(!manager.names().contains(&"sessions".to_owned()));
+}
+
+#[tokio::test]
+async fn a_session_that_awaits_its_response_is_passed_on_when_the_time_is_up() {
+    let (mut manager, port) = (FakeSystemd::start().await, free_port().await);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let one = TestEndpoint::at(1, listener.local_addr().unwrap());
+    let rig = start_tcp(&mut manager, port, &[&one]).await;
+    let mut client = rig.connect().await;
+    client.write_u8(0).await.unwrap();
+    let mut server = listener.accept().await.unwrap().0;
+    server.read_u8().await.unwrap();
+    rig.stop().await;
+    server.write_u8(7).await.unwrap();
+    let rig = start_tcp(&mut manager, port, &[&one]).await;
+    assert_eq!(timeout(SOON, client.read_u8()).await.unwrap().unwrap(), 7);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn resumed_keep_alive_connections_are_counted_and_follow_a_rollout() {
+    const CLIENTS: u32 = 20;
+    let (mut manager, port) = (FakeSystemd::start().await, free_port().await);
+    let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
+    let (rig, mut clients) = (start_tcp(&mut manager, port, &[&one]).await, Vec::new());
+    for _ in 0..CLIENTS {
+        let mut client = KeepAliveClient::connect(port).await;
+        assert_eq!(client.get("web", "/who").await.1, "1");
+        clients.push(client);
+    }
+    rig.stop().await;
+    let mut rig = start_tcp(&mut manager, port, &[&one]).await;
+    assert_eq!(rig.handle.meter().read()[0].instances[0].in_flight, CLIENTS);
+    rig.serve(&[&two]).await;
+    for client in &mut clients {
+        assert_eq!(client.get("web", "/who").await.1, "2");
+    }
+    rig.stop().await;
 }

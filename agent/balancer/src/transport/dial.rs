@@ -10,8 +10,12 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
+use skein_agent_network::ClientTag;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    time,
+};
 
 use super::lost_nodes;
 
@@ -25,14 +29,42 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
 /// The same two limits for a connection that is probed closely.
 const CLOSELY_ASKED_EVERY: Duration = Duration::from_secs(1);
 const CLOSELY_CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
+/// Leaves time for a response to the kernel's first retransmission.
+const SECOND_PORT_AFTER: Duration = Duration::from_millis(1200);
 
 /// # Errors
 /// The connection failed.
 pub(crate) async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
+    dial_as(None, address).await
+}
+
+/// Opens a connection that the instance sees as coming from `client`.
+///
+/// # Errors
+/// The connection failed.
+pub(crate) async fn dial_as(client: Option<ClientTag>, address: SocketAddr) -> io::Result<TcpStream> {
     lost_nodes::check_address(address.ip())?;
-    let stream = TcpStream::connect(address).await?;
+    // The instance's node drops the packets from a port that it still associates with another client.
+    let from_second_port = async {
+        time::sleep(SECOND_PORT_AFTER).await;
+        connect(client, address).await
+    };
+    let stream = tokio::select! {
+        biased;
+        stream = connect(client, address) => stream?,
+        Ok(stream) = Box::pin(from_second_port) => stream,
+    };
     stream.set_nodelay(true)?;
     keep_alive(&stream, ASKED_AFTER, ASKED_EVERY)?;
+    Ok(stream)
+}
+
+async fn connect(client: Option<ClientTag>, address: SocketAddr) -> io::Result<TcpStream> {
+    let Some(client) = client else { return TcpStream::connect(address).await };
+    let socket = TcpSocket::new_v4()?;
+    client.attach(&socket)?;
+    let stream = socket.connect(address).await?;
+    ClientTag::detach(&stream)?;
     Ok(stream)
 }
 

@@ -138,6 +138,21 @@ impl EndpointSet {
         self.credit.lock()
     }
 
+    /// Leases the endpoint of an open connection, regardless of limits. If it is no member, it counts as removed.
+    #[must_use]
+    pub fn resume(&self, instance: InstanceId, address: SocketAddr) -> Option<EndpointLease> {
+        let member = self.members.iter().find(|member| member.key() == (instance, address));
+        let load = member.map(|member| Arc::clone(&member.load)).unwrap_or_default();
+        load.take(u32::MAX).ok()?;
+        if member.is_none() {
+            load.close();
+        }
+        Some(EndpointLease {
+            endpoint: ResolvedEndpoint { instance, address, weight: 0, is_near: false },
+            load,
+        })
+    }
+
     pub(super) fn lease(&self, index: usize, limit: u32, again: bool) -> Result<EndpointLease, LeaseError> {
         let member = &self.members[index];
         member.load.take(limit)?;

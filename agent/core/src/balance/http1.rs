@@ -135,7 +135,8 @@ impl Http1Tracker {
         self.protocol == DetectedProtocol::Opaque
     }
 
-    fn mark_opaque(&mut self) {
+    /// Stops looking for requests.
+    pub fn mark_opaque(&mut self) {
         *self = Self { protocol: DetectedProtocol::Opaque, ..Self::default() };
     }
 

@@ -43,6 +43,9 @@ impl Table {
         table.check(plan, &ranges);
         table.networks(plan);
         table.egress(bridges);
+        if plan.translates_clients {
+            table.client_addresses();
+        }
         table
     }
 
@@ -227,11 +230,11 @@ impl Table {
         self.sets.insert(name.to_owned(), Set { data_type, elements });
     }
 
-    fn chain(&mut self, name: &str, rules: String) {
+    pub(super) fn chain(&mut self, name: &str, rules: String) {
         self.chains.insert(name.to_owned(), Chain { hook: None, rules });
     }
 
-    fn hook(&mut self, name: &str, hook: &'static str, rules: String) {
+    pub(super) fn hook(&mut self, name: &str, hook: &'static str, rules: String) {
         self.chains.insert(name.to_owned(), Chain { hook: Some(hook), rules });
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: it changes nothing, and a check that could not run is reported as skipped, never as passed.
 
+mod client_addresses;
 mod data;
 
 use std::{collections::HashMap, path::Path, time::Duration};
@@ -164,6 +165,10 @@ async fn cluster(app: &App, results: &mut Vec<CheckResult>) -> Result<(), Failur
                 "skein node inspect NODE",
             ));
         }
+    }
+    match app.api.services(&[]).await {
+        Ok(services) => results.extend(client_addresses::check(&services)),
+        Err(_) => results.push(Skipped.of("ports", "the services could not be listed", "skein service ls")),
     }
     results.push(match app.api.alert_config().await {
         Ok((config, _)) => alert_receivers(&config),

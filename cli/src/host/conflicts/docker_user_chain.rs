@@ -1,5 +1,6 @@
-//! Finds firewall rules in the `DOCKER-USER` chain, which protect Docker's published ports but not Skein's.
+//! Finds the rules in the `DOCKER-USER` chain that protect Docker's published ports but cannot protect Skein's.
 
+use skein_common::network::filter_table::{DOCKER_USER, FilterTable};
 use skein_output::check::{
     CheckResult,
     CheckStatus::{self, Warning},
@@ -19,32 +20,51 @@ const SELECTIVE: [&str; 7] = [
     " -m connlimit",
 ];
 
-/// Docker forwards the packets for its published ports, whereas the balancer receives them. `severity` applies to rules
-/// that keep a port private. `list` returns the rules of a chain.
-pub(super) fn check(list: &impl Fn(&str) -> String, severity: CheckStatus) -> Option<CheckResult> {
-    let rules = list("DOCKER-USER");
-    incoming_rules(&rules).next()?;
-    let status = if closes_ports(&rules, list) { severity } else { Warning };
-    Some(status.of(
+/// Docker translates the destination before the chain, so these match a container's address, bridge and port. For
+/// Skein's ports, the chain sees the node's address and the published port.
+const DESTINATION: [&str; 5] = [" -d ", " --dst-range ", " -o ", " --dport", " DNAT"];
+
+/// `severity` applies to rules that keep a port private. `listing` is the output of `iptables -S`.
+pub(super) fn check(listing: &str, severity: CheckStatus) -> Option<CheckResult> {
+    let table = FilterTable(listing);
+    incoming_rules(table, DOCKER_USER).find(|(_, target)| !["RETURN", "ACCEPT"].contains(target))?;
+    let status = |closes| if closes { severity } else { Warning };
+    if table.jump_position().is_none() {
+        return Some(status(incoming_rules(table, DOCKER_USER).any(|rule| closes_ports(table, rule))).of(
+            "firewall",
+            "DOCKER-USER does not apply to published ports and routes, because it could override the INPUT chain",
+            "use RETURN instead of ACCEPT, or restrict those ports in INPUT (docs/operate/production.md)",
+        ));
+    }
+    let rule =
+        with_destination(table, DOCKER_USER).into_iter().max_by_key(|rule| closes_ports(table, *rule))?;
+    Some(status(closes_ports(table, rule)).of(
         "firewall",
-        "the rules in DOCKER-USER do not protect Skein's published ports and routes",
-        "restrict those ports in the INPUT chain (docs/operate/production.md)",
+        format!("a rule under DOCKER-USER may miss published ports, because it matches a container's port or address:{}", rule.0),
+        "match the published port with -m conntrack --ctorigdstport PORT (docs/operate/production.md)",
     ))
 }
 
-/// Whether the rules reject clients by default. The kernel allows no cycle of chains.
-fn closes_ports(rules: &str, list: &impl Fn(&str) -> String) -> bool {
-    incoming_rules(rules)
-        .filter(|(rule, _)| !has_match(rule, &SELECTIVE))
-        .any(|(_, target)| ["DROP", "REJECT"].contains(&target) || closes_ports(&list(target), list))
+/// Includes the chains that `chain` jumps to. The kernel allows no cycle of chains.
+fn with_destination<'a>(table: FilterTable<'a>, chain: &str) -> Vec<(&'a str, &'a str)> {
+    let found = incoming_rules(table, chain).flat_map(|(rule, target)| match target {
+        _ if DESTINATION.iter().any(|part| rule.contains(part)) => vec![(rule, target)],
+        "DROP" | "REJECT" => Vec::new(),
+        _ => with_destination(table, target),
+    });
+    found.collect()
 }
 
-/// The rules that may restrict incoming connections, with their targets.
-fn incoming_rules(rules: &str) -> impl Iterator<Item = (&str, &str)> {
-    rules.lines().filter(|rule| !has_match(rule, &OUTGOING)).filter_map(|rule| {
-        let target = rule.split_once(" -j ")?.1.split(' ').next()?;
-        (!["RETURN", "ACCEPT", "LOG"].contains(&target)).then_some((rule, target))
-    })
+/// Whether the rule rejects clients by default.
+fn closes_ports(table: FilterTable<'_>, (rule, target): (&str, &str)) -> bool {
+    !has_match(rule, &SELECTIVE)
+        && (["DROP", "REJECT"].contains(&target)
+            || incoming_rules(table, target).any(|next| closes_ports(table, next)))
+}
+
+/// The rules that may decide about incoming connections, with their targets.
+fn incoming_rules<'a>(table: FilterTable<'a>, chain: &str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    table.targets(chain).filter(|(rule, target)| *target != "LOG" && !has_match(rule, &OUTGOING))
 }
 
 /// Ignores negated matches.
@@ -66,22 +86,21 @@ mod tests {
             ("-d 169.254.169.254/32 -j DROP", None),
             ("-i docker0 -j REJECT --reject-with icmp-port-unreachable", None),
             ("-o eth0 -p tcp -m tcp --dport 25 -j DROP", None),
-            ("-p tcp -j f2b-web", Some(Warning)),
-            ("-m set --match-set banned src -j DROP", Some(Warning)),
-            ("-m conntrack --ctstate INVALID -j DROP", Some(Warning)),
-            ("-p tcp -j TCPMSS --clamp-mss-to-pmtu", Some(Warning)),
-            ("! -i docker0 -j DROP", Some(Failed)),
-            ("! -s 192.0.2.0/24 -i eth0 -j DROP", Some(Failed)),
-            ("-m set ! --match-set office src -j DROP", Some(Failed)),
-            ("-j office", Some(Failed)),
+            ("-p tcp -j f2b-web", None),
+            ("! -s 192.0.2.0/24 -i eth0 -j DROP", None),
+            ("-p tcp -m conntrack --ctorigdstport 8080 -j office", None),
+            ("-p tcp -m multiport --dports 80,443 -j f2b-web", Some(Warning)),
+            ("-p tcp -m tcp --dport 80 -j RETURN\n-A DOCKER-USER -j DROP", Some(Warning)),
+            ("-p tcp -m tcp --dport 80 -j office", Some(Failed)),
+            ("-o docker0 -j DROP", Some(Failed)),
+            ("-j database", Some(Failed)),
+            ("-i eth1 -j ACCEPT\n-A DOCKER-USER -j DROP", Some(Failed)),
         ] {
-            let list = |chain: &str| match chain {
-                "DOCKER-USER" => format!("-N DOCKER-USER\n-A DOCKER-USER {rule}"),
-                "f2b-web" => "-A f2b-web -s 192.0.2.1/32 -j REJECT\n-A f2b-web -j RETURN".to_owned(),
-                "office" => "-A office -s 192.0.2.0/24 -j RETURN\n-A office -j DROP".to_owned(),
-                _ => String::new(),
-            };
-            assert_eq!(check(&list, Failed).map(|result| result.status), expected, "{rule}");
+            let listing = format!(
+                "-P INPUT DROP\n-A DOCKER-USER {rule}\n-A f2b-web -s 192.0.2.1/32 -j REJECT\n\
+                 -A office -s 192.0.2.0/24 -j RETURN\n-A office -j DROP\n-A database -d 172.18.0.2/32 -j DROP"
+            );
+            assert_eq!(check(&listing, Failed).map(|result| result.status), expected, "{rule}");
         }
     }
 }

@@ -91,6 +91,7 @@ pub fn service(state: &ClusterState, service: &Service) -> v1::Service {
         },
         scheduled_for: service.scheduled_for.map(timestamp_to_wire),
         waits_for_dependencies: service.is_waiting(),
+        client_address_warning: service.client_address_warning().unwrap_or_default().to_owned(),
         virtual_address: service.address.map(|address| address.to_string()).unwrap_or_default(),
         current_generations: state.current_generations(service).map(|generation| generation.0).collect(),
     }

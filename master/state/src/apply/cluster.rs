@@ -35,7 +35,11 @@ pub(super) fn form(
     step.state.level = step.state.level.max(level);
     if level.supports(Capability::Sizing) {
         let mut settings = ClusterSettings::clone(&step.state.settings);
-        Arc::make_mut(&mut settings.config).sizing.enabled.get_or_insert(true);
+        let config = Arc::make_mut(&mut settings.config);
+        config.sizing.enabled.get_or_insert(true);
+        if level.supports(Capability::RouteKeysOnDisk) {
+            config.networking.route_keys_on_disk.get_or_insert(true);
+        }
         step.put_settings(settings);
     }
     if routed && level.supports(Capability::RoutedNetworks) {
@@ -125,6 +129,10 @@ pub(super) fn configure(
     // A client that does not know the setting must not turn it off.
     if config.sizing.enabled.is_none() {
         Arc::make_mut(&mut config).sizing.enabled = before.config.sizing.enabled;
+    }
+    if config.networking.route_keys_on_disk.is_none() {
+        Arc::make_mut(&mut config).networking.route_keys_on_disk =
+            before.config.networking.route_keys_on_disk;
     }
     if before.config == config {
         return Ok(CommandOutcome::Done);

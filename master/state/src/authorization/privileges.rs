@@ -255,7 +255,7 @@ fn harmless_parts(spec: &ServiceSpec) {
     let BalancePolicy {
         mode: _, algorithm: _, ejection: _, slow_start: _, limits: _, retries: _, timeouts: _, upstream: _,
         send_proxy: _, proxy_from: _, forwarded_from: _, weights: _, canary_permille: _, check: _, affinity: _,
-        prefer: _, access_log: _, loopback_ports: _, port_addresses: _, ports: _,
+        prefer: _, access_log: _, loopback_ports: _, port_addresses: _, ports: _, keep_client_address: _,
     } = spec.balance;
     let JobPolicy { backoff_limit: _, active_deadline: _, ttl_after_finished: _, gang: _ } = spec.job;
     if let Some(policy) = spec.backup.as_deref() {

@@ -127,7 +127,14 @@ const fn level_of_privilege(privilege: Privilege) -> FeatureLevel {
 }
 
 const fn has_routing_settings(config: &NetworkingConfig) -> bool {
-    let NetworkingConfig { mode, encryption, instance_addresses, service_addresses: _, mtu: _ } = config;
+    let NetworkingConfig {
+        mode,
+        encryption,
+        instance_addresses,
+        service_addresses: _,
+        mtu: _,
+        route_keys_on_disk: _,
+    } = config;
     mode.is_some() || encryption.is_some() || !instance_addresses.is_empty()
 }
 
@@ -136,7 +143,9 @@ const fn second_if(is_new: bool) -> FeatureLevel {
 }
 
 fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
-    if config.networking.mtu.is_some()
+    if config.networking.route_keys_on_disk.is_some() {
+        FeatureLevel::SIXTH
+    } else if config.networking.mtu.is_some()
         || !config.public_addresses.is_empty()
         || !config.maintenance.is_unset()
         || !config.sizing.is_unset()
@@ -249,6 +258,9 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
+    if spec.balance.keep_client_address.is_some() {
+        return FeatureLevel::SIXTH;
+    }
     if container.has_tmpfs_flags() || spec.has_explicit_defaults() || !spec.balance.port_addresses.is_empty() {
         return FeatureLevel::FIFTH;
     }
@@ -350,6 +362,14 @@ mod tests {
         let stored = skein_msgpack::to_vec(&command).unwrap();
         assert_eq!(skein_msgpack::from_slice::<Command>(&stored).unwrap(), command);
         assert_eq!(command.for_level(FeatureLevel::FOURTH).kind, creates(|_| {}));
+    }
+
+    #[test]
+    fn a_choice_of_client_addresses_requires_the_sixth_level() {
+        assert_eq!(
+            required(creates(|spec| spec.balance.keep_client_address = Some(false))),
+            FeatureLevel::SIXTH
+        );
     }
 
     #[test]

@@ -114,7 +114,7 @@ pub fn touched<'a>(
 ) -> BTreeSet<ServiceId> {
     // These services serve routes that belong to others.
     let mut touched: BTreeSet<_> = state.handovers.values().map(|handover| handover.from).collect();
-    let mut has_new_files = false;
+    let mut stacks = BTreeSet::new();
     for change in changes {
         match change {
             StateChange::Service { service, .. } => _ = touched.insert(service.id),
@@ -123,12 +123,20 @@ pub fn touched<'a>(
             StateChange::Node { node, .. } => {
                 touched.extend(state.instances_on(node.id).map(|instance| instance.service));
             }
-            StateChange::Settings(_) => touched.extend(state.acme_entries()),
-            // Nothing else shows that a secret was set.
-            StateChange::Event(event) => has_new_files |= FILE_EVENTS.contains(&&*event.reason),
+            StateChange::Settings(_) => {
+                let with_routes = state.services().filter(|one| !one.spec.routes.is_empty());
+                touched.extend(with_routes.map(|one| one.id).chain(state.acme_entries()));
+            }
+            // Nothing else shows that a secret was set, or that unchanged services claim their ports again.
+            StateChange::Event(event) if FILE_EVENTS.contains(&&*event.reason) => {
+                stacks.insert(event.stack.as_str());
+            }
+            StateChange::Event(_) => {}
         }
     }
-    if has_new_files {
+    if !stacks.is_empty() {
+        stacks.remove("");
+        touched.extend(state.services().filter(|one| stacks.contains(one.spec.stack())).map(|one| one.id));
         touched.extend(state.with_user_lists());
         // The routes that await a certificate depend on the history of their stack.
         let is_awaited = |host: &str| state.acme.certificate(host).is_none();
@@ -249,6 +257,8 @@ mod tests {
             policy: BalancePolicy::default(),
             ports: Vec::new(),
             routes: Vec::new(),
+            route_keys_on_disk: false,
+            port_claim: 0,
         }
     }
 

@@ -79,6 +79,8 @@ impl ClusterState {
             policy: BalancePolicy::default(),
             ports: Vec::new(),
             routes: vec![route],
+            route_keys_on_disk: false,
+            port_claim: 0,
         })
     }
 

@@ -57,6 +57,7 @@ impl ClusterState {
         };
         let ports: Vec<_> = ports.iter().filter_map(limited).collect();
         let mut policy = service.spec.balance.clone();
+        policy.keep_client_address = service.keeps_client_address().then_some(true);
         if ports.iter().any(|one| one.address != policy.address_of(one.protocol, one.port)) {
             policy.set_addresses(ports);
         }

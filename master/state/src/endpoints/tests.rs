@@ -299,3 +299,45 @@ fn replica_is_not_an_endpoint_until_its_backup_is_loaded() {
     assert_eq!(change(&mut cluster, VolumeChange::Loaded { problem: "exit code 1".to_owned() }), (0, false));
     assert_eq!(change(&mut cluster, VolumeChange::Loaded { problem: String::new() }), (1, true));
 }
+
+#[test]
+fn only_a_new_service_or_its_setting_reveals_client_addresses() {
+    let published =
+        |name, port| publishing(replicated(name, 1), 80, PortPublishing::Ingress { port: Some(port) });
+    let mut cluster = Cluster::routed(1);
+    cluster.state.level = crate::FeatureLevel::FIFTH;
+    let old = cluster.create(published("old", 80));
+    cluster.accept(CommandKind::RaiseLevel { level: crate::FeatureLevel::SIXTH });
+    let new = cluster.create(published("new", 81));
+    for (id, setting, keeps, warns) in [
+        (old, None, false, true),
+        (old, Some(true), true, false),
+        (old, Some(false), false, false),
+        (new, Some(false), false, false),
+        (new, None, true, false),
+    ] {
+        let mut spec = (*cluster.state.service(id).unwrap().spec).clone();
+        spec.balance.keep_client_address = setting;
+        cluster.accept(CommandKind::UpdateService { id, expected: None, spec: spec.into() });
+        let service = cluster.state.service(id).unwrap();
+        assert_eq!(told(&cluster, id).policy.keep_client_address, keeps.then_some(true), "{setting:?}");
+        assert_eq!(service.client_address_warning().is_some(), warns, "{setting:?}");
+        assert!(service.generation.0 == 1 && !service.spec.is_proxied(), "nothing else changes");
+    }
+}
+
+#[test]
+fn only_a_new_cluster_stores_route_keys_on_disk() {
+    use crate::FeatureLevel;
+    for (level, expected) in [(FeatureLevel::FIFTH, false), (FeatureLevel::SIXTH, true)] {
+        let (mut cluster, id) = (Cluster::new(0), skein_common::ClusterId::from_random(1));
+        cluster.accept(CommandKind::FormCluster { id, level, routed: false });
+        cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::SIXTH });
+        // As from a client that does not know the setting.
+        cluster.accept(CommandKind::ConfigureCluster { expected: None, config: Default::default() });
+        let mut spec = publishing(replicated("web", 1), 80, PortPublishing::Ingress { port: None });
+        spec.routes.push(skein_common::service::Route::new("a.example", "/", 80));
+        let web = cluster.create(spec);
+        assert_eq!(told(&cluster, web).route_keys_on_disk, expected);
+    }
+}

@@ -62,6 +62,7 @@ pub(crate) fn balance_policy(reader: &mut FieldReader<'_>, wire: v1::BalancePoli
         upstream: reader.variant(&field("upstream"), wire.upstream).unwrap_or_default(),
         ports: wire.ports.into_iter().map(|wire| port_protocol(reader, wire)).collect(),
         send_proxy: wire.send_proxy,
+        keep_client_address: wire.keep_client_address,
         proxy_from: trusted(reader, "proxy_from", &wire.proxy_from),
         forwarded_from: trusted(reader, "forwarded_from", &wire.forwarded_from),
         loopback_ports: wire
@@ -228,6 +229,7 @@ impl From<&BalancePolicy> for v1::BalancePolicy {
             upstream: v1::Upstream::from(policy.upstream).into(),
             ports: policy.ports.iter().copied().map(Into::into).collect(),
             send_proxy: policy.send_proxy,
+            keep_client_address: policy.keep_client_address,
             proxy_from: policy.proxy_from.iter().map(Cidr::to_string).collect(),
             forwarded_from: policy.forwarded_from.iter().map(Cidr::to_string).collect(),
             loopback_ports: policy.loopback_ports.iter().copied().map(Into::into).collect(),

@@ -196,6 +196,8 @@ async fn proxy(listen: u16, threads: usize, policy: BalancePolicy, endpoints: &[
         policy,
         ports: vec![port],
         routes: Vec::new(),
+        route_keys_on_disk: false,
+        port_claim: 0,
     };
     let (term, generation, from) = (1, 1, None);
     let update = EndpointsUpdate {

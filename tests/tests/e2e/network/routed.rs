@@ -1,5 +1,6 @@
 //! The data path of routed networks under faults. Every check of a closed path follows one that finds a path open.
 
+pub mod clients;
 pub mod drain;
 pub mod guest;
 pub mod health;

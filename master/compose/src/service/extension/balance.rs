@@ -75,6 +75,7 @@ fn read_proxy_settings(section: &Section<'_>, policy: &mut BalancePolicy, report
     if let Some(send) = section.get("send_proxy").and_then(|field| field.boolean(report)) {
         policy.send_proxy = send;
     }
+    policy.keep_client_address = section.get("keep_client_address").and_then(|field| field.boolean(report));
     for (key, ranges) in
         [("proxy_from", &mut policy.proxy_from), ("forwarded_from", &mut policy.forwarded_from)]
     {

@@ -117,7 +117,7 @@ const NODE_LOSS: Syntax = Section(keys::NODE_LOSS, &[("max_age restore_after", D
 const BALANCE: Syntax = Section(
     keys::BALANCE,
     &[
-        ("access_log send_proxy", FLAG),
+        ("access_log keep_client_address send_proxy", FLAG),
         ("affinity slow_start", DURATION),
         ("algorithm", Choice("least_requests adaptive round_robin weighted random consistent_hash")),
         ("canary_share", FRACTION),

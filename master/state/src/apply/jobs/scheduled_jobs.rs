@@ -138,6 +138,7 @@ pub(in crate::apply) fn new_run(
         failed: Vec::new(),
         blocked_by: None,
         falls_back: false,
+        sees_clients_by_default: owner.sees_clients_by_default,
         origins: Vec::new(),
         rollout: None,
         job: Some(JobRun::begin(Generation(1), step.state.time)),

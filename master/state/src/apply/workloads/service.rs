@@ -85,6 +85,7 @@ pub(in crate::apply) fn insert(
         waits: waits && !has_schedule,
         blocked_by: None,
         falls_back: false,
+        sees_clients_by_default: step.state.supports(Capability::ClientAddresses),
         origins: Vec::new(),
         address: None,
         autoscale,

@@ -10,7 +10,7 @@ use skein_common::{
     service::ServiceSpec,
 };
 use skein_master_state::{
-    AppliedCommand, ClusterState, Command, CommandKind,
+    AppliedCommand, Capability, ClusterState, Command, CommandKind,
     command::{LivenessChange, RecoveryCommand},
     invariant,
     state::{Service, StateChange},
@@ -61,6 +61,7 @@ impl SimCluster {
             .collect();
         broken.extend(self.forgotten_writes());
         broken.extend(crate::cluster::withdrawal::misplacement(before, applied));
+        broken.extend(changed_client_addresses(before, after));
         broken.extend(of_jobs);
         broken.extend(of_scaling);
         if let CommandKind::JudgeNodes { verdicts } = &command.kind {
@@ -245,4 +246,14 @@ fn was_rolled_back(state: &ClusterState, service: &Service, acknowledged: &Servi
     let mut same = kept.map(|kept| ServiceSpec { mode: acknowledged.mode, ..ServiceSpec::clone(kept) });
     let is_number = acknowledged.autoscale.is_some() || service.spec.mode == acknowledged.mode;
     is_rollback && is_number && same.any(|kept| is_same(&kept, acknowledged))
+}
+
+/// A new service sees its clients from version 0.6 on, and no upgrade, deployment or rollback changes what it sees.
+fn changed_client_addresses(before: &ClusterState, after: &ClusterState) -> Option<String> {
+    let is_new_default = after.supports(Capability::ClientAddresses);
+    let changed = after.services().filter(|one| one.owner.is_none()).find(|one| {
+        let expected = before.service(one.id).map_or(is_new_default, |old| old.keeps_client_address());
+        one.keeps_client_address() != expected
+    })?;
+    Some(format!("{} sees other client addresses than its user expects", changed.spec.name))
 }
