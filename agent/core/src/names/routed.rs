@@ -153,6 +153,15 @@ impl RoutedZone {
         if client.internal && answer == DnsAnswer::NotOurs { DnsAnswer::NoSuchName } else { answer }
     }
 
+    /// Whether the answer is for the client's own service, and must keep its order. Health checks and servers that bind
+    /// to the name use the first address.
+    #[must_use]
+    pub fn starts_with_client(&self, client: Ipv4Addr, name: &str, answer: &DnsAnswer) -> bool {
+        matches!(answer, DnsAnswer::Facts(records) if records.first() == Some(&DnsRecord::Address(client)))
+            && self.service_at(client).is_some_and(|service| service.in_project)
+            && !ParsedName::read(&name.to_ascii_lowercase()).tasks
+    }
+
     /// Returns the services in an answer that the client reaches only through [`SHARED_NETWORK`].
     #[must_use]
     pub fn shared_network_uses(&self, client: &NetworkMember, answer: &DnsAnswer) -> BTreeSet<ServiceId> {
@@ -193,6 +202,7 @@ impl RoutedZone {
                 flat.is_authoritative_for(asked.rest) || claims.iter().any(|claim| claim.is_qualified);
             return if is_ours { DnsAnswer::NoSuchName } else { DnsAnswer::NotOurs };
         };
+        claims.sort_by_key(|claim| claim.service != client.service);
         let (mut records, mut members) = (Vec::new(), Vec::new());
         let mut add = |service: ServiceId, address: Ipv4Addr, target: String| {
             records.push(DnsRecord::Address(address));
@@ -209,10 +219,15 @@ impl RoutedZone {
             match (&claim.kind, service.address.filter(|_| !asked.tasks)) {
                 (NameKind::Hostname(address), _) => members.extend(self.view.members.get(address)),
                 (NameKind::Slot(slot), _) => members.extend(all.filter(|member| member.slot == *slot)),
-                (_, address)
-                    if means_client && (address.is_some() || client.state != MemberState::Serving) =>
-                {
-                    add(claim.service, client.address, client.instance.to_string());
+                _ if means_client => {
+                    // The version that the client replaces must not respond to its health check.
+                    let is_peer = |other: &&NetworkMember| {
+                        other.state <= MemberState::Fallback
+                            && (other.slot != client.slot || client.slot == 0 && other.node != client.node)
+                    };
+                    for member in std::iter::once(client).chain(all.filter(is_peer)) {
+                        add(claim.service, member.address, member.instance.to_string());
+                    }
                 }
                 (_, Some(address)) => add(claim.service, address, String::new()),
                 (_, None) => {

@@ -115,7 +115,7 @@ impl NameDirectory {
         Some(chosen)
     }
 
-    fn routed(&self) -> Arc<RoutedZone> {
+    pub(super) fn routed(&self) -> Arc<RoutedZone> {
         let view = Arc::clone(&self.network.borrow());
         if !Arc::ptr_eq(self.routed.load().view(), &view) {
             self.routed.store(Arc::new(RoutedZone::new(&view)));

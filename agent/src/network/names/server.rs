@@ -161,8 +161,19 @@ impl Responder {
     ) -> Option<Vec<u8>> {
         match self.directory.try_answer(question, ipv4(peer), self.own)? {
             DnsAnswer::NotOurs => None,
-            answer => question.encode_answer(&answer, self.turn.fetch_add(1, Relaxed), limit),
+            answer => self.encode(question, &answer, peer, limit),
         }
+    }
+
+    fn encode(
+        &self,
+        question: &DnsQuery,
+        answer: &DnsAnswer,
+        peer: SocketAddr,
+        limit: usize,
+    ) -> Option<Vec<u8>> {
+        let is_ordered = self.directory.routed().starts_with_client(ipv4(peer), &question.name, answer);
+        question.encode_answer(answer, if is_ordered { 0 } else { self.turn.fetch_add(1, Relaxed) }, limit)
     }
 
     async fn resolve_query(
@@ -175,7 +186,7 @@ impl Responder {
     ) -> Option<Vec<u8>> {
         match self.directory.answer(question, ipv4(peer), self.own).await {
             Ok(DnsAnswer::NotOurs) => {}
-            Ok(answer) => return question.encode_answer(&answer, self.turn.fetch_add(1, Relaxed), limit),
+            Ok(answer) => return self.encode(question, &answer, peer, limit),
             Err(code) => return question.encode_error(code),
         }
         let Some(resolvers) = self.directory.resolvers(ipv4(peer), self.own).await else {

@@ -1,4 +1,4 @@
-//! Keeps `db-1` from resolving to a replica of `db` where the file suggests that it means something else.
+//! Keeps `db-1` from resolving to a replica of `db` where it may mean something else.
 
 use std::collections::BTreeSet;
 
@@ -8,17 +8,13 @@ use super::{Stack, image_pins::DeployedSpecs};
 use crate::field::Section;
 
 impl Stack {
-    /// Reserves the names of the file's services, which may not be deployed. In a project with search domains, `db-1`
-    /// may also be an outside host, and Docker Compose would find that one. There, a new service with one replica
+    /// Reserves the names of the file's services, which may not be deployed. In a project, `db-1` may also be a host in
+    /// a search domain, and Docker Compose would find that one. There, a new service with one replica
     /// gives up this name. A deployed one keeps it, because clients may rely on it.
     pub(crate) fn reserve_names(&mut self, deployed: &DeployedSpecs) {
         let document = self.document.field("");
         let section = document.map().and_then(|top| top.get("services")?.map());
         let declared: Vec<_> = section.iter().flat_map(Section::all).collect();
-        let searches = self.is_project
-            && declared
-                .iter()
-                .any(|(_, service)| service.map().and_then(|one| one.get("dns_search")).is_some());
         let keys: BTreeSet<&str> =
             declared.iter().map(|(key, _)| *key).chain(self.inactive.iter().map(String::as_str)).collect();
         for service in &mut self.services {
@@ -33,7 +29,7 @@ impl Stack {
                     .get(RESERVED_NAMES_LABEL)
                     .is_some_and(|list| list.split(',').any(|one| one == first))
             });
-            if searches && is_unused && spec.replicas() == Some(1) && spec.autoscale.is_none() {
+            if self.is_project && is_unused && spec.replicas() == Some(1) && spec.autoscale.is_none() {
                 reserved.insert(&first);
             }
             if !reserved.is_empty() {

@@ -385,18 +385,17 @@ fn a_replica_gives_up_a_name_that_may_mean_another_host() {
         spec(&stack, "db").clone()
     };
     let label = |spec: &ServiceSpec| spec.labels.get(skein_common::service::RESERVED_NAMES_LABEL).cloned();
-    let (none, searching) = (DeployedSpecs::new(), "db: *a, web: { <<: *a, dns_search: lan }");
+    let none = DeployedSpecs::new();
     for (services, expected) in [
-        ("db: *a, db-x: *a", None),
-        ("db: *a, db-1: { <<: *a, profiles: [extra] }", Some("db-1")),
-        (searching, Some("db-1")),
-        ("db: { <<: *a, scale: 2, dns_search: lan }", None),
+        ("db: *a, db-x: *a", Some("db-1")),
+        ("db: *a, db-2: { <<: *a, profiles: [extra] }", Some("db-1,db-2")),
+        ("db: { <<: *a, scale: 2 }", None),
     ] {
         assert_eq!(label(&reserved(services, &none)).as_deref(), expected, "{services}");
     }
-    for before in [reserved("db: *a", &none), reserved(searching, &none)] {
+    for before in [reserved("db: *a", &none), reserved("db: { <<: *a, scale: 2 }", &none)] {
         let deployed = DeployedSpecs::from([(before.name.clone(), before.clone())]);
-        assert_eq!(label(&reserved(searching, &deployed)), label(&before));
+        assert_eq!(label(&reserved("db: *a", &deployed)), label(&before));
     }
 }
 

@@ -250,8 +250,22 @@ fn a_container_of_a_project_finds_itself_and_services_that_are_not_ready() {
     let mut view = view();
     view.services.clone().keys().for_each(|id| view.services[id].in_project = true);
     view.members.get_mut(&at(50)).unwrap().state = MemberState::Fallback;
-    let cases =
-        [(22, "db", "22"), (20, "store", "20"), (52, "ring", "52"), (WEB, "db", "2"), (WEB, "ring", "51")];
+    let cases = [
+        (22, "db", "22 20 24"),
+        (24, "store", "24 20 21"),
+        (52, "ring", "52 50 51"),
+        (WEB, "db", "2"),
+        (WEB, "ring", "51"),
+    ];
+    // The predecessor of 22.
+    view.members.get_mut(&at(21)).unwrap().state = Serving;
+    let zone = RoutedZone::new(&Arc::new(view.clone()));
+    for (name, expected) in [("db", true), ("tasks.db", false), ("web", false)] {
+        assert_eq!(
+            zone.starts_with_client(at(20), name, &answer(&zone, 20, name, ZoneQueryType::A)),
+            expected
+        );
+    }
     check(&RoutedZone::new(&Arc::new(view.clone())), ZoneQueryType::A, &cases);
     view.members.remove(&at(51));
     check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::A, &[(WEB, "ring", "50")]);

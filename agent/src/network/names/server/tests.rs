@@ -40,6 +40,8 @@ fn service(id: u64, stack: &str, name: &str) -> Arc<ServiceEndpoints> {
         policy: BalancePolicy::default(),
         ports: Vec::new(),
         routes: Vec::new(),
+        route_keys_on_disk: false,
+        port_claim: 0,
     })
 }
 
