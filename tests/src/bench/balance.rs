@@ -58,6 +58,7 @@ async fn measure_cases(
     let title = format!("Balancer, {CLIENTS} requests in flight, {} instances", backends.len());
     let mut tables: Vec<_> =
         rivals::versions(machine).await?.lines().map(|rival| ResultTable::new(&title, rival)).collect();
+    let mut hiding = None;
     for &case in cases {
         eprintln!("  {case} ...");
         rivals::restart_balancers(machine, case.threads(), &backends).await?;
@@ -74,14 +75,22 @@ async fn measure_cases(
             }
         }
         if matches!(case, BalanceCase::Http | BalanceCase::Tcp) {
-            for results in &mut all {
+            // A second measurement of the agent would reuse the memory of the first.
+            for results in all.iter_mut().filter(|one| one.product != BalancerProduct::SkeinHidingClients) {
                 results.hold_idle_connections().await?;
             }
         }
         for (table, rival) in tables.iter_mut().zip(&all[1..]) {
+            let table = match rival.product {
+                BalancerProduct::SkeinHidingClients => {
+                    hiding.insert(ResultTable::new(&title, "keep_client_address: false"))
+                }
+                _ => table,
+            };
             all[0].compare(rival, table);
         }
     }
+    tables.extend(hiding);
     cluster.machines.passed();
     Ok(tables)
 }
@@ -142,6 +151,7 @@ impl<'a> BalancerResults<'a> {
         let (rate, cpu, idle) = match (self.case, rival.product) {
             (BalanceCase::Http, BalancerProduct::Haproxy) => (Some(0.9), Some(1.1), Some(4.0)),
             (BalanceCase::Http, _) => (Some(0.85), None, None),
+            (_, BalancerProduct::SkeinHidingClients) => (None, Some(1.05), None),
             (BalanceCase::Tcp, _) => (Some(0.9), Some(1.1), Some(20.0)),
             (_, BalancerProduct::Haproxy) => (None, Some(1.0), None),
             _ => (None, None, None),
@@ -153,7 +163,7 @@ impl<'a> BalancerResults<'a> {
             ("p99", &self.p99, &rival.p99, p99.map(AtMostTimesBeside)),
             ("memory per idle connection", &self.idle, &rival.idle, idle.map(AtMost)),
         ] {
-            if ours.median().is_some() {
+            if ours.median().and(theirs.median()).is_some() {
                 table.add(format!("{}: {what}", self.case), ours.clone(), Some(theirs.clone()), target);
             }
         }

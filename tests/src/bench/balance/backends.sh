@@ -28,7 +28,7 @@ END
 
 cat <<END
 services:
-  web:
+  web: &web
     image: skein-sample:v1
     entrypoint: [/usr/sbin/nginx, -e, stderr, -c, /srv/bench/nginx.conf]
     user: "65534"
@@ -40,6 +40,10 @@ services:
       routes:
         - { host: bench.example, port: 8080, listen: 8000 }
         - { host: bench.example, port: 8080, listen: 8001, tls: { certificate: site, redirect: false } }
+  hiding:
+    <<: *web
+    ports: ["8032:8080"]
+    x-skein: { balance: { keep_client_address: false } }
 secrets:
   site: { file: site.pem }
 END

@@ -23,7 +23,7 @@ const STREAMS_PER_CONNECTION: usize = 8;
 pub enum BalanceCase {
     /// HTTP/1.1 on persistent connections, with 128-byte responses and one thread.
     Http,
-    /// The same traffic, balanced by connection.
+    /// The same traffic, balanced by connection, with and without `keep_client_address`.
     Tcp,
     /// HTTP/1.1 over TLS on persistent connections.
     Https,
@@ -46,8 +46,8 @@ impl BalanceCase {
 
     /// Returns Skein, followed by its rivals. Debian's nginx needs another package for TCP.
     pub(super) fn products(self) -> &'static [BalancerProduct] {
-        use BalancerProduct::{Haproxy, Nginx, Skein};
-        if self == Self::Tcp { &[Skein, Haproxy] } else { &[Skein, Haproxy, Nginx] }
+        use BalancerProduct::{Haproxy, Nginx, Skein, SkeinHidingClients};
+        if self == Self::Tcp { &[Skein, Haproxy, SkeinHidingClients] } else { &[Skein, Haproxy, Nginx] }
     }
 
     pub(super) fn port(self, product: BalancerProduct) -> u16 {
@@ -65,7 +65,9 @@ impl BalanceCase {
         product: BalancerProduct,
         time: Duration,
     ) -> Result<HttpLoadResult> {
-        let output = machine.run(&self.command(self.port(product), time.as_secs().max(1))).await?;
+        // The name is a loopback address, which the balancer does not pass on.
+        let host = if self == Self::Tcp { machine.address() } else { "bench.example".to_owned() };
+        let output = machine.run(&self.command(&host, self.port(product), time.as_secs().max(1))).await?;
         let load = match self {
             Self::Http | Self::Tcp | Self::Large | Self::TwoThreads | Self::Remote => {
                 load::parse_wrk(&output)
@@ -78,10 +80,9 @@ impl BalanceCase {
         Ok(load)
     }
 
-    fn command(self, port: u16, seconds: u64) -> String {
-        let wrk =
-            format!("wrk -t1 -c{CLIENTS} -d{seconds} --timeout 10 --latency http://bench.example:{port}");
-        let h2load = format!("{H2LOAD} https://bench.example:{port}/");
+    fn command(self, host: &str, port: u16, seconds: u64) -> String {
+        let wrk = format!("wrk -t1 -c{CLIENTS} -d{seconds} --timeout 10 --latency http://{host}:{port}");
+        let h2load = format!("{H2LOAD} https://{host}:{port}/");
         match self {
             Self::Http | Self::Tcp | Self::TwoThreads | Self::Remote => format!("{wrk}/"),
             Self::Large => format!("{wrk}/large"),

@@ -15,6 +15,8 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BalancerProduct {
     Skein,
+    /// The same agent, in front of a service with `keep_client_address: false`.
+    SkeinHidingClients,
     Haproxy,
     Nginx,
 }
@@ -26,13 +28,14 @@ impl BalancerProduct {
             Self::Skein => 8000,
             Self::Haproxy => 8010,
             Self::Nginx => 8020,
+            Self::SkeinHidingClients => 8030,
         }
     }
 
     /// Returns the main process and its workers.
     pub fn pids(self, machine: &Machine) -> Result<Vec<u32>> {
         let program = match self {
-            Self::Skein => "skein-agent",
+            Self::Skein | Self::SkeinHidingClients => "skein-agent",
             Self::Haproxy => "haproxy",
             Self::Nginx => "nginx",
         };
