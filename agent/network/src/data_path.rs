@@ -74,8 +74,8 @@ impl DataPath {
         let mut table = Table::new(&plan, &bridges);
         let mut clients =
             ClientTag::check_permission().map_err(failed_to("set IP options, which needs CAP_NET_RAW"));
-        // The rest of the network does not need conntrack zones.
-        let handle = load(&table).or_else(|error| {
+        // The rest of the network does not need conntrack zones. The second attempt rules out a transient failure.
+        let handle = load(&table).or_else(|_| load(&table)).or_else(|error| {
             clients =
                 Err(io::Error::other(format!("the kernel may lack CONFIG_NF_CONNTRACK_ZONES: {error}")));
             plan.translates_clients = false;

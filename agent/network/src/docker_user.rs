@@ -6,22 +6,23 @@
 use std::{
     collections::BTreeSet,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     time::{Duration, Instant},
 };
 
 use skein_common::{
-    network::filter_table::{DOCKER_USER, FilterTable, JumpPosition},
+    network::{
+        Ipv4Network,
+        filter_table::{DOCKER_USER, FilterTable, JumpPosition},
+    },
     service::Protocol,
 };
 
-use crate::{command, links::TUNNEL, nft};
+use crate::{command, links::TUNNEL, machine_addresses, nft};
 
 const CHAIN: &str = "SKEIN-PORTS";
 /// Changes made with iptables-legacy do not show in the nftables generation.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
-/// As in Docker, the node itself and its containers are no outside clients.
-const INNER_INTERFACES: [&str; 4] = ["lo", "skv+", TUNNEL, "docker0"];
 
 /// Where the balancer listens. `::` includes IPv4.
 type Ports = BTreeSet<(Protocol, SocketAddr)>;
@@ -53,7 +54,7 @@ impl DockerUserJump {
     pub fn sync(&mut self, ports: Ports) {
         let (generation, result) = (nft::generation().ok().flatten(), apply(&ports));
         if let (Err(error), false) = (&result, self.is_failing) {
-            tracing::warn!(%error, "failed to apply DOCKER-USER to published ports; retrying");
+            tracing::warn!(%error, "DOCKER-USER may not protect published ports; run skein doctor");
         }
         *self = Self { synced: Some((ports, generation, Instant::now())), is_failing: result.is_err() };
     }
@@ -69,10 +70,62 @@ fn apply(ports: &Ports) -> io::Result<()> {
     let family = |program: &str, is_ipv6| {
         // `skein doctor` reports rules in a table that cannot be listed.
         let Ok(listing) = command::run(program, &["-w", "2", "-S"], "") else { return Ok(()) };
-        let Some(script) = changes(FilterTable(&listing), &port_rules(ports, is_ipv6)) else { return Ok(()) };
-        command::run(&format!("{program}-restore"), &["-w", "2", "--noflush"], &script).map(drop)
+        let (table, rules) = (FilterTable(&listing), port_rules(ports, is_ipv6));
+        let is_wanted = is_wanted(table, &rules);
+        if is_wanted
+            && !table.has_chain(CHAIN)
+            && !is_ipv6
+            && let Some(rule) = blocking_rule(table, DOCKER_USER, &machine_addresses()?)
+        {
+            return Err(io::Error::other(format!("a rule would block this node's own address:{rule}")));
+        }
+        if let Some(script) = changes(table, &rules) {
+            command::run(&format!("{program}-restore"), &["-w", "2", "--noflush"], &script)?;
+            tracing::info!(program, chain = CHAIN, "updated the jump from published ports to DOCKER-USER");
+        }
+        if is_wanted && table.jump_position().is_none() {
+            return Err(io::Error::other("an ACCEPT in it would override the policy of INPUT; use RETURN"));
+        }
+        Ok(())
     };
     family("iptables", false).and(family("ip6tables", true))
+}
+
+/// An existing jump stays while a firewall's reload has emptied the chain.
+fn is_wanted(table: FilterTable<'_>, port_rules: &[String]) -> bool {
+    let is_used = table.has_chain(CHAIN) || table.targets(DOCKER_USER).any(|(_, target)| target != "RETURN");
+    is_used && table.has_chain(DOCKER_USER) && !port_rules.is_empty()
+}
+
+/// A rule such as `-d 10.0.0.0/8 -j DROP`, which keeps containers out of a network. In `INPUT`, it would instead close
+/// every port of a node in that network.
+fn blocking_rule<'a>(table: FilterTable<'a>, chain: &str, own: &[Ipv4Addr]) -> Option<&'a str> {
+    let mut closing =
+        table.targets(chain).filter(|(_, target)| !["RETURN", "ACCEPT", "LOG"].contains(target));
+    closing.find_map(|(rule, target)| {
+        // The value of an option, and whether it is negated.
+        let option = |name: &str| {
+            let (before, after) = rule.split_once(name)?;
+            Some((after.split(' ').next()?, before.ends_with('!')))
+        };
+        let is_limited = [" -s ", " -o "].into_iter().any(|name| matches!(option(name), Some((_, false))))
+            || matches!(option(" -i "), Some((name, false)) if inner_interfaces(table).contains(name));
+        match option(" -d ") {
+            _ if is_limited => None,
+            Some((range, is_negated)) => {
+                let range: Ipv4Network = range.parse().ok()?;
+                own.iter().any(|address| range.contains(*address) != is_negated).then_some(rule)
+            }
+            None => blocking_rule(table, target, own),
+        }
+    })
+}
+
+/// As in Docker, the node itself and its containers are no outside clients.
+fn inner_interfaces(table: FilterTable<'_>) -> BTreeSet<&str> {
+    let rules = table.rules("FORWARD").chain(table.rules("DOCKER-BRIDGE"));
+    let bridges = rules.filter_map(|rule| rule.strip_prefix(" -o ")?.strip_suffix(" -j DOCKER"));
+    bridges.filter(|name| !name.contains([' ', '"'])).chain(["lo", "skv+", TUNNEL]).collect()
 }
 
 /// One rule for each range of ports, spelled as iptables lists it.
@@ -97,19 +150,17 @@ fn port_rules(ports: &Ports, is_ipv6: bool) -> Vec<String> {
 /// The input for `iptables-restore`; `None` = the table is correct.
 fn changes(table: FilterTable<'_>, port_rules: &[String]) -> Option<String> {
     let (jump, exists) = (format!(" -j {CHAIN}"), table.has_chain(CHAIN));
-    // An existing jump stays while a firewall's reload has emptied the chain.
-    let is_used = exists || table.targets(DOCKER_USER).any(|(_, target)| target != "RETURN");
-    let is_wanted = is_used && table.has_chain(DOCKER_USER) && !port_rules.is_empty();
     let input = Vec::from_iter(table.rules("INPUT"));
     let deletions = format!("-D INPUT{jump}\n").repeat(input.iter().filter(|rule| **rule == jump).count());
     // Declaring a chain creates or flushes it.
     let script = |rest: &str| format!("*filter\n:{CHAIN} - [0:0]\n{deletions}{rest}\nCOMMIT\n");
-    let (found, command) = match table.jump_position().filter(|_| is_wanted) {
+    let (found, command) = match table.jump_position().filter(|_| is_wanted(table, port_rules)) {
         Some(JumpPosition::First) => (input.first(), "-I"),
         Some(JumpPosition::Last) => (input.last(), "-A"),
         None => return exists.then(|| script(&format!("-X {CHAIN}"))),
     };
-    let rules = [&INNER_INTERFACES.map(|name| format!(" -i {name} -j RETURN"))[..], port_rules].concat();
+    let exemptions = inner_interfaces(table).into_iter().map(|name| format!(" -i {name} -j RETURN"));
+    let rules = Vec::from_iter(exemptions.chain(port_rules.iter().cloned()));
     let is_correct = found == Some(&jump.as_str()) && table.rules(CHAIN).eq(rules.iter().map(String::as_str));
     let additions = Vec::from_iter(rules.iter().map(|rule| format!("-A {CHAIN}{rule}"))).join("\n");
     (!is_correct).then(|| script(&format!("{additions}\n{command} INPUT{jump}")))
@@ -130,6 +181,25 @@ mod tests {
         ];
         assert_eq!(port_rules(&ports, false), expected);
         assert_eq!(port_rules(&ports, true), expected[1..]);
+    }
+
+    #[test]
+    fn a_rule_that_keeps_containers_out_of_the_nodes_network_is_recognized() {
+        for (rule, blocks) in [
+            ("-d 10.0.0.0/8 -j DROP", true),
+            ("! -d 172.16.0.0/12 -j DROP", true),
+            ("-j egress", true),
+            ("-i shop0 -j egress", false),
+            ("-s 172.17.0.0/16 -j egress", false),
+            ("-d 192.0.2.1/32 -j DROP", false),
+            ("-i eth0 -j DROP", false),
+        ] {
+            let listing = format!(
+                "-A FORWARD -o shop0 -j DOCKER\n-A DOCKER-USER {rule}\n-A egress -d 10.0.0.0/8 -j DROP"
+            );
+            let found = blocking_rule(FilterTable(&listing), DOCKER_USER, &[[10, 0, 0, 1].into()]);
+            assert_eq!(found.is_some(), blocks, "{rule}");
+        }
     }
 
     #[test]

@@ -220,9 +220,10 @@ impl RoutedZone {
                 (NameKind::Hostname(address), _) => members.extend(self.view.members.get(address)),
                 (NameKind::Slot(slot), _) => members.extend(all.filter(|member| member.slot == *slot)),
                 _ if means_client => {
-                    // The version that the client replaces must not respond to its health check.
+                    // A health check tries each address, so an earlier version could pass it for a broken client.
                     let is_peer = |other: &&NetworkMember| {
-                        other.state <= MemberState::Fallback
+                        client.state == MemberState::Serving
+                            && other.state <= MemberState::Fallback
                             && (other.slot != client.slot || client.slot == 0 && other.node != client.node)
                     };
                     for member in std::iter::once(client).chain(all.filter(is_peer)) {

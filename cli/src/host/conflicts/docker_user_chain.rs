@@ -1,6 +1,6 @@
 //! Finds the rules in the `DOCKER-USER` chain that protect Docker's published ports but cannot protect Skein's.
 
-use skein_common::network::filter_table::{DOCKER_USER, FilterTable};
+use skein_common::network::filter_table::{DOCKER_USER, FilterTable, JumpPosition};
 use skein_output::check::{
     CheckResult,
     CheckStatus::{self, Warning},
@@ -29,7 +29,14 @@ pub(super) fn check(listing: &str, severity: CheckStatus) -> Option<CheckResult>
     let table = FilterTable(listing);
     incoming_rules(table, DOCKER_USER).find(|(_, target)| !["RETURN", "ACCEPT"].contains(target))?;
     let status = |closes| if closes { severity } else { Warning };
-    if table.jump_position().is_none() {
+    if !listing.contains("-P INPUT ") {
+        return Some(severity.of(
+            "firewall",
+            "DOCKER-USER does not apply to published ports and routes, because iptables -S cannot list the table",
+            "move native nftables rules out of the table filter, or restrict those ports in an input chain",
+        ));
+    }
+    if table.jump_position().is_none_or(|at| at == JumpPosition::Last && accepts_clients(table, "INPUT")) {
         return Some(status(incoming_rules(table, DOCKER_USER).any(|rule| closes_ports(table, rule))).of(
             "firewall",
             "DOCKER-USER does not apply to published ports and routes, because it could override the INPUT chain",
@@ -40,9 +47,20 @@ pub(super) fn check(listing: &str, severity: CheckStatus) -> Option<CheckResult>
         with_destination(table, DOCKER_USER).into_iter().max_by_key(|rule| closes_ports(table, *rule))?;
     Some(status(closes_ports(table, rule)).of(
         "firewall",
-        format!("a rule under DOCKER-USER may miss published ports, because it matches a container's port or address:{}", rule.0),
-        "match the published port with -m conntrack --ctorigdstport PORT (docs/operate/production.md)",
+        format!("a rule under DOCKER-USER may block or miss published ports, because it matches a container's port or address:{}", rule.0),
+        "match the published port with -m conntrack --ctorigdstport PORT, or containers with -i BRIDGE (docs/operate/production.md)",
     ))
+}
+
+/// Whether a new outside client can be accepted before the end of the chain.
+fn accepts_clients(table: FilterTable<'_>, chain: &str) -> bool {
+    let others = [" -i lo ", " --mark 0x20000000/", "state RELATED,ESTABLISHED ", " -p icmp "];
+    let mut rules = table.targets(chain).filter(|(rule, _)| !has_match(rule, &others));
+    rules.any(|(_, target)| match target {
+        "ACCEPT" => true,
+        "DROP" | "REJECT" | DOCKER_USER => false,
+        next => accepts_clients(table, next),
+    })
 }
 
 /// Includes the chains that `chain` jumps to. The kernel allows no cycle of chains.
@@ -77,6 +95,18 @@ mod tests {
     use skein_output::check::CheckStatus::Failed;
 
     use super::*;
+
+    #[test]
+    fn a_jump_that_clients_would_not_reach_is_a_conflict() {
+        for (input, expected) in [
+            ("-P INPUT ACCEPT\n-A INPUT -i lo -j ACCEPT", None),
+            ("-P INPUT ACCEPT\n-A INPUT -p tcp --dport 443 -j ACCEPT", Some(Failed)),
+            ("", Some(Failed)),
+        ] {
+            let listing = format!("{input}\n-A DOCKER-USER -i eth1 -j ACCEPT\n-A DOCKER-USER -j DROP");
+            assert_eq!(check(&listing, Failed).map(|result| result.status), expected, "{input}");
+        }
+    }
 
     #[test]
     fn rules_that_protect_only_dockers_ports_are_a_conflict() {

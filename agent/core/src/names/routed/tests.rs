@@ -251,9 +251,10 @@ fn a_container_of_a_project_finds_itself_and_services_that_are_not_ready() {
     view.services.clone().keys().for_each(|id| view.services[id].in_project = true);
     view.members.get_mut(&at(50)).unwrap().state = MemberState::Fallback;
     let cases = [
-        (22, "db", "22 20 24"),
+        (22, "db", "22"),
         (24, "store", "24 20 21"),
-        (52, "ring", "52 50 51"),
+        (52, "ring", "52"),
+        (51, "ring", "51 50"),
         (WEB, "db", "2"),
         (WEB, "ring", "51"),
     ];

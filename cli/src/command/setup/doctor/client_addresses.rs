@@ -14,11 +14,14 @@ pub(super) fn check(services: &[Service]) -> Vec<CheckResult> {
     for one in services.iter().filter(|one| !one.client_address_warning.is_empty()) {
         by_cause.entry(&one.client_address_warning).or_default().push(service::name(one));
     }
-    let warning = |(cause, names): (&str, Vec<&str>)| {
+    let warning = |(text, names): (&str, Vec<&str>)| {
+        let (cause, remedy) = text.split_once(": ").unwrap_or((text, ""));
         Warning.of(
             "ports",
             format!("all clients of {} appear as a private address, because {cause}", names.join(", ")),
-            "if a service relies on that address, set x-skein.balance.keep_client_address to false",
+            format!(
+                "{remedy}; only if a service trusts the node as its proxy, set keep_client_address to false"
+            ),
         )
     };
     by_cause.into_iter().map(warning).collect()
