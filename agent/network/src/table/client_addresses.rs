@@ -21,6 +21,14 @@ impl Table {
         let zone = format!("{trusted} meta l4proto udp ct original zone set {ZONE}");
         self.hook("client_zone", "filter hook prerouting priority -299", zone.clone());
         self.hook("client_zone_own", "filter hook output priority -299", zone);
+        // Translation comes after `DOCKER-USER`, where a ban should also stop a client that uses another node.
+        let forwarded = format!("{tagged} ct original ip saddr @nodes ip daddr @instances ip saddr set");
+        self.hook("client_show", "filter hook forward priority -1", format!("{forwarded} {CLIENT}"));
+        self.hook(
+            "client_hide",
+            "filter hook forward priority 1",
+            format!("{forwarded} ct original ip saddr"),
+        );
         self.hook("client_source", "nat hook postrouting priority 94", format!("{trusted} snat to {CLIENT}"));
         let rules = format!(
             "{tagged} ip daddr @instances goto client_compare

@@ -103,6 +103,9 @@ pub async fn every_client_keeps_its_own_address_and_its_session() -> Result<()> 
     let brief = RoutedInstance::find(&cluster, "app_brief").await?;
     check_forged_tags(&RoutedInstance::find(&cluster, "app_hiding").await?, &brief).await?;
     check_reused_ports(entry, &brief).await?;
+    host.run(&format!("iptables -I DOCKER-USER -s {} -j REJECT", client(200))).await?;
+    ensure!(ask_tcp(client(200), port_of(1, BRIEF)).await.is_err(), "another node admits a banned client");
+    eventually("others are admitted", async || ask_tcp(client(201), port_of(1, BRIEF)).await).await?;
     check_changes_under_load(&cluster).await?;
     cluster.skein(&["cluster", "config", "--set", "networking.encryption=off"]).await?;
     succeeds(entry, "ip -details link show skein0 | grep vxlan").await?;
