@@ -169,9 +169,9 @@ async fn check_reused_ports(entry: &Machine, server: &RoutedInstance) -> Result<
 
 /// No TCP request may fail, although SYNs are lost, both agents restart, and the instance is replaced.
 async fn check_changes_under_load(cluster: &Deployment) -> Result<()> {
-    let loss = "add table ip loss; add chain ip loss all { type filter hook postrouting priority 200; }
-        add rule ip loss all tcp dport 7 tcp flags syn numgen inc mod 50 0 drop
-        add rule ip loss all tcp sport 7 tcp flags == syn | ack numgen inc mod 50 0 drop";
+    let loss = "add table ip loss; add chain ip loss out { type filter hook postrouting priority 200; }
+        add rule ip loss out tcp dport 7 tcp flags syn numgen inc mod 50 0 drop
+        add rule ip loss out tcp sport 7 tcp flags == syn | ack numgen inc mod 50 0 drop";
     // More sessions than one of the agent's queues holds.
     let mut sessions = Vec::new();
     for number in (1..=150).chain(1..=150) {
