@@ -405,6 +405,8 @@ fn spawn_sampler(
     tracker.spawn(sampler.run(stop.clone()).instrument(span.clone()).boxed());
     let routes = crate::worker::route_check::run(Arc::clone(runtime), worker.clone(), stop.clone());
     tracker.spawn(routes.instrument(span.clone()).boxed());
+    let projects = crate::worker::project_watch::run(Arc::clone(runtime), worker.clone(), stop.clone());
+    tracker.spawn(projects.instrument(span.clone()).boxed());
     let guard = MemoryGuard::new(Arc::clone(runtime), worker.clone());
     tracker.spawn(guard.run(usage.clone(), stop.clone()).instrument(span.clone()).boxed());
     usage

@@ -346,6 +346,7 @@ impl RawAgentSettings {
             .map(|runtime| runtime.with_devices(devices).with_logins(DockerCredentialStore::of_this_user()))
             .map(|runtime| runtime.with_resolver_files_in(&data_dir.join("resolvers")))
             .map(|runtime| runtime.with_volume_ledger_in(&data_dir.join("anonymous-volumes")))
+            .map(|runtime| runtime.with_run_ledger_in(&data_dir.join("container-runs")))
             .map(|runtime| runtime.with_advertised_address(&address))
             .map_err(|error: InvalidHost| wrong.push(format!("docker-host: {error}")));
         let (Ok(runtime), true) = (runtime, wrong.is_empty()) else {

@@ -87,10 +87,12 @@ impl MountedFiles {
         Self { shared: Arc::new(MountedFilesInner { folder, secrets, node, leader, turn: Mutex::new(()) }) }
     }
 
-    /// Returns the file mounts of an instance, fetching any files that are missing.
+    /// Returns the file mounts of an instance, fetching any files that are missing. The instances of a `lineage` share
+    /// a container, and therefore its paths.
     pub(crate) async fn prepare_mounts(
         &self,
         instance: InstanceId,
+        lineage: InstanceId,
         mounts: &[ConfigMount],
         engine: &EngineProfile,
     ) -> Result<Vec<FileMount>, RuntimeError> {
@@ -98,7 +100,7 @@ impl MountedFiles {
         for mount in mounts {
             let mount = &access::with_node_ids(mount, engine.root_ids);
             // The file may become available later, so this does not count as a failure of the instance.
-            let source = self.file(instance, mount).await.map_err(runtime_error)?;
+            let source = self.file(instance, lineage, mount).await.map_err(runtime_error)?;
             if engine.selinux {
                 crate::host::selinux::label_for_containers(&source).map_err(|error| {
                     RuntimeError::Rejected(format!(
@@ -112,12 +114,17 @@ impl MountedFiles {
         Ok(files)
     }
 
-    async fn file(&self, instance: InstanceId, mount: &ConfigMount) -> Result<PathBuf, FileError> {
+    async fn file(
+        &self,
+        instance: InstanceId,
+        lineage: InstanceId,
+        mount: &ConfigMount,
+    ) -> Result<PathBuf, FileError> {
         let name = || format!("{} {}", if mount.secret { "secret" } else { "config" }, mount.config);
         let folder = self.folder(mount).await?;
         let refused = || FileError::Fetch { name: name(), reason: "the mount has no id".to_owned() };
         let id = mount.id.ok_or_else(refused)?;
-        let folder = folder.join(mount_directory_name(instance, id, mount));
+        let folder = folder.join(mount_directory_name(lineage, id, mount));
         let path = folder.join(mount_file_name(id, mount));
         if path.exists() {
             return Ok(path);
@@ -310,7 +317,12 @@ mod tests {
             let files =
                 MountedFiles::new(Some(disk.path()), Some(SecretsDirectory::new(folder, node)), node, leader);
             files
-                .prepare_mounts(InstanceId::from_random(1), &[secret()], &EngineProfile::default())
+                .prepare_mounts(
+                    InstanceId::from_random(1),
+                    InstanceId::from_random(1),
+                    &[secret()],
+                    &EngineProfile::default(),
+                )
                 .await
                 .unwrap_err()
         };

@@ -7,6 +7,7 @@
 //!
 //! See `unpacked_files` in `skein-project-files` for what an update changes.
 
+mod links;
 mod shared_version;
 
 use std::{
@@ -162,11 +163,18 @@ impl ProjectFiles {
                     .chain(files.iter().map(|one| &one.target))
                     .filter_map(|target| Some(Path::new(target).strip_prefix(&mount.target).ok()?.to_owned()))
                     .collect();
-                task::spawn_blocking(move || {
+                let (mut source, copy) = task::spawn_blocking(move || {
                     copy.add_mount_points(&mount_points)?;
-                    io::Result::Ok((copy.bind_source()?, copy, version))
+                    io::Result::Ok((copy.bind_source()?, copy))
                 })
-                .await?
+                .await??;
+                if let Some(path) =
+                    source.as_mut().filter(|_| assignment.container.is_kept() && !mount.is_node_local())
+                {
+                    *path =
+                        links::point(&self.directory()?, assignment.lineage(), &mount.target, path).await?;
+                }
+                io::Result::Ok((source, copy, version))
             };
             let (source, copy, version) = unpacked.await.map_err(|error| {
                 RuntimeError::MissingFile(format!("failed to get the files for {}: {error}", mount.target))
@@ -288,6 +296,12 @@ impl ProjectFiles {
             }
         });
         join_all(updates).await;
+        drop(
+            links::remove_unused(directory, |lineage| {
+                assignments().iter().any(|one| one.lineage() == lineage)
+            })
+            .await,
+        );
         let is_empty = |lock: &Mutex<LastVersion>| lock.try_lock().is_ok_and(|last| last.is_none());
         self.copies.lock().retain(|_, lock| Arc::strong_count(lock) > 1 || !is_empty(lock));
     }

@@ -34,6 +34,7 @@ use skein_common::{
     placement::DeviceShare,
     routed::InstanceNetwork,
     service::{ContainerSpec, Generation, ResourceRequirements},
+    signal::Signal,
 };
 use tokio::io::AsyncWrite;
 
@@ -137,6 +138,8 @@ pub struct ContainerView {
     /// The engine's id.
     pub id: String,
     pub identity: ContainerIdentity,
+    /// The attempts that it has belonged to: the first, and the latest few. Empty unless it was reused.
+    pub runs: Vec<ContainerRun>,
     /// `None` = an agent before version 0.4 created the container.
     pub stack: Option<String>,
     /// The engine's id of the container's image; empty = unknown.
@@ -147,6 +150,22 @@ pub struct ContainerView {
     /// The host ports that are mapped to the container while it runs.
     pub ports: Vec<PortBinding>,
     pub volumes: Vec<ObservedVolume>,
+}
+
+impl ContainerView {
+    /// The attempt for which the container was created, and which its labels in the engine name.
+    #[must_use]
+    pub fn creator(&self) -> &ContainerIdentity {
+        self.runs.first().map_or(&self.identity, |run| &run.identity)
+    }
+}
+
+/// The part of a container's life that belongs to one attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContainerRun {
+    pub identity: ContainerIdentity,
+    /// Earlier lines of the log belong to earlier runs.
+    pub began: Timestamp,
 }
 
 /// What the engine runs as a container's health check.
@@ -392,7 +411,7 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Returns the distinct owners of the containers on this engine.
     async fn owners(&self) -> Result<Vec<Owner>, RuntimeError>;
 
-    /// Returns all containers of `owner`, or only one instance's containers.
+    /// Returns all containers of `owner`, or only those that one instance has or had.
     async fn list(&self, owner: Owner, only: Option<InstanceId>) -> Result<Vec<ContainerView>, RuntimeError>;
 
     /// Returns one container by its engine's id or its name; `None` = it is gone or not `owner`'s. Used for events and
@@ -442,6 +461,23 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Creates the container under its deterministic name. If one of our containers has that name, it is returned. If a
     /// foreign one has it, the error is `Rejected`; if the image is missing, it is `Image`.
     async fn create(&self, owner: Owner, config: &ContainerConfig) -> Result<String, RuntimeError>;
+
+    /// Gives an existing container to the attempt in `config`, after the same checks as [`ContainerRuntime::create`].
+    /// Returns `false` if it is gone, or lacks the mounts or ports that a new one would have.
+    async fn reuse(&self, _owner: Owner, _id: &str, _config: &ContainerConfig) -> Result<bool, RuntimeError> {
+        Ok(false)
+    }
+
+    /// Gives a container this name, unless a running container or one outside its stack has it. Returns whether it has
+    /// the name now.
+    async fn claim_name(&self, _owner: Owner, _id: &str, _name: &str) -> Result<bool, RuntimeError> {
+        Ok(false)
+    }
+
+    /// Sends a signal to the main process. Returns `false` without sending it if it is SIGKILL or the stop signal.
+    async fn signal(&self, _id: &str, _signal: Signal) -> Result<bool, RuntimeError> {
+        Err(RuntimeError::Failed("the container engine cannot send signals".to_owned()))
+    }
 
     /// Starts a container. It is not an error if the container is already running.
     async fn start(&self, id: &str) -> Result<(), RuntimeError>;

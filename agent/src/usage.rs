@@ -188,7 +188,9 @@ impl UsageSampler {
             self.usage.remove(&one.instance);
         }
         for (one, sample) in self.sample(in_round).await {
-            let earlier = self.samples.insert(one.container, sample);
+            // A restart of the container resets its counters.
+            let earlier =
+                self.samples.insert(one.container, sample).filter(|earlier| earlier.cpu <= sample.cpu);
             let usage = earlier.and_then(|earlier| usage(one.instance, &earlier, &sample));
             self.usage.extend(usage.map(|usage| (one.instance, usage)));
         }

@@ -19,6 +19,7 @@ mod hooks;
 mod instance_log;
 pub(crate) mod memory_guard;
 mod prober;
+pub(crate) mod project_watch;
 pub(crate) mod resizer;
 pub(crate) mod route_check;
 
@@ -186,6 +187,7 @@ impl Worker {
             worker.publisher.complete();
         }
         let handle = WorkerHandle {
+            node: worker.identity.node,
             requests,
             holdings: worker.publisher.holdings(),
             running: worker.publisher.running(),
@@ -319,6 +321,7 @@ impl Worker {
                 self.state.record_memory_kill(victim.instance, &victim.container, kill, self.clock.now());
                 let _gone = reply.send(());
             }
+            WorkerRequest::Listens(instance) => self.state.mark_server(instance, self.clock.now()),
             WorkerRequest::ShutDown => self.state.shut_down(self.clock.now()),
             WorkerRequest::Drains { instances, news } => {
                 instances
@@ -337,7 +340,7 @@ impl Worker {
         for assignment in self.state.assignments().iter() {
             let mounts = assignment.container.configs.iter();
             homes.extend(mounts.filter_map(|mount| {
-                Some(configs_and_secrets::mount_directory_name(assignment.instance, mount.id?, mount))
+                Some(configs_and_secrets::mount_directory_name(assignment.lineage(), mount.id?, mount))
             }));
         }
         if self.kept.as_ref() != Some(&homes) {

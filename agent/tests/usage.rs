@@ -143,6 +143,8 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         is_named: false,
         resizable: false,
         may_sleep: false,
+        lineage: None,
+        container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),

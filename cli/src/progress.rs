@@ -179,15 +179,19 @@ async fn print_failed_steps(app: &App, goals: &[WaitGoal], standings: &[GoalStat
         let Some(run) = app.api.runs(id).await.unwrap_or_default().into_iter().find(has_failed) else {
             continue;
         };
-        let name = name(&run);
-        let log = tokio::time::timeout(STEP_LOG_WITHIN, app.api.log_tail(&run.id, STEP_LOG_LINES)).await;
-        let Ok(Ok(lines)) = log else {
-            app.terminal.print_stderr(&format!("warning: failed to read the log: try skein logs {name}"));
-            continue;
-        };
-        for line in lines {
-            app.terminal.print_stderr(&format!("{name} | {}", printable(&line)));
-        }
+        print_log_tail(app, &run, STEP_LOG_LINES).await;
+    }
+}
+
+/// Prints the last lines of a service's log to standard error.
+pub async fn print_log_tail(app: &App, service: &Service, count: u32) {
+    let name = name(service);
+    let log = tokio::time::timeout(STEP_LOG_WITHIN, app.api.log_tail(&service.id, count)).await;
+    let Ok(Ok(lines)) = log else {
+        return app.terminal.print_stderr(&format!("warning: failed to read the log: try skein logs {name}"));
+    };
+    for line in lines {
+        app.terminal.print_stderr(&format!("{name} | {}", printable(&line)));
     }
 }
 

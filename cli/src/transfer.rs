@@ -135,7 +135,10 @@ async fn settle_path(
                 None => (String::new(), Some("would be sent".to_owned())),
             }
         };
-        app.terminal.note(&printable(&format!("{content}; {}", result.as_deref().unwrap_or("unchanged"))));
+        app.terminal.note(&printable(&format!(
+            "{content}; {}",
+            result.as_deref().unwrap_or("already in the cluster")
+        )));
         return Ok(reference);
     }
 }

@@ -56,7 +56,7 @@ pub enum InstancePhase {
 /// A Lamport clock of one instance: attempt first, then phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttemptProgress {
-    /// The n-th container of the instance, from 1.
+    /// The n-th start of the instance, from 1.
     pub attempt: u32,
     pub phase: InstancePhase,
 }
@@ -144,6 +144,22 @@ pub struct ObservedState {
     /// The container's named volumes, and the anonymous ones that it has written to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<ObservedVolume>,
+    /// `None` = it is not running, is not in a project, or its agent is older than version 0.6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<ObservedProcess>,
+    /// An attempt has listened on a port or passed a check. Reported only for `RestartPolicy::only_servers`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_served: bool,
+}
+
+/// The running process of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObservedProcess {
+    pub started_at: Timestamp,
+    /// It has a probe, or a health check from its spec or its image.
+    pub is_checked: bool,
+    /// Only its health check keeps it from being ready again, so it receives traffic while no replica is ready.
+    pub is_last_resort: bool,
 }
 
 /// The number of ports that [`ObservedState::listened`] keeps.
@@ -251,6 +267,9 @@ pub struct Instance {
     /// The reservation that has replaced the declared one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resized: Option<Resources>,
+    /// The first of the consecutive instances that share one container; `None` = this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<InstanceId>,
     /// Time since which the attempt has been Ready and serving, by the masters' clock.
     #[serde(default)]
     pub ready_since: Option<Timestamp>,
@@ -369,6 +388,8 @@ impl ObservedState {
             warns: false,
             has_closed_route: false,
             listened: None,
+            process: None,
+            has_served: false,
             volumes: Vec::new(),
         }
     }
@@ -377,6 +398,12 @@ impl ObservedState {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.progress.phase == InstancePhase::Ready && self.readiness.is_serving()
+    }
+
+    /// See [`ObservedProcess::is_last_resort`].
+    #[must_use]
+    pub fn is_last_resort(&self) -> bool {
+        self.progress.phase == InstancePhase::Ready && self.process.is_some_and(|one| one.is_last_resort)
     }
 
     /// Failed attempts before the current one. An interrupted attempt is not a failure.
@@ -425,6 +452,12 @@ impl Instance {
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.desired == DesiredState::Run && !self.observed.progress.phase.is_terminal() && !self.lost
+    }
+
+    /// Whether its node may have a container for it. Between two attempts, the agent reports none.
+    #[must_use]
+    pub const fn may_have_container(&self) -> bool {
+        !self.observed.container_id.is_empty() || self.observed.progress.attempt > 1
     }
 
     /// Whether it terminated although it should be running.

@@ -32,6 +32,7 @@ pub mod resources;
 mod revision;
 pub mod routed;
 pub mod service;
+pub mod signal;
 pub mod time;
 
 pub use error::{FieldViolation, Violations};

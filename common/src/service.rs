@@ -19,6 +19,7 @@ mod logging;
 mod mount;
 mod networking;
 mod probe;
+mod restarts;
 pub mod rollout;
 mod route;
 mod schedule;
@@ -63,6 +64,7 @@ pub use self::probe::{
     DEFAULT_PROBE_INTERVAL, DEFAULT_PROBE_RETRIES, DEFAULT_PROBE_START_INTERVAL, DEFAULT_PROBE_TIMEOUT,
     Probe, ProbeKind, ProbeTest, Probes,
 };
+pub use self::restarts::{CONTAINER_NAME_LABEL, DEFAULT_UNHEALTHY_AFTER};
 pub use self::route::rules::{ForwardAuth, RouteAuth, RouteRateLimit, RouteRules};
 pub use self::route::{
     HTTP_PORT, HTTPS_PORT, Route, RouteAcme, RouteKey, RouteTls, host_error, lost_access_rules,
@@ -394,6 +396,13 @@ pub struct RestartPolicy {
     /// The delay resets after a run of this length; `None` = 10 min.
     #[serde(default, skip_serializing_if = "is_left_out")]
     pub reset_after: Option<Duration>,
+    /// A failed process is restarted only if it is evidently a server. Changing it does not restart instances.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_servers: bool,
+    /// How long a container may stay unhealthy before it is restarted. In the meantime, it receives traffic if no other
+    /// replica is ready. `None` = it is restarted immediately. Changing it does not restart instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unhealthy_after: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -415,6 +424,8 @@ impl Default for RestartPolicy {
             window: Duration::ZERO,
             max_delay: None,
             reset_after: None,
+            only_servers: false,
+            unhealthy_after: None,
         }
     }
 }
@@ -608,7 +619,7 @@ impl ServiceSpec {
         } = self;
         *container == other.container
             && *resources == other.resources
-            && *restart == other.restart
+            && restart.fixed_part() == other.restart.fixed_part()
             && *pre_start == other.pre_start
             && placement.has_same_hard_rules(&other.placement)
             && *ports == other.ports

@@ -7906,6 +7906,14 @@ pub struct RestartPolicy {
     /// The backoff resets after the container has run for this long. Default: 10 min.
     #[prost(message, optional, tag = "6")]
     pub reset_after: ::core::option::Option<::prost_types::Duration>,
+    /// Restarts a failed process only if the service is evidently a server: it has a published port, a route, autoscaling,
+    /// or a startup or liveness probe, or it has listened on a TCP port or passed a check. Requires version 0.6.
+    #[prost(bool, tag = "7")]
+    pub only_servers: bool,
+    /// How long a container may stay unhealthy before it is restarted. In the meantime, it receives traffic if no other
+    /// replica is ready. By default, it is restarted immediately. Requires version 0.6.
+    #[prost(message, optional, tag = "8")]
+    pub unhealthy_after: ::core::option::Option<::prost_types::Duration>,
 }
 /// How a service is connected in a routed cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10818,7 +10826,7 @@ pub struct Instance {
 /// The state last reported by the agent. The pair (attempt, phase) only increases.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Observed {
-    /// Sequence number of the instance's container, starting at 1.
+    /// Counts the starts of the instance, from 1.
     #[prost(uint32, tag = "1")]
     pub attempt: u32,
     /// The progress of the attempt.
@@ -10862,6 +10870,27 @@ pub struct Observed {
     /// scale to zero. Unset if that is not known.
     #[prost(message, optional, tag = "22")]
     pub listened: ::core::option::Option<ListeningPorts>,
+    /// Set while the container of a Compose project is running. Requires version 0.6.
+    #[prost(message, optional, tag = "30")]
+    pub process: ::core::option::Option<ObservedProcess>,
+    /// An attempt has listened on a port or passed a check. Reported only for RestartPolicy.only_servers.
+    #[prost(bool, tag = "31")]
+    pub has_served: bool,
+}
+/// The running process of an attempt.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ObservedProcess {
+    /// When it started, by its node's clock.
+    #[prost(message, optional, tag = "1")]
+    pub started_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// It has a probe, or a health check from its spec or its image.
+    #[prost(bool, tag = "2")]
+    pub is_checked: bool,
+    /// Only its health check keeps it from being ready again, so it receives traffic while no replica is ready.
+    #[prost(bool, tag = "3")]
+    pub is_last_resort: bool,
 }
 /// The TCP ports on which a container accepts connections from other containers.
 #[derive(Debug)]
@@ -11271,7 +11300,7 @@ pub struct ExecStart {
     pub check_access: bool,
     /// Connects stdin and stdout to a target instead of running a command. The exit code is 0. Older agents reject this
     /// with EXEC_REFUSED.
-    #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12, 13, 14, 15")]
     pub connect_to: ::core::option::Option<exec_start::ConnectTo>,
 }
 /// Nested message and enum types in `ExecStart`.
@@ -11302,6 +11331,10 @@ pub mod exec_start {
         /// working_dir and environment apply. Requires version 0.5.
         #[prost(message, tag = "14")]
         Detached(super::DetachedCommand),
+        /// A signal for the main process, such as `HUP`, `SIGUSR1` or `10`; see ExecStarted.is_stop_signal. Leave command
+        /// unset. Requires version 0.6.
+        #[prost(string, tag = "15")]
+        Signal(::prost::alloc::string::String),
     }
 }
 /// The main process of a container.
@@ -11373,6 +11406,10 @@ pub struct ExecStarted {
     /// Set only with main_process.
     #[prost(message, optional, tag = "5")]
     pub main_process: ::core::option::Option<MainProcess>,
+    /// The signal was not sent, because it is SIGKILL or the container's stop signal. Call StopStack instead, which also
+    /// keeps the container from being restarted.
+    #[prost(bool, tag = "6")]
+    pub is_stop_signal: bool,
 }
 /// What a path in a container refers to.
 #[derive(Debug)]
@@ -14044,6 +14081,12 @@ pub struct Assignment {
     /// The service may scale to zero, so the agent reports the ports on which the running container listens.
     #[prost(bool, tag = "87")]
     pub may_sleep: bool,
+    /// ID of the first of the consecutive instances that share one container. Default: this instance.
+    #[prost(string, optional, tag = "90")]
+    pub lineage: ::core::option::Option<::prost::alloc::string::String>,
+    /// The name that the container has whenever it is free on the node.
+    #[prost(string, optional, tag = "91")]
+    pub container_name: ::core::option::Option<::prost::alloc::string::String>,
     /// The anonymous volumes in which the replica has data on this node, by their paths in the container.
     #[prost(map = "string, string", tag = "86")]
     pub anonymous_volumes: ::std::collections::HashMap<

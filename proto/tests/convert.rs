@@ -453,7 +453,7 @@ prop_compose! {
             depends_on: dependencies(),
             pre_start: Vec::new(),
             resources: ResourceRequirements { reservation, limit: Resources::ZERO, pids: replicas.map(|replicas| replicas + 1) },
-            restart: RestartPolicy { condition: RestartCondition::OnFailure, delay, max_attempts, window, max_delay: delay, reset_after: max_attempts.map(|_| window) },
+            restart: RestartPolicy { condition: RestartCondition::OnFailure, delay, max_attempts, window, max_delay: delay, only_servers: delay.is_some(), unhealthy_after: delay, reset_after: max_attempts.map(|_| window) },
             placement: placement(),
             // Runs of a schedule cannot share a port.
             ports: vec![PortSpec {
@@ -574,6 +574,7 @@ proptest! {
             network: if delta { InstanceNetwork::Routed([10, 248, 0, 66].into()) } else { InstanceNetwork::Host },
             is_named: delta, awaited_ports: delta.then(|| vec![80]), route_ports: vec![81], priority: delta.then_some(70),
             depends_on: vec!["db".to_owned()], resizable: delta, may_sleep: delta,
+            lineage: delta.then(|| InstanceId::from_random(3)), container_name: delta.then(|| "forge".to_owned()),
             anonymous_volumes: [("/data".to_owned(), "db.1.g1-5c0f19a2e7".to_owned())].into(),
             fenced: !delta, exclusive_sources: vec!["data".to_owned()],
             devices: vec![DeviceShare { name: "gpu".to_owned(), device: 1, millis: 500 }],
@@ -602,6 +603,12 @@ fn observed_state_round_trips() {
     let observed = ObservedState {
         readiness: ReadinessCounter(7),
         has_closed_route: true,
+        has_served: true,
+        process: Some(skein_common::instance::ObservedProcess {
+            started_at: Timestamp::from_unix_ms(5),
+            is_checked: true,
+            is_last_resort: false,
+        }),
         listened: Some(vec![80]),
         reported_cause: Some(skein_common::instance::InstanceCause::NodeOutOfMemory),
         restarts: restarts(2),

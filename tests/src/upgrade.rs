@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use skein_proto::v1::{self, PortSpec, volume_service_client::VolumeServiceClient};
+use skein_proto::v1::{self, PortSpec, service_service_client::ServiceServiceClient};
 
 use crate::{
     client::{reason, spec::service, writer::BackgroundWriter},
@@ -201,13 +201,10 @@ impl UpgradeRun {
 
     /// Makes a call that requires the latest feature level.
     async fn use_new_feature(&self, master: usize) -> Result<(), tonic::Status> {
-        let (target, to_node) = ("missing".to_owned(), "missing".to_owned());
-        let request = v1::MoveVolumesRequest { target, to_node, ..Default::default() };
-        match VolumeServiceClient::new(self.cluster.client.master(master)).move_volumes(request).await {
-            // The masters check the feature level first.
-            Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
-            response => response.map(drop),
-        }
+        let mut spec = service("latest-level").replicas(0).build();
+        spec.restart.get_or_insert_default().only_servers = true;
+        let request = v1::CreateServiceRequest { spec: Some(spec), ..Default::default() };
+        ServiceServiceClient::new(self.cluster.client.master(master)).create_service(request).await.map(drop)
     }
 
     /// Checks that an upgraded master rejects a new feature, and reports what the upgrade is waiting for.

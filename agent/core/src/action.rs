@@ -27,11 +27,14 @@ pub enum EngineAction {
     /// `exposed`: the host ports that the last attempt used for the image's exposed ports. Other ports are acceptable.
     /// `image`: the engine's image id from the last attempt, so that a restart does not change the version; empty = the
     /// image that the name currently refers to.
+    /// `kept`: a container to use instead of a new one, if its mounts and ports still fit. It then belongs to this
+    /// attempt, and is `Created` until its next start. Every start thus passes the same checks.
     Create {
         assignment: Arc<Assignment>,
         attempt: u32,
         image: String,
         exposed: Vec<PortBinding>,
+        kept: Option<String>,
     },
     Start {
         instance: InstanceId,
@@ -61,7 +64,7 @@ pub struct FinishedAction {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ActionOutput {
-    /// The engine's id of the new container.
+    /// The engine's id of the attempt's container.
     Created(String),
     /// The TCP ports on which the container listened before it was stopped.
     Stopped(Vec<u16>),

@@ -16,7 +16,7 @@ use crate::interruption::Interruption;
 /// The status of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ContainerStatus {
-    /// Created, never started.
+    /// Not started yet for its attempt.
     Created,
     Running {
         health: ContainerHealth,
@@ -95,6 +95,8 @@ pub struct SeenContainer {
     pub id: String,
     pub instance: InstanceId,
     pub attempt: u32,
+    /// It has belonged to an earlier attempt, and has that attempt's files.
+    pub is_reused: bool,
     /// The engine's id of its image; empty = not known.
     pub image: String,
     pub status: ContainerStatus,

@@ -94,20 +94,36 @@ impl EngineView {
         }
     }
 
+    /// The instance to which a container belongs.
+    fn holder(&self, id: &str) -> Option<InstanceId> {
+        self.instances().find(|(_, all)| all.iter().any(|one| one.id == id)).map(|(instance, _)| instance)
+    }
+
+    /// The check may name the instance that created the container, instead of the one that has inherited it.
     pub(crate) fn apply_check(&mut self, glance: ContainerCheck) {
-        let seen = self.instances.entry(glance.instance).or_default();
-        if glance.at > seen.at {
-            seen.at = glance.at;
-            seen.containers.retain(|known| known.id != glance.container);
-            seen.containers.extend(glance.found);
-            seen.containers.sort_by_key(|container| container.attempt);
+        let ContainerCheck { at, instance, container, found } = glance;
+        let holder = self.holder(&container).unwrap_or(instance);
+        let instance = found.as_ref().map_or(holder, |found| found.instance);
+        if [holder, instance].iter().all(|id| at > self.instances.entry(*id).or_default().at) {
+            self.remove(at, holder, &container);
+            found.into_iter().for_each(|found| self.add(at, found));
         }
     }
 
+    /// Records the container of an attempt, and takes it from the attempt that had it before.
     pub(crate) fn add(&mut self, at: ObservationSequence, container: SeenContainer) {
+        let is_known = self
+            .containers(container.instance)
+            .iter()
+            .any(|known| known.id == container.id && known.attempt == container.attempt);
+        if let Some(holder) = self.holder(&container.id).filter(|_| !is_known) {
+            self.remove(at, holder, &container.id);
+        }
         let seen = self.instances.entry(container.instance).or_default();
         seen.at = seen.at.max(at);
-        if seen.containers.iter().all(|known| known.id != container.id) {
+        if !is_known {
+            // A kept container that no longer fits has returned to its earlier attempt.
+            seen.containers.retain(|known| !(known.is_reused && known.attempt == container.attempt));
             seen.containers.push(container);
             seen.containers.sort_by_key(|container| container.attempt);
         }

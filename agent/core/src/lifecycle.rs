@@ -7,6 +7,10 @@
 //! See `reconcile` for the order in which instances are handled. This module never waits: the `agent` crate wakes up at
 //! `until`.
 
+pub(crate) mod dependencies;
+mod health;
+pub(crate) mod reuse;
+
 use std::sync::Arc;
 
 use skein_common::{
@@ -59,10 +63,14 @@ pub(crate) struct LifecycleInput<'a> {
     pub(crate) probes: Option<&'a Probes>,
     /// The containers of this instance, lowest attempt first.
     pub(crate) containers: &'a [SeenContainer],
+    /// See [`reuse::kept`].
+    pub(crate) kept: Option<&'a SeenContainer>,
     /// No container may start, because the instance may have been restored on another node, or may have finished.
     pub(crate) is_fenced: bool,
-    /// No container may be created, because an unwanted one may still write to its data.
+    /// No container may be created, because an unwanted one may still write to its data, or still has its container.
     pub(crate) has_rival: bool,
+    /// See [`dependencies::are_starting`].
+    pub(crate) awaits_dependencies: bool,
     /// No master can be reached, so none can choose another node.
     pub(crate) is_alone: bool,
     /// Set while the machine shuts down.
@@ -101,6 +109,7 @@ pub(crate) fn observe(record: &mut InstanceRecord, situation: &LifecycleInput<'_
     if let Some(highest) = situation.containers.last() {
         record.adopt(highest.attempt, now);
     }
+    reuse::notice_restart(record, situation);
     let Some(container) = current(record, situation) else {
         record.set_container("", now);
         record.set_volumes(&[], now);
@@ -116,32 +125,8 @@ pub(crate) fn observe(record: &mut InstanceRecord, situation: &LifecycleInput<'_
         }
         let has_started = record.has_started();
         record.probing.watch(&container.id, *started_at, has_started, now);
-        let complaint = apply_health(record, situation, health);
-        if !record.phase().is_terminal() && record.ending.is_none() {
-            record.set_obstacle(&complaint, now);
-        }
-        let warning = match health {
-            ContainerHealth::Unhealthy { output } if may_finish_starting(record, situation) => {
-                Some(with_output("unhealthy since it started, and left running", output))
-            }
-            _ => None,
-        };
-        record.set_health_warning(warning, now);
+        health::observe(record, situation, health, *started_at);
     }
-}
-
-/// Docker Compose never stops an unhealthy container, so a project's check need not allow for a long first migration.
-fn may_finish_starting(record: &InstanceRecord, situation: &LifecycleInput<'_>) -> bool {
-    matches!(situation.goal, InstanceGoal::Run(assignment) if assignment.container.is_in_project())
-        && record.phase() < InstancePhase::Ready
-        && !record.was_ready()
-}
-
-/// Stopping a project's container that is never restarted would turn a busy moment into a permanent outage.
-fn is_irreplaceable(situation: &LifecycleInput<'_>) -> bool {
-    matches!(situation.goal, InstanceGoal::Run(assignment)
-        if assignment.container.is_in_project()
-            && (assignment.restart.condition == RestartCondition::None || assignment.restart.max_attempts == Some(0)))
 }
 
 fn with_output(what: &str, output: &str) -> String {
@@ -158,50 +143,6 @@ fn exposed(container: &SeenContainer, assignment: &Assignment) -> Vec<PortBindin
         assigned.any(|one| (one.container_port, one.protocol) == (port.container_port, port.protocol))
     };
     container.ports.iter().copied().filter(|port| !is_assigned(port)).collect()
-}
-
-/// Records the progress of a running container. Returns the problem that its probes report, if any.
-fn apply_health(
-    record: &mut InstanceRecord,
-    situation: &LifecycleInput<'_>,
-    health: &ContainerHealth,
-) -> String {
-    let LifecycleInput { probes, now, .. } = *situation;
-    if *health == ContainerHealth::Healthy {
-        record.probing.early.finish();
-    }
-    let early = record.probing.early.verdict();
-    let is_well = matches!(health, ContainerHealth::Unchecked | ContainerHealth::Healthy)
-        || *health == ContainerHealth::Starting && early == Some(true);
-    let (serves, complaint) = match probes {
-        Some(probes) if record.probing.has_started(probes) => {
-            if probes.startup.is_some() {
-                record.mark_started();
-            }
-            (record.probing.serves(probes), record.probing.not_ready_reason(probes))
-        }
-        Some(probes) => (None, record.probing.not_ready_reason(probes)),
-        None => (None, String::new()),
-    };
-    let (serves, complaint) = match (health, early) {
-        (ContainerHealth::Unhealthy { output }, _)
-            if is_irreplaceable(situation) && !may_finish_starting(record, situation) =>
-        {
-            (Some(false), with_output("unhealthy", output))
-        }
-        (_, Some(false)) => (Some(false), "the health check has passed, but fails now".to_owned()),
-        _ => (serves, complaint),
-    };
-    if is_well && (serves == Some(true) || record.was_ready()) {
-        record.advance(TransitionCause::Serve, now);
-    } else {
-        record.advance(TransitionCause::Run, now);
-    }
-    // An instance that was Ready before the agent restarted stays Ready until a probe reports otherwise.
-    if let Some(serves) = serves {
-        record.serve(serves, now);
-    }
-    complaint
 }
 
 /// Returns the next step. `need` gets the assignment's image and whether to look for a newer version of it.
@@ -236,7 +177,14 @@ fn run(
         return stop_leftovers(record, situation);
     }
     if let Some(stale) = running(situation, |attempt| attempt != record.attempt()) {
+        if reuse::tries_adoption(record, situation, stale) {
+            return LifecycleStep::Act(create(record, situation, assignment));
+        }
         return wait_for_backoff(record, situation).unwrap_or_else(|| stop_action(record, stale));
+    }
+    if let Some(until) = reuse::awaited_restart(record, situation, assignment) {
+        record.withdraw(situation.now);
+        return LifecycleStep::Wait(Some(until));
     }
     if let Some(ending) = has_ended(record, situation) {
         record.end_attempt(assignment.instance, ending, &assignment.restart, situation.now);
@@ -250,7 +198,8 @@ fn run(
     if situation.shutdown.is_some() || record.phase() == InstancePhase::Draining {
         return shut_down(record, situation);
     }
-    match current(record, situation).map(|container| (container, &container.status)) {
+    let checked = current(record, situation).filter(|container| !reuse::is_unchecked(record, container));
+    match checked.map(|container| (container, &container.status)) {
         None if situation.is_fenced => {
             record.set_obstacle(FENCED, situation.now);
             LifecycleStep::Wait(None)
@@ -282,9 +231,11 @@ fn run(
             stop_action(record, container)
         }
         Some((container, ContainerStatus::Running { health, .. })) => {
-            let restart = assignment.restart.condition;
-            let Some(ending) = reason_to_stop(record, situation, health, restart) else {
-                return remove_old_containers(record, situation);
+            let Some(ending) = reason_to_stop(record, situation, health, assignment) else {
+                return match remove_old_containers(record, situation) {
+                    LifecycleStep::Wait(None) => LifecycleStep::Wait(health::restart_at(record, assignment)),
+                    step => step,
+                };
             };
             record.set_obstacle(&ending.cause, situation.now);
             record.advance(TransitionCause::Ill, situation.now);
@@ -363,6 +314,9 @@ fn launch(
     need: impl FnOnce(&str, bool) -> ImageRequirement,
 ) -> LifecycleStep {
     let now = situation.now;
+    if let Some(until) = dependencies::wait(record, situation.awaits_dependencies, now) {
+        return LifecycleStep::Wait(Some(until));
+    }
     let is_early = now < record.may_begin_at();
     if is_early || situation.containers.len() > MAX_KEPT {
         match remove_old_containers(record, situation) {
@@ -372,20 +326,23 @@ fn launch(
         }
     }
     let image = &assignment.container.image;
-    let anew = record.attempt() == 1 && !record.is_fresh && assignment.container.is_pulled_per_instance();
+    let is_first = record.attempt() == 1 && situation.kept.is_none();
+    let anew = is_first && !record.is_fresh && assignment.container.is_pulled_per_instance();
     let (cause, reason, next) = match need(image, anew) {
         // The phase stays until the image is known to be on the node, so that Pulling may still follow.
-        ImageRequirement::Try => return LifecycleStep::Act(create(record, assignment)),
-        ImageRequirement::Nothing => {
-            (TransitionCause::Create, String::new(), LifecycleStep::Act(create(record, assignment)))
-        }
+        ImageRequirement::Try => return LifecycleStep::Act(create(record, situation, assignment)),
+        ImageRequirement::Nothing => (
+            TransitionCause::Create,
+            String::new(),
+            LifecycleStep::Act(create(record, situation, assignment)),
+        ),
         ImageRequirement::Pull { .. }
             if assignment.container.pull == PullPolicy::Never && !is_pushed(image) =>
         {
             let reason = format!("image {image:?} is not on this node, and the pull policy is `never`");
             if situation.is_alone {
                 record.postpone(&reason, now);
-                return LifecycleStep::Act(create(record, assignment));
+                return LifecycleStep::Act(create(record, situation, assignment));
             }
             record.reject(&reason, now);
             return stop_leftovers(record, situation);
@@ -400,17 +357,22 @@ fn launch(
     next
 }
 
-fn create(record: &InstanceRecord, assignment: &Arc<Assignment>) -> EngineAction {
+fn create(
+    record: &InstanceRecord,
+    situation: &LifecycleInput<'_>,
+    assignment: &Arc<Assignment>,
+) -> EngineAction {
     EngineAction::Create {
         assignment: Arc::clone(assignment),
         attempt: record.attempt(),
         image: record.image().to_owned(),
         exposed: record.exposed().to_vec(),
+        kept: situation.kept.map(|container| container.id.clone()),
     }
 }
 
 fn stop(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> LifecycleStep {
-    if let Some(container) = running(situation, |_| true) {
+    if let Some(container) = running(situation, |_| true).or_else(|| starting_again(record, situation)) {
         record.advance(TransitionCause::Unwanted, situation.now);
         return wait_for_backoff(record, situation).unwrap_or_else(|| stop_action(record, container));
     }
@@ -424,7 +386,10 @@ fn stop(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Lifecycl
 }
 
 fn remove(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> LifecycleStep {
-    if running(situation, |_| true).is_some() || never_started(situation).is_some() {
+    if running(situation, |_| true).is_some()
+        || never_started(situation).is_some()
+        || starting_again(record, situation).is_some()
+    {
         return stop(record, situation);
     }
     let ending = requested_termination(record, situation);
@@ -470,10 +435,9 @@ fn requested_termination(
 /// The container of one earlier attempt is kept for its logs; older ones are removed.
 fn remove_old_containers(record: &InstanceRecord, situation: &LifecycleInput<'_>) -> LifecycleStep {
     let kept = record.attempt().saturating_sub(1);
-    let old = situation
-        .containers
-        .iter()
-        .find(|container| container.attempt < kept && !container.status.is_running());
+    let old = situation.containers.iter().find(|container| {
+        container.attempt < kept && !container.status.is_running() && situation.kept != Some(container)
+    });
     match old {
         None => LifecycleStep::Wait(None),
         Some(old) => wait_for_backoff(record, situation).unwrap_or_else(|| remove_action(old)),
@@ -492,7 +456,16 @@ fn running<'a>(situation: &LifecycleInput<'a>, which: impl Fn(u32) -> bool) -> O
 /// Returns a container that was created and not started. A start requested before (by an earlier run of the agent, or
 /// one that timed out) may still take effect, unless the container is removed. It has no output to keep.
 fn never_started<'a>(situation: &LifecycleInput<'a>) -> Option<&'a SeenContainer> {
-    situation.containers.iter().find(|container| container.status == ContainerStatus::Created)
+    situation
+        .containers
+        .iter()
+        .find(|container| container.status == ContainerStatus::Created && !container.is_reused)
+}
+
+/// Returns a kept container whose start may have been requested. The engine orders a stop after that start.
+fn starting_again<'a>(record: &InstanceRecord, situation: &LifecycleInput<'a>) -> Option<&'a SeenContainer> {
+    current(record, situation)
+        .filter(|one| one.is_reused && one.status == ContainerStatus::Created && record.is_own(&one.id))
 }
 
 fn stop_action(record: &InstanceRecord, container: &SeenContainer) -> LifecycleStep {
@@ -512,7 +485,7 @@ fn reason_to_stop(
     record: &InstanceRecord,
     situation: &LifecycleInput<'_>,
     health: &ContainerHealth,
-    restart: RestartCondition,
+    assignment: &Assignment,
 ) -> Option<AttemptTermination> {
     let interrupted = |interruption: Interruption, detail: String| {
         Some(AttemptTermination {
@@ -524,12 +497,14 @@ fn reason_to_stop(
     match health {
         ContainerHealth::Detached => return interrupted(Interruption::Detached, String::new()),
         ContainerHealth::Unhealthy { output }
-            if !may_finish_starting(record, situation) && !is_irreplaceable(situation) =>
+            if health::restart_at(record, assignment).is_some_and(|at| at <= situation.now) =>
         {
             return Some(AttemptTermination::failed(with_output("unhealthy", output)));
         }
         // An instance that may not run twice continues, although other nodes cannot reach it.
-        ContainerHealth::Unreachable { address } if restart != RestartCondition::None => {
+        ContainerHealth::Unreachable { address }
+            if assignment.restart.condition != RestartCondition::None =>
+        {
             return interrupted(
                 Interruption::Moved,
                 format!(": the container's ports are bound to {address}"),
@@ -563,6 +538,7 @@ pub(crate) fn probe(
     let run = |kind| ProbeRun {
         instance: container.instance,
         container: container.id.clone(),
+        attempt: container.attempt,
         kind,
         assignment: Arc::clone(assignment),
         uptime: record.probing.uptime(situation.now),

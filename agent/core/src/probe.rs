@@ -22,6 +22,7 @@ pub struct ProbeRun {
     pub instance: InstanceId,
     /// The engine's id.
     pub container: String,
+    pub attempt: u32,
     pub kind: ProbeKind,
     pub assignment: Arc<Assignment>,
     /// The address to probe; `None` for a command in the container, or if the port is unreachable.
@@ -35,6 +36,7 @@ pub struct ProbeRun {
 pub struct ProbeResult {
     pub instance: InstanceId,
     pub container: String,
+    pub attempt: u32,
     pub kind: ProbeKind,
     pub outcome: ProbeOutcome,
 }

@@ -24,7 +24,7 @@ use crate::{
     early_health::{EarlyCheck, EarlyResult, VolumeUse},
     engine_view::{ContainerCheck, ContainerList, EngineView},
     image::ImagePulls,
-    lifecycle::{self, InstanceGoal, LifecycleInput, LifecycleStep},
+    lifecycle::{self, InstanceGoal, LifecycleInput, LifecycleStep, dependencies, reuse},
     listening,
     memory_shortage::MemoryKill,
     probe::{ProbeResult, ProbeRun},
@@ -44,7 +44,7 @@ pub struct AgentCheckpoint {
 impl AgentCheckpoint {
     /// Records that no container serves after a boot, which the engine may take long to confirm.
     pub fn note_boot(&mut self, now: Timestamp) {
-        self.records.values_mut().for_each(|record| record.serve(false, now));
+        self.records.values_mut().for_each(|record| record.withdraw(now));
     }
 
     /// # Errors
@@ -69,6 +69,8 @@ pub struct NodeState {
     images: ImagePulls,
     /// Instances with a step in flight.
     busy: BTreeSet<InstanceId>,
+    /// The donor of each instance whose step in flight takes over a container. The donor counts as busy.
+    donors: BTreeMap<InstanceId, InstanceId>,
     /// Fenced instances that were found running. The node has not rebooted, so their restart policies still apply.
     survivors: BTreeSet<InstanceId>,
     /// No master can be reached.
@@ -173,7 +175,9 @@ impl NodeState {
     /// Records the result of a probe.
     pub fn probed(&mut self, result: ProbeResult, now: Timestamp) {
         let assignment = self.assignments.get(result.instance);
-        if let (Some(record), Some(assignment)) = (self.records.get_mut(&result.instance), assignment) {
+        if let (Some(record), Some(assignment)) = (self.records.get_mut(&result.instance), assignment)
+            && result.attempt == record.attempt()
+        {
             record.probing.take(&listening::probes(assignment), result, now);
         }
     }
@@ -214,6 +218,13 @@ impl NodeState {
     ) {
         if let Some(record) = self.records.get_mut(&instance) {
             record.set_listening(container, ports, now);
+        }
+    }
+
+    /// Records that a process of the instance listens on a port.
+    pub fn mark_server(&mut self, instance: InstanceId, now: Timestamp) {
+        if let Some(record) = self.records.get_mut(&instance) {
+            record.mark_server(now);
         }
     }
 
@@ -275,6 +286,9 @@ impl NodeState {
             return;
         };
         self.busy.remove(&instance);
+        if let Some(donor) = self.donors.remove(&instance) {
+            self.busy.remove(&donor);
+        }
         self.seen.touch(at, instance);
         match outcome {
             Ok(success) => self.succeed(&action, at, success),
@@ -319,13 +333,14 @@ impl NodeState {
 
     fn succeed(&mut self, action: &EngineAction, at: crate::ObservationSequence, success: ActionOutput) {
         match (action, success) {
-            (EngineAction::Create { assignment, attempt, .. }, ActionOutput::Created(id)) => {
+            (EngineAction::Create { assignment, attempt, kept, .. }, ActionOutput::Created(id)) => {
                 self.images.present(&assignment.container.image);
                 let (instance, attempt) = (assignment.instance, *attempt);
                 if let Some(record) = self.records.get_mut(&instance) {
                     record.container_made(&id);
                 }
                 let container = SeenContainer {
+                    is_reused: kept.as_ref() == Some(&id),
                     id,
                     instance,
                     attempt,
@@ -338,20 +353,19 @@ impl NodeState {
                 };
                 self.seen.add(at, container);
             }
-            (EngineAction::Stop { instance, .. }, ActionOutput::Stopped(ports)) => {
+            (EngineAction::Stop { instance, container, .. }, output) => {
                 if let Some(record) = self.records.get_mut(instance) {
-                    record.listened = Some(ports);
+                    if record.is_own(container) {
+                        record.disown();
+                    }
+                    if let ActionOutput::Stopped(ports) = output {
+                        record.listened = Some(ports);
+                    }
                 }
             }
             (EngineAction::Remove { instance, container }, _) => self.seen.remove(at, *instance, container),
             // The inspection that accompanies the result shows the effect of these actions.
-            (
-                EngineAction::Pull { .. }
-                | EngineAction::Create { .. }
-                | EngineAction::Start { .. }
-                | EngineAction::Stop { .. },
-                _,
-            ) => {}
+            (EngineAction::Pull { .. } | EngineAction::Create { .. } | EngineAction::Start { .. }, _) => {}
         }
     }
 
@@ -383,17 +397,14 @@ impl NodeState {
                 if !record.exposed().is_empty() =>
             {
                 record.set_exposed(Vec::new(), now);
-                record.mark_for_recreation();
-                self.seen.remove(at, *instance, container);
+                prepare_again(record, &mut self.seen, at, *instance, container);
             }
             (EngineAction::Create { .. } | EngineAction::Start { .. }, RuntimeError::Rejected(reason))
                 if self.is_alone =>
             {
                 record.postpone(reason, now);
-                // The runtime has removed the container that could not start.
                 if let EngineAction::Start { instance, container } = action {
-                    record.mark_for_recreation();
-                    self.seen.remove(at, *instance, container);
+                    prepare_again(record, &mut self.seen, at, *instance, container);
                 }
             }
             (EngineAction::Create { .. } | EngineAction::Start { .. }, RuntimeError::Rejected(reason)) => {
@@ -425,8 +436,9 @@ impl NodeState {
             EngineAction::Create { assignment, attempt, .. } => {
                 let containers = self.seen.containers(assignment.instance);
                 let record = self.records.get(&assignment.instance);
-                containers.iter().any(|container| container.attempt == *attempt)
-                    || record.is_none_or(|record| record.ending.is_some() || record.phase().is_terminal())
+                containers.iter().any(|one| {
+                    one.attempt == *attempt && !record.is_some_and(|record| reuse::is_unchecked(record, one))
+                }) || record.is_none_or(|record| record.ending.is_some() || record.phase().is_terminal())
                     || self.images.is_missing(&assignment.container.image)
             }
             EngineAction::Start { instance, container } => {
@@ -434,9 +446,12 @@ impl NodeState {
                 status(instance, container) != Some(&ContainerStatus::Created)
                     || record.is_none_or(|record| record.ending.is_some() || record.phase().is_terminal())
             }
-            EngineAction::Stop { instance, container, .. } => {
-                !status(instance, container).is_some_and(ContainerStatus::is_running)
-            }
+            EngineAction::Stop { instance, container, .. } => match status(instance, container) {
+                Some(ContainerStatus::Created) => {
+                    self.records.get(instance).is_none_or(|record| !record.is_own(container))
+                }
+                other => !other.is_some_and(ContainerStatus::is_running),
+            },
             EngineAction::Remove { instance, container } => status(instance, container).is_none(),
         }
     }
@@ -489,6 +504,13 @@ impl NodeState {
         }
     }
 
+    /// Whether the container's instance has finished with it.
+    fn is_released(&self, container: &SeenContainer) -> bool {
+        !container.status.is_running()
+            && !self.busy.contains(&container.instance)
+            && self.records.get(&container.instance).is_none_or(|record| record.phase().is_terminal())
+    }
+
     fn decide(
         &mut self,
         instance: InstanceId,
@@ -496,8 +518,13 @@ impl NodeState {
         now: Timestamp,
         plan: &mut ReconcilePlan,
     ) {
-        let Some(record) = self.records.get_mut(&instance) else { return };
         let assignment = self.assignments.get(instance);
+        let kept = assignment.and_then(|own| reuse::kept(own, &self.assignments, &self.seen));
+        let inherited = kept.filter(|container| container.instance != instance);
+        let awaits_donor = inherited.is_some_and(|container| !self.is_released(container));
+        let awaits_dependencies = assignment
+            .is_some_and(|own| dependencies::are_starting(own, &self.assignments, &self.records, &self.seen));
+        let Some(record) = self.records.get_mut(&instance) else { return };
         if let Some(assignment) = assignment {
             record.stop_grace = assignment.container.stop_grace;
             let warning = self.warnings.get(&assignment.service).map(String::as_str);
@@ -526,11 +553,21 @@ impl NodeState {
         }
         let is_fenced = is_unconfirmed && !self.survivors.contains(&instance);
         let shutdown = self.shutdown.as_ref().map(|shutdown| shutdown.turn(instance, now));
-        let has_rival =
-            assignment.is_some_and(|own| leftovers.iter().any(|one| one.may_share_data_with(own)));
+        let has_rival = awaits_donor
+            || assignment.is_some_and(|own| leftovers.iter().any(|one| one.may_share_data_with(own)));
         let is_alone = self.is_alone;
-        let situation =
-            LifecycleInput { goal, probes, containers, is_fenced, has_rival, is_alone, shutdown, now };
+        let situation = LifecycleInput {
+            goal,
+            probes,
+            containers,
+            kept,
+            is_fenced,
+            has_rival,
+            awaits_dependencies,
+            is_alone,
+            shutdown,
+            now,
+        };
         lifecycle::observe(record, &situation);
         let next = match self.busy.contains(&instance) {
             true => LifecycleStep::Wait(None),
@@ -544,6 +581,10 @@ impl NodeState {
         match next {
             LifecycleStep::Act(action) => {
                 self.busy.insert(instance);
+                if let Some(container) = inherited {
+                    self.busy.insert(container.instance);
+                    self.donors.insert(instance, container.instance);
+                }
                 plan.actions.push(action);
             }
             LifecycleStep::Pull => {
@@ -561,6 +602,21 @@ impl NodeState {
                 self.forgotten.push(instance);
             }
         }
+    }
+}
+
+/// Repeats the creation after a rejected start. The runtime has removed the container, unless it has run before.
+fn prepare_again(
+    record: &mut InstanceRecord,
+    seen: &mut EngineView,
+    at: crate::ObservationSequence,
+    instance: InstanceId,
+    id: &str,
+) {
+    record.mark_for_recreation();
+    record.disown();
+    if !seen.containers(instance).iter().any(|one| one.id == id && one.is_reused) {
+        seen.remove(at, instance, id);
     }
 }
 

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     Timestamp,
     instance::{
-        AttemptProgress, InstanceCause, InstancePhase, ObservedVolume, PortBinding, ReadinessCounter,
-        assignment::ReportedFacts,
+        AttemptProgress, InstanceCause, InstancePhase, ObservedProcess, ObservedVolume, PortBinding,
+        ReadinessCounter, assignment::ReportedFacts,
     },
     service::{DEFAULT_STOP_GRACE, RestartPolicy},
 };
@@ -43,6 +43,20 @@ pub struct InstanceRecord {
     image: String,
     /// When the attempt's process started.
     started_at: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    process: Option<ObservedProcess>,
+    /// See `ObservedState::has_served`.
+    #[serde(default)]
+    has_served: bool,
+    /// Since when this run of the agent has seen the container unhealthy.
+    #[serde(skip)]
+    pub(crate) unhealthy_since: Option<Timestamp>,
+    /// The attempt has tried to continue with a container that was already running.
+    #[serde(skip)]
+    pub(crate) has_tried_adoption: bool,
+    /// While the attempt waits for its dependencies.
+    #[serde(skip)]
+    pub(crate) dependency_wait: Option<std::ops::Range<Timestamp>>,
     /// Attempts that terminated because a process was OOM-killed. The kernel's count is lost with the container.
     #[serde(default)]
     oom_kills: u32,
@@ -148,6 +162,11 @@ impl InstanceRecord {
             image: String::new(),
             oom_kills: 0,
             started_at: None,
+            process: None,
+            has_served: false,
+            unhealthy_since: None,
+            has_tried_adoption: false,
+            dependency_wait: None,
             exposed: Vec::new(),
             volumes: Vec::new(),
             exit_code: None,
@@ -223,6 +242,12 @@ impl InstanceRecord {
             self.readiness = readiness;
             self.touch(now);
         }
+    }
+
+    /// Records that the process is gone, before it is known whether the attempt has ended.
+    pub(crate) fn withdraw(&mut self, now: Timestamp) {
+        self.serve(false, now);
+        self.set_process(None, now);
     }
 
     pub(crate) fn mark_started(&mut self) {
@@ -315,6 +340,11 @@ impl InstanceRecord {
         self.made == container
     }
 
+    /// The attempt's container must pass its checks again before it starts.
+    pub(crate) fn disown(&mut self) {
+        self.made.clear();
+    }
+
     /// The attempt continues with another container.
     pub(crate) fn mark_for_recreation(&mut self) {
         self.remade = true;
@@ -375,6 +405,7 @@ impl InstanceRecord {
 
     /// Begins another attempt, if this cause leads to one.
     fn begin(&mut self, cause: TransitionCause, now: Timestamp) {
+        self.dependency_wait = None;
         let progress = progress::next(self.progress, cause);
         if progress.attempt == self.progress.attempt {
             return;
@@ -386,6 +417,10 @@ impl InstanceRecord {
         self.probing = ContainerProbeState::default();
         self.remade = false;
         self.started_at = None;
+        self.process = None;
+        self.unhealthy_since = None;
+        self.has_tried_adoption = false;
+        self.made.clear();
         self.ending = None;
         self.obstacle.clear();
         self.container.clear();

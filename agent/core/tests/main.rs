@@ -9,6 +9,7 @@ mod lifecycle;
 mod memory_shortage;
 mod model;
 mod probes;
+mod projects;
 mod properties;
 mod restarts;
 mod shutdown;

@@ -51,6 +51,8 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         is_named: true,
         resizable: false,
         may_sleep: false,
+        lineage: None,
+        container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
@@ -122,9 +124,18 @@ impl ModelEngine {
                 self.images.insert(image.clone());
                 Ok(ActionOutput::Done)
             }
-            EngineAction::Create { assignment, attempt, image: last, exposed } => {
+            EngineAction::Create { assignment, attempt, image: last, exposed, kept } => {
                 self.calls.push(format!("create {attempt}"));
                 self.fault(|fault| if let EngineFault::Create(e) = fault { Some(e.clone()) } else { None })?;
+                if let Some(kept) = kept.as_ref().and_then(|id| self.containers.get_mut(id)) {
+                    if !kept.status.is_running()
+                        && (kept.instance, kept.attempt) != (assignment.instance, *attempt)
+                    {
+                        kept.status = ContainerStatus::Created;
+                    }
+                    (kept.instance, kept.attempt, kept.is_reused) = (assignment.instance, *attempt, true);
+                    return Ok(ActionOutput::Created(kept.id.clone()));
+                }
                 let image = &assignment.container.image;
                 if last.is_empty() && !self.images.contains(image) {
                     return Err(RuntimeError::Image { image: image.clone(), reason: "absent".into() });
@@ -137,6 +148,7 @@ impl ModelEngine {
                     id: id.clone(),
                     instance,
                     attempt,
+                    is_reused: false,
                     image: made_of,
                     status: ContainerStatus::Created,
                     address: None,
@@ -152,7 +164,7 @@ impl ModelEngine {
                     _ => None,
                 });
                 if matches!(outcome, Err(RuntimeError::Rejected(_))) {
-                    self.containers.remove(container);
+                    self.containers.retain(|id, known| id != container || known.is_reused);
                 }
                 outcome?;
                 let health = self.health_on_start.clone().unwrap_or(ContainerHealth::Unchecked);
@@ -332,13 +344,13 @@ impl TestNode {
     }
 
     pub fn answer(&mut self, run: ProbeRun) {
-        let ProbeRun { instance, container, kind, .. } = run;
+        let ProbeRun { instance, container, attempt, kind, .. } = run;
         let outcome = if self.failing.contains(&kind) {
             ProbeOutcome::Failed("refused".to_owned())
         } else {
             ProbeOutcome::Passed
         };
-        self.state.probed(ProbeResult { instance, container, kind, outcome }, self.now);
+        self.state.probed(ProbeResult { instance, container, attempt, kind, outcome }, self.now);
     }
 
     /// Runs until there is nothing left to do at the current time.

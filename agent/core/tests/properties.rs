@@ -96,7 +96,15 @@ fn policy() -> impl Strategy<Value = RestartPolicy> {
     (condition, delay, max_attempts, window, max_delay).prop_map(
         |(condition, delay, max_attempts, window, max_delay)| {
             let reset_after = max_delay.map(|longest| longest * 2);
-            RestartPolicy { condition, delay, max_attempts, window, max_delay, reset_after }
+            RestartPolicy {
+                condition,
+                delay,
+                max_attempts,
+                window,
+                max_delay,
+                reset_after,
+                ..RestartPolicy::default()
+            }
         },
     )
 }

@@ -4,7 +4,7 @@ use std::{fs::File, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
-    StreamExt as _,
+    StreamExt as _, TryStreamExt as _, future,
     stream::{self, BoxStream},
 };
 use skein_agent_core::log_archive::LogOrigin;
@@ -22,7 +22,9 @@ use super::{
     format::{ArchiveWriter, GAP},
     search::{END_OF_TIME, LineFilter, LineReader, LogSource, Scan},
 };
-use crate::runtime::{ContainerRuntime, ContainerStatus, ContainerView, LogLine, LogQuery, RuntimeError};
+use crate::runtime::{
+    ContainerRun, ContainerRuntime, ContainerStatus, ContainerView, LogLine, LogQuery, RuntimeError,
+};
 
 /// A copy that is cut short still gets this many of the last lines, which explain why the container exited.
 const LAST_LINES: u32 = 1_000;
@@ -41,6 +43,12 @@ pub(crate) type Lines = BoxStream<'static, Result<LogLine, RuntimeError>>;
 pub(crate) struct ContainerLog {
     pub(crate) origin: LogOrigin,
     pub(crate) is_running: bool,
+    /// Earlier lines belong to earlier attempts in the same container.
+    pub(crate) began: Timestamp,
+    /// When a later attempt began in the same container. Its lines are omitted.
+    pub(crate) until: Option<Timestamp>,
+    /// The runs of a reused container that have started.
+    runs: Vec<ContainerRun>,
     finished_at: Option<Timestamp>,
     id: String,
     runtime: Arc<dyn ContainerRuntime>,
@@ -52,7 +60,8 @@ impl ContainerLog {
         assignments: &[Arc<Assignment>],
         runtime: &Arc<dyn ContainerRuntime>,
     ) -> Option<Self> {
-        let ContainerView { id, identity, stack, status, .. } = view;
+        let ContainerView { id, identity, stack, status, mut runs, .. } = view;
+        runs.pop_if(|_| status == ContainerStatus::Created);
         let assigned = || Some(assignments.iter().find(|one| one.service == identity.service)?.stack.clone());
         let origin = LogOrigin {
             stack: stack.or_else(assigned).unwrap_or_default(),
@@ -63,7 +72,10 @@ impl ContainerLog {
         };
         let finished_at =
             if let ContainerStatus::Exited { finished_at, .. } = status { Some(finished_at) } else { None };
-        (status != ContainerStatus::Created).then(|| Self {
+        (status != ContainerStatus::Created || !runs.is_empty()).then(|| Self {
+            began: Timestamp::default(),
+            until: None,
+            runs,
             origin,
             is_running: status.is_running(),
             finished_at,
@@ -72,13 +84,36 @@ impl ContainerLog {
         })
     }
 
+    /// Returns one log for each attempt that has run in the container.
+    pub(crate) fn by_attempt(mut self) -> Vec<Self> {
+        let runs = std::mem::take(&mut self.runs);
+        if runs.is_empty() {
+            return vec![self];
+        }
+        let ends = runs.iter().skip(1).map(|next| Some(next.began)).chain([None]);
+        let part = |(ContainerRun { identity, began }, until): (&ContainerRun, Option<Timestamp>)| Self {
+            origin: LogOrigin {
+                instance: identity.instance,
+                attempt: identity.attempt,
+                ..self.origin.clone()
+            },
+            is_running: self.is_running && until.is_none(),
+            began: *began,
+            until,
+            ..self.clone()
+        };
+        runs.iter().zip(ends).map(part).collect()
+    }
+
     /// The times between which its lines must be. The engine does not report the start of an exited container.
     pub(super) fn possible_times(&self) -> (Timestamp, Timestamp) {
         (Timestamp::default(), self.finished_at.unwrap_or_else(now))
     }
 
     pub(crate) fn lines(&self, query: LogQuery) -> Lines {
-        self.runtime.logs(&self.id, query)
+        let lines = self.runtime.logs(&self.id, query);
+        let Some(until) = self.until else { return lines };
+        lines.try_take_while(move |line| future::ok(line.at < until)).boxed()
     }
 
     fn open(&self, query: LogQuery, node: &str, stop: &CancellationToken) -> ContainerReader {

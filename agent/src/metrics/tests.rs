@@ -103,6 +103,8 @@ fn container(number: u64) -> RunningContainer {
         is_named: false,
         resizable: false,
         may_sleep: false,
+        lineage: None,
+        container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),

@@ -21,9 +21,11 @@ mod inspection;
 mod labels;
 mod lifecycle;
 mod logs;
+mod naming;
 mod network;
 mod pause;
 mod profile;
+mod reuse;
 mod sidecars;
 mod sockets;
 mod uninstall;
@@ -40,7 +42,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use skein_agent_network::NetworkHandle;
-use skein_common::{InstanceId, instance::assignment::Assignment};
+use skein_common::{InstanceId, instance::assignment::Assignment, signal::Signal};
 use tokio::{
     sync::{Mutex, watch},
     task,
@@ -62,6 +64,7 @@ use self::{
     network::RoutedNetwork,
     pause::PausedContainerIds,
     profile::EngineProfileCache,
+    reuse::RunLedger,
     sidecars::Sidecars,
     usage::{cgroup, stats},
     volumes::volume_watch::VolumeWatch,
@@ -92,6 +95,7 @@ pub struct DockerRuntime {
     paused: PausedContainerIds,
     routed: RoutedNetwork,
     sidecars: Sidecars,
+    runs: Arc<RunLedger>,
     resolver: watch::Sender<ContainerResolver>,
     resolver_files: Option<Arc<Path>>,
     volume_watch: Option<Arc<VolumeWatch>>,
@@ -126,6 +130,7 @@ impl DockerRuntime {
             paused: PausedContainerIds::default(),
             routed: RoutedNetwork::default(),
             sidecars: Sidecars::default(),
+            runs: Arc::default(),
             resolver: watch::Sender::default(),
             resolver_files: None,
             volume_watch: None,
@@ -156,6 +161,12 @@ impl DockerRuntime {
     #[must_use]
     pub fn with_resolver_files_in(self, directory: &Path) -> Self {
         Self { resolver_files: Some(directory.into()), ..self }
+    }
+
+    /// Reads the ledger of reused containers from this directory. Without it, every attempt gets a new container.
+    #[must_use]
+    pub fn with_run_ledger_in(self, directory: &Path) -> Self {
+        Self { runs: Arc::new(RunLedger::load(directory)), ..self }
     }
 
     /// Sets the directory for the ledger of anonymous volumes. Without it they are removed with their container.
@@ -263,6 +274,18 @@ impl ContainerRuntime for DockerRuntime {
         self.create_container(owner, config).await
     }
 
+    async fn reuse(&self, owner: Owner, id: &str, config: &ContainerConfig) -> Result<bool, RuntimeError> {
+        self.reuse_container(owner, id, config.clone()).await
+    }
+
+    async fn claim_name(&self, owner: Owner, id: &str, name: &str) -> Result<bool, RuntimeError> {
+        self.name_container(owner, id, name).await
+    }
+
+    async fn signal(&self, id: &str, signal: Signal) -> Result<bool, RuntimeError> {
+        self.signal_container(id, signal).await
+    }
+
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
         self.start_container(id).await
     }
@@ -299,10 +322,7 @@ impl ContainerRuntime for DockerRuntime {
         let container = id.to_owned();
         let listening =
             task::spawn_blocking(move || sockets::listening(&cgroup::processes(&container))).await;
-        let running = self
-            .inspect_raw(id)
-            .await?
-            .filter(|one| one.state.as_ref().is_some_and(|state| state.running == Some(true)));
+        let running = self.inspect_raw(id).await?.filter(view::is_running);
         let running = running.ok_or_else(|| RuntimeError::NotFound(id.to_owned()))?;
         Ok(listening.ok().flatten().and_then(|listening| sockets::ports(&running, listening)))
     }

@@ -103,6 +103,8 @@ mod tests {
             resources: ResourceRequirements::default(),
             resizable: false,
             may_sleep: false,
+            lineage: None,
+            container_name: None,
             restart: RestartPolicy::default(),
             ports: Vec::new(),
             network: InstanceNetwork::HostPorts,

@@ -10,7 +10,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::BoxStream};
-use skein_common::service::DEFAULT_STOP_GRACE;
+use skein_common::{service::DEFAULT_STOP_GRACE, signal::Signal};
 use skein_proto::v1::{
     self, agent_service_client::AgentServiceClient, exec_request::Message as Input,
     exec_response::Message as Said, exec_start::ConnectTo,
@@ -133,6 +133,9 @@ async fn run(
     let Some(container) = worker.containers(instance).await.into_iter().next() else {
         return Ok(Err("the instance has no container on this node".to_owned()));
     };
+    if let Some(ConnectTo::Signal(name)) = &start.connect_to {
+        return signal(runtime, &container, name, messages).await;
+    }
     if let Some(to) = stream_target(&start) {
         let mut is_one_off = false;
         let attached = async { is_one_off = worker.attached(instance).await };
@@ -178,6 +181,20 @@ async fn run(
     }
 }
 
+async fn signal(
+    runtime: &dyn ContainerRuntime,
+    container: &str,
+    name: &str,
+    messages: &ExecOutbox,
+) -> Result<Result<i32, String>, ExecAbandoned> {
+    let Some(signal) = Signal::parse(name) else { return Ok(Err(format!("{name:?} is not a signal"))) };
+    let started = match runtime.signal(container, signal).await {
+        Ok(is_sent) => v1::ExecStarted { is_stop_signal: !is_sent, ..Default::default() },
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    messages.send(wrap_response(Said::Started(started))).await.map(|()| Ok(0)).map_err(|_| ExecAbandoned)
+}
+
 /// Connects the caller to a port, a path or the main process. Returns the exit code once the container's side closes.
 /// `attached` runs once the main process is connected.
 async fn connect(
@@ -218,6 +235,7 @@ fn stream_target(start: &v1::ExecStart) -> Option<StreamTarget> {
         ConnectTo::ReadPath(path) => StreamTarget::ReadPath(path),
         ConnectTo::WritePath(path) => StreamTarget::WritePath(path),
         ConnectTo::MainProcess(_) => StreamTarget::MainProcess,
+        ConnectTo::Signal(_) => return None,
         ConnectTo::Processes(_) => StreamTarget::Processes,
         ConnectTo::Detached(detached) => StreamTarget::Detached(ExecCommand {
             command: detached.command,

@@ -25,7 +25,7 @@ use tokio::{
 
 use self::seek::AttemptLog;
 use super::log_tasks::{NodeLogs, is_readable, line_to_wire};
-use crate::runtime::RuntimeError;
+use crate::{log_archive::ContainerLog, runtime::RuntimeError};
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The engine closes a followed stream shortly before it reports the container's exit.
@@ -53,6 +53,7 @@ pub(super) async fn read(logs: NodeLogs, request: v1::LogRead, entries: mpsc::Se
             instance: request.instance_id.parse()?,
             since: request.since.map(|at| timestamp_from_wire("since", at)).transpose()?.unwrap_or_default(),
             position: request.position.map(Into::into),
+            left_at: LogPosition::default(),
             remaining_tail: request.tail.filter(|tail| *tail < u32::MAX),
             reached_end: false,
             is_finished: false,
@@ -76,6 +77,8 @@ struct InstanceLogReader<'a> {
     since: Timestamp,
     /// `None` = the first line has not been chosen yet.
     position: Option<LogPosition>,
+    /// The end of what was read of the previous attempt.
+    left_at: LogPosition,
     remaining_tail: Option<u32>,
     /// The last read of the current container closed normally.
     reached_end: bool,
@@ -124,7 +127,7 @@ impl InstanceLogReader<'_> {
         let active = self.active_attempt(&holdings.borrow());
         let logs = self.list().await?;
         let position = match self.position {
-            Some(position) => position,
+            Some(position) => self.skip_earlier_attempts(&logs, position),
             None => self.first_position(&logs, active).await?,
         };
         self.position = Some(position);
@@ -164,10 +167,11 @@ impl InstanceLogReader<'_> {
     async fn list(&self) -> Result<BTreeMap<u32, AttemptLog>, ReadError> {
         let (instance, stacks) = (self.instance, self.request.readable_stacks.clone());
         let selects = move |origin: &LogOrigin| origin.instance == instance && is_readable(&stacks, origin);
-        let mut containers = self.logs.containers(Some(instance)).await?;
-        containers.retain(|log| selects(&log.origin));
+        let containers = self.logs.containers(Some(instance)).await?;
+        let own =
+            containers.into_iter().flat_map(ContainerLog::by_attempt).filter(|log| selects(&log.origin));
         let mut logs: BTreeMap<_, _> =
-            containers.into_iter().map(|log| (log.origin.attempt, AttemptLog::Container(log))).collect();
+            own.map(|log| (log.origin.attempt, AttemptLog::Container(log))).collect();
         if self.position.map_or(self.request.follow && logs.is_empty(), |at| !logs.contains_key(&at.attempt))
         {
             for name in self.logs.archive.blocking(move |archive| archive.list(selects)).await? {
@@ -176,6 +180,19 @@ impl InstanceLogReader<'_> {
             }
         }
         Ok(logs)
+    }
+
+    /// In a reused container, an attempt starts in the middle of the log. After `docker restart`, some of its lines may
+    /// have been sent as part of the previous attempt.
+    fn skip_earlier_attempts(&self, logs: &BTreeMap<u32, AttemptLog>, position: LogPosition) -> LogPosition {
+        let attempt = position.attempt;
+        let began = logs
+            .get(&attempt)
+            .and_then(AttemptLog::began)
+            .filter(|_| position == LogPosition::start_of(attempt));
+        began.map_or(position, |at| {
+            LogPosition { at, ..position }.max(LogPosition { attempt, ..self.left_at })
+        })
     }
 
     async fn first_position(
@@ -193,7 +210,10 @@ impl InstanceLogReader<'_> {
             (None, Some(active)) if self.request.follow => return Ok(LogPosition::start_of(active.attempt)),
             (None, _) => return Err(ReadError::NoContainer),
         };
-        let since = LogPosition { at: self.since, ..LogPosition::start_of(*attempt) };
+        // As in Docker, the current log includes the container's earlier runs.
+        let began = log.began().filter(|_| self.request.previous || log.is_superseded());
+        let since =
+            LogPosition { at: self.since.max(began.unwrap_or_default()), ..LogPosition::start_of(*attempt) };
         let Some(count) = self.remaining_tail else { return Ok(since) };
         Ok(log.before_last(*attempt, count).await?.max(since))
     }
@@ -244,6 +264,7 @@ impl InstanceLogReader<'_> {
 
     /// Without `follow`, only one container is read.
     fn continue_with(&mut self, attempt: u32) {
+        self.left_at = self.position.unwrap_or_default();
         self.is_finished = !self.request.follow || attempt == u32::MAX;
         (self.position, self.reached_end) = (Some(LogPosition::start_of(attempt)), false);
     }

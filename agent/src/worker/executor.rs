@@ -199,6 +199,34 @@ impl Executor {
         Ok(())
     }
 
+    async fn reuse_or_create(
+        &self,
+        kept: Option<&str>,
+        config: &ContainerConfig,
+    ) -> Result<String, RuntimeError> {
+        match kept {
+            Some(kept) if self.runtime.reuse(self.owner, kept, config).await? => Ok(kept.to_owned()),
+            _ => self.runtime.create(self.owner, config).await,
+        }
+    }
+
+    /// A container also starts without its name. `project_watch` then keeps trying.
+    async fn claim_name(&self, instance: InstanceId, container: &str) {
+        let name = self
+            .shared
+            .assignments
+            .lock()
+            .iter()
+            .find(|one| one.instance == instance)
+            .and_then(|one| one.container_name.clone());
+        if let Some(name) = name
+            && let Err(error) =
+                with_timeout(LOOK_LIMIT, self.runtime.claim_name(self.owner, container, &name)).await
+        {
+            tracing::info!(%instance, name, %error, "failed to name a container");
+        }
+    }
+
     /// A container whose hook has failed does not keep running.
     async fn run_post_start(&self, instance: InstanceId, container: &str) -> Result<(), RuntimeError> {
         let hooks = self.options_of(instance).post_start;
@@ -245,10 +273,11 @@ impl Executor {
                 }
                 with_timeout(PULL_LIMIT, self.puller.pull(&*self.runtime, image, login.as_ref())).await
             }
-            EngineAction::Create { assignment, attempt, image, exposed } => {
+            EngineAction::Create { assignment, attempt, image, exposed, kept } => {
                 if assignment.container.attached {
                     self.shared.gate.close(assignment.instance);
                 }
+                let is_restart = *attempt > 1 || kept.is_some();
                 self.check_no_twin(assignment).await?;
                 let engine = with_timeout(LOOK_LIMIT, self.runtime.profile()).await?;
                 if let Ok(directory) = self.puller.data_dir() {
@@ -256,16 +285,21 @@ impl Executor {
                 }
                 let files = self
                     .files
-                    .prepare_mounts(assignment.instance, &assignment.container.configs, &engine)
+                    .prepare_mounts(
+                        assignment.instance,
+                        assignment.lineage(),
+                        &assignment.container.configs,
+                        &engine,
+                    )
                     .await?;
                 let exposed = assignment.is_named.then(|| exposed.clone());
                 let image = image.clone();
                 let mut config = ContainerConfig { files, exposed, image, ..config(assignment, *attempt) };
                 let (mounts, data) = (&mut config.container.mounts, &assignment.exclusive_sources);
-                let awaits_paths = host_paths::require_existing(mounts, data, *attempt);
+                let awaits_paths = host_paths::require_existing(mounts, data, is_restart);
                 Box::pin(self.localize(assignment, &mut config)).await?;
                 let _permit = heavy.acquire().await;
-                return with_timeout(STEP_LIMIT, self.runtime.create(self.owner, &config))
+                return with_timeout(STEP_LIMIT, self.reuse_or_create(kept.as_deref(), &config))
                     .await
                     .map(ActionOutput::Created)
                     .map_err(|error| if awaits_paths { host_paths::wait_if_missing(error) } else { error });
@@ -277,6 +311,7 @@ impl Executor {
                     // The inspection shows a container that never started, and the core removes it.
                     return Ok(ActionOutput::Done);
                 }
+                self.claim_name(*instance, container).await;
                 with_timeout(STEP_LIMIT, self.runtime.start(container)).await?;
                 drop(permit);
                 self.run_post_start(*instance, container).await
@@ -393,9 +428,19 @@ async fn with_timeout<T>(
 }
 
 fn to_seen_container(view: ContainerView) -> SeenContainer {
-    let ContainerView { id, identity, image, status, address, ports, volumes, .. } = view;
+    let ContainerView { id, identity, image, status, address, ports, volumes, runs, .. } = view;
     let ContainerIdentity { instance, attempt, .. } = identity;
-    SeenContainer { id, instance, attempt, image, status, address, ports, volumes }
+    SeenContainer {
+        id,
+        instance,
+        attempt,
+        is_reused: !runs.is_empty(),
+        image,
+        status,
+        address,
+        ports,
+        volumes,
+    }
 }
 
 fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {

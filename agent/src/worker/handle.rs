@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io, sync::Arc};
 use skein_agent_core::{HeldInstances, UpdateOutcome, memory_shortage::MemoryKill, shutdown::DrainNews};
 use skein_agent_network::HostPorts;
 use skein_common::{
-    ClusterId, InstanceId,
+    ClusterId, InstanceId, NodeId,
     instance::assignment::{Assignment, AssignmentUpdate},
 };
 use tokio::sync::{mpsc, oneshot, watch};
@@ -60,6 +60,7 @@ pub(super) enum WorkerRequest {
     Assignments {
         reply: oneshot::Sender<Vec<Arc<Assignment>>>,
     },
+    Listens(InstanceId),
     ShutDown,
     Drains {
         instances: Vec<InstanceId>,
@@ -70,6 +71,7 @@ pub(super) enum WorkerRequest {
 /// Access to the worker. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct WorkerHandle {
+    pub(super) node: NodeId,
     pub(super) requests: mpsc::Sender<WorkerRequest>,
     pub(super) holdings: watch::Receiver<HeldInstances>,
     pub(super) running: watch::Receiver<Arc<[RunningContainer]>>,
@@ -118,6 +120,10 @@ impl WorkerHandle {
             reply,
         })
         .await;
+    }
+
+    pub(super) async fn report_listener(&self, instance: InstanceId) {
+        let _gone = self.requests.send(WorkerRequest::Listens(instance)).await;
     }
 
     /// Reports a kill for lack of memory.

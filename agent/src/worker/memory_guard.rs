@@ -140,7 +140,7 @@ impl MemoryGuard {
             let used = known.map(|known| known.used).unwrap_or_default().followed_by(unreclaimable(sample));
             let score = self.update_score(&one.container, assignment, used, known.map(|known| known.score));
             let oom_kills = sample.oom_kills.unwrap_or_default();
-            if oom_kills > known.map_or(one.oom_kills.into(), |known| known.oom_kills) {
+            if oom_kills > known.map_or(0, |known| known.oom_kills).max(one.oom_kills.into()) {
                 self.worker.record_memory_kill(one, MemoryKill::Process).await;
             }
             self.containers.insert(

@@ -70,8 +70,8 @@ impl Prober {
             ProbeOutcome::Failed(cause) => ProbeOutcome::Failed(truncate_cause(&cause)),
             outcome => outcome,
         };
-        let ProbeRun { instance, container, kind, .. } = run;
-        ProbeResult { instance, container, kind, outcome }
+        let ProbeRun { instance, container, attempt, kind, .. } = run;
+        ProbeResult { instance, container, attempt, kind, outcome }
     }
 
     pub(crate) async fn check_early(self, check: EarlyCheck) -> EarlyResult {

@@ -54,6 +54,8 @@ fn assignment(number: u64, desired: DesiredState) -> Assignment {
         is_named: false,
         resizable: false,
         may_sleep: false,
+        lineage: None,
+        container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),

@@ -76,12 +76,12 @@ pub async fn resolves_log_names(app: &App) -> bool {
     app.api.status().await.is_ok_and(|status| Capability::LogNameResolution.is_enabled_at(status.level))
 }
 
-/// Masters of version 0.4 see a request without a command.
-pub fn explain_old_masters(failure: Failure, command: &str) -> Failure {
+/// Masters before `version` see a request without a command.
+pub fn explain_old_masters(failure: Failure, command: &str, version: &str) -> Failure {
     match failure {
         Failure::Refused(why) if why.fields.iter().any(|(field, _)| field == "start.command") => {
             Failure::Failed(format!(
-                "{command} requires version 0.5 on all masters\nnext: skein cluster status"
+                "{command} requires version {version} on all masters\nnext: skein cluster status"
             ))
         }
         other => other,

@@ -58,6 +58,12 @@ pub struct Assignment {
     /// The service may scale to zero, so the agent reports the ports on which the running container listens.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_sleep: bool,
+    /// See [`super::Instance::lineage`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<InstanceId>,
+    /// The name that the container has whenever it is free on the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container_name: Option<String>,
     /// The anonymous volumes in which the replica has data on this node, by their paths in the container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub anonymous_volumes: BTreeMap<String, String>,
@@ -72,6 +78,14 @@ pub struct Assignment {
     /// What else the masters know about that attempt.
     #[serde(default)]
     pub known: ReportedFacts,
+}
+
+impl Assignment {
+    /// Identifies the instances that share a container, and therefore the files that it mounts.
+    #[must_use]
+    pub fn lineage(&self) -> InstanceId {
+        self.lineage.unwrap_or(self.instance)
+    }
 }
 
 /// Facts that an agent reported earlier. The masters return them in case the agent has lost its data.

@@ -23,6 +23,7 @@ import {
   RESTARTED_LABEL,
   imageName,
   isActive,
+  isInProject,
   isJob,
   isRollingOut,
   isWanted,
@@ -111,11 +112,17 @@ async function refreshImage(spec: ServiceSpec, stack: string): Promise<FieldChan
 
 function restart(service: Service): Action {
   return action(service, 'Restart', rpc.updateService, async ({ name, spec, target }) => {
-    if (spec.container) spec.container.labels[RESTARTED_LABEL] = new Date().toISOString();
+    const labels = spec.container?.labels ?? {};
+    // A project keeps its containers while the part before the semicolon stays the same.
+    const kept = isInProject(service) ? `${labels[RESTARTED_LABEL]?.split(';')[0] ?? ''};` : '';
+    labels[RESTARTED_LABEL] = kept + new Date().toISOString();
     const changes = await refreshImage(spec, stackOf(service));
     return {
       changes,
-      summary: "Replaces every instance according to the service's update policy.",
+      summary:
+        kept && changes.length === 0
+          ? 'Stops and starts each container, which keeps its files.'
+          : "Replaces every instance according to the service's update policy.",
       command: skein('service', 'restart', name),
       instances: await placement(spec),
       apply: (requestId) => call(rpc.updateService, { ...target, spec, requestId }),

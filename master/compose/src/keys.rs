@@ -352,7 +352,7 @@ pub const EJECTION: KeyTable = &[("failures", Read), ("time", Read)];
 pub const HASH_BY: KeyTable = &[("cookie", Read), ("header", Read)];
 pub const TIMEOUTS: KeyTable =
     &[("connect", Read), ("drain", Read), ("hold", Read), ("idle", Read), ("request", Read)];
-pub const BACKOFF: KeyTable = &[("max_delay", Read), ("reset_after", Read)];
+pub const BACKOFF: KeyTable = &[("max_delay", Read), ("reset_after", Read), ("unhealthy_after", Read)];
 pub const DISRUPTION: KeyTable = &[("max_unavailable", Read), ("min_available", Read)];
 pub const JOB: KeyTable = &[
     ("active_deadline", Read),

@@ -12,8 +12,8 @@ pub(crate) mod project_paths;
 mod reinterpreted;
 mod relations;
 mod reserved_names;
+mod restart_policies;
 pub(crate) mod roles;
-mod scripts;
 pub mod stored_file;
 
 use std::{
@@ -170,7 +170,6 @@ pub(crate) fn read_as(
                     whole.as_ref().unwrap_or(&stack).services.iter().map(|one| one.spec.clone()).collect();
                 data_groups::label(&mut stack.services, &all);
                 relations::add_inactive_links(&mut stack.services, &all);
-                scripts::limit_restarts(&mut stack.services, &all);
                 stack.inactive_paths = whole.map(|whole| whole.paths).unwrap_or_default();
                 stack.inactive_paths.retain(|path| stack.paths.iter().all(|own| own.name != path.name));
             }

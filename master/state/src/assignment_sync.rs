@@ -45,7 +45,8 @@ type MutableFields = (
     Option<Box<ResourceRequirements>>,
     Box<[u16]>,
     bool,
-    Option<u32>,
+    (Option<u32>, bool, Option<Duration>),
+    Option<Box<str>>,
 );
 
 fn mutable_fields(one: &Assignment) -> MutableFields {
@@ -58,7 +59,8 @@ fn mutable_fields(one: &Assignment) -> MutableFields {
         one.resizable.then(|| Box::new(one.resources)),
         one.route_ports.as_slice().into(),
         one.may_sleep,
-        one.restart.max_attempts,
+        (one.restart.max_attempts, one.restart.only_servers, one.restart.unhealthy_after),
+        one.container_name.as_deref().map(Box::from),
     )
 }
 
@@ -192,16 +194,20 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         container.pull =
             pull_policy(&container, service.scheduled_for.is_some() && service.purpose.is_none());
     }
+    let slot = match instance.slot {
+        Slot::Number(number) => number,
+        Slot::Node(_) => 0,
+    };
+    let named = state.service(instance.service).filter(|one| container.is_kept() && one.owner.is_none());
     Some(Assignment {
         instance: instance.id,
         service: instance.service,
         depends_on: spec.depends_on.iter().map(|dependency| dependency.service.clone()).collect(),
         service_name: spec.name.clone(),
         stack: spec.stack().to_owned(),
-        slot: match instance.slot {
-            Slot::Number(number) => number,
-            Slot::Node(_) => 0,
-        },
+        slot,
+        lineage: instance.lineage,
+        container_name: named.map(|service| service.spec.container_name(slot)),
         generation: instance.generation,
         desired,
         container,
@@ -250,7 +256,7 @@ pub(crate) fn pull_policy(container: &ContainerSpec, is_scheduled: bool) -> Pull
 
 /// The agent must know a job's `backoff_limit`, because it restarts a container before the leader can fail the job.
 fn restart_policy(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> RestartPolicy {
-    let own = spec.restart;
+    let own = state.restart_policy_of(instance).unwrap_or(spec.restart);
     let is_retried = spec.mode.is_job() && own.condition != RestartCondition::None;
     let job = state.service(instance.service).filter(|_| is_retried);
     match job.map(|job| job.spec.job.backoff_limit.saturating_sub(instance.failures)) {

@@ -155,6 +155,10 @@ capabilities! {
         ClientAddresses,
         /// The nodes of a new cluster store the keys of routes on disk.
         RouteKeysOnDisk,
+        /// The next instance of a project's replica continues in the container of the last one.
+        KeptContainers,
+        /// A restart policy can be limited to servers, and can leave an unhealthy container running.
+        RestartEvidence,
     }
 }
 
@@ -194,6 +198,8 @@ pub enum AgentCapability {
     WritableProjectFiles,
     /// It passes the addresses of clients to containers.
     ClientAddresses,
+    /// It sends signals to containers.
+    Signals,
 }
 
 impl AgentCapability {
@@ -206,7 +212,7 @@ impl AgentCapability {
             | Self::StorageSurveys
             | Self::MultiplexedLogs => None,
             Self::ProjectSettings => Some(1..=3),
-            Self::ClientAddresses => Some(1..=5),
+            Self::ClientAddresses | Self::Signals => Some(1..=5),
             // These serve projects, which earlier agents do not run.
             Self::ProcessControl | Self::WritableProjectFiles => Some(4..=4),
         }

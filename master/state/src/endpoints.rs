@@ -4,7 +4,8 @@
 //! on a node that is not down. An instance that should stop is no longer an endpoint, so balancers stop using it before
 //! it is stopped. An instance that has yet to restore its data from a backup is not an endpoint either, because clients
 //! would see an empty database. Each instance receives traffic on the port of its own generation. The only
-//! endpoints that are not ready are [fallbacks](ClusterState::is_fallback), on ports that only other services reach.
+//! endpoints that are not ready are [fallbacks](ClusterState::is_fallback), on ports that only other services reach,
+//! and the unhealthy replicas of a service that has no ready one.
 //!
 //! See `balance` in `agent/core` for how an endpoint is selected for a request.
 
@@ -45,7 +46,12 @@ impl ClusterState {
         let is_serving = |instance: &&Instance| {
             self.is_serving(instance) && !self.volumes().lacks_data(instance.service, instance.slot)
         };
-        let serving: Vec<&Instance> = self.instances_of(id).map(AsRef::as_ref).filter(is_serving).collect();
+        let mut serving: Vec<&Instance> =
+            self.instances_of(id).map(AsRef::as_ref).filter(is_serving).collect();
+        if serving.is_empty() {
+            let all = self.instances_of(id).map(AsRef::as_ref);
+            serving.extend(all.filter(|one| one.observed.is_last_resort() && self.is_fallback(one)));
+        }
         let weights = weights::of(self, service, &serving);
         let prefer = service.spec.balance.prefer.as_ref();
         let (ports, mut routes) = self.served_by(service);
@@ -96,13 +102,14 @@ impl ClusterState {
     /// Whether other services reach this instance while its service has no ready one. Under Docker Compose, a health
     /// check hides nothing, so a project's services may need each other to become healthy. A readiness probe opts out.
     pub(crate) fn is_fallback(&self, instance: &Instance) -> bool {
-        instance.is_live()
-            && instance.observed.progress.phase == InstancePhase::Running
-            && !self.is_out_of_reach(instance)
-            && !self.volumes().lacks_data(instance.service, instance.slot)
+        let is_starting = instance.observed.progress.phase == InstancePhase::Running
             && self
                 .spec_of(instance)
-                .is_some_and(|spec| spec.is_in_project() && spec.container.probes.readiness.is_none())
+                .is_some_and(|spec| spec.is_in_project() && spec.container.probes.readiness.is_none());
+        instance.is_live()
+            && (is_starting || instance.observed.is_last_resort())
+            && !self.is_out_of_reach(instance)
+            && !self.volumes().lacks_data(instance.service, instance.slot)
     }
 
     /// The ports and routes whose traffic the service receives. During a handover, they differ from those in its spec.

@@ -363,6 +363,7 @@ fn place(
         node: held.node,
         ports: assignment.ports.clone(),
         address: assignment.network.address(),
+        lineage: assignment.lineage,
         devices: assignment.devices.clone(),
         observed: held.observed.clone(),
     };
@@ -430,7 +431,7 @@ fn generation(
             }
             comparable(names.container()) == comparable(assignment.container.clone())
                 && spec.resources == assignment.resources
-                && spec.restart == restart
+                && spec.restart.fixed_part() == restart.fixed_part()
         })
     };
     let mut generations: Vec<_> = service.stored_generations().collect();

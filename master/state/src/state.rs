@@ -11,6 +11,7 @@ mod address;
 mod autoscale;
 mod certificates;
 pub mod completions;
+mod containers;
 mod deployments;
 mod hold;
 mod images;

@@ -5,7 +5,8 @@ use skein_common::{
     cause::recorded,
     instance::{
         AttemptProgress, DesiredState, InstanceCause, InstancePhase, InstanceReport, MAX_LISTENED_PORTS,
-        ObservedState, ObservedVolume, PortBinding, ReadinessCounter, ReportedRestarts, ReportedStatus,
+        ObservedProcess, ObservedState, ObservedVolume, PortBinding, ReadinessCounter, ReportedRestarts,
+        ReportedStatus,
     },
 };
 
@@ -25,6 +26,7 @@ mirror_enum!(InstanceCause <=> v1::InstanceCause {
     Other, OutOfMemory, NodeOutOfMemory, UnknownImage, MissingPath, NeverHealthy,
 });
 mirror!(ObservedVolume <=> v1::ObservedVolume { name, target, anonymous, origin, conflicts });
+mirror_checked!(ObservedProcess <=> v1::ObservedProcess { started_at, is_checked, is_last_resort });
 mirror_checked!(PortBinding <=> v1::PortBinding { container_port, host_port, protocol, public });
 field!(ReadinessCounter, u32, |counter| counter.0, |wire| ReadinessCounter(wire));
 field!(InstanceReport, v1::InstanceReport, |report| report.into(), |_name, wire| wire.try_into());
@@ -51,6 +53,7 @@ impl TryFrom<v1::Desired> for DesiredState {
 mirror_checked! {
     ObservedState <=> v1::Observed {
         at, container_id, exit_code, message, readiness, restarts, exposed, warns, has_closed_route, volumes,
+        process, has_served,
     }
     to_wire(observed) {
         attempt: observed.progress.attempt,

@@ -228,6 +228,8 @@ fn restart(reader: &mut FieldReader<'_>, wire: v1::RestartPolicy) -> RestartPoli
         window: reader.duration("spec.restart.window", wire.window).unwrap_or_default(),
         max_delay: reader.duration("spec.restart.max_delay", wire.max_delay),
         reset_after: reader.duration("spec.restart.reset_after", wire.reset_after),
+        only_servers: wire.only_servers,
+        unhealthy_after: reader.duration("spec.restart.unhealthy_after", wire.unhealthy_after),
     }
 }
 
@@ -401,6 +403,8 @@ impl From<&RestartPolicy> for v1::RestartPolicy {
             window: (!restart.window.is_zero()).then(|| duration_to_wire(restart.window)),
             max_delay: restart.max_delay.map(duration_to_wire),
             reset_after: restart.reset_after.map(duration_to_wire),
+            only_servers: restart.only_servers,
+            unhealthy_after: restart.unhealthy_after.map(duration_to_wire),
         }
     }
 }

@@ -27,6 +27,8 @@ pub enum Promise {
     DependenciesStopLast,
     /// An outage does not make Skein replace a healthy container with an identical one on the same node.
     NoNeedlessRestart,
+    /// A project's replica continues in its container until its definition or its node changes.
+    ContainersAreKept,
     /// A version starts only after its migration has succeeded.
     MigrationsRunFirst,
     /// The specs of a stack belong to one deployment, and each request creates at most one.

@@ -1,5 +1,6 @@
 //! Tests `skein compose` from a machine outside the cluster, and compares it with Docker Compose.
 
+pub mod containers;
 pub mod django;
 pub mod help_tree;
 pub mod installer;

@@ -82,7 +82,7 @@ async fn no_recreate_still_removes_orphans_and_waits() -> Result<()> {
     shop.cluster.engine("n1")?.set_faults(|faults| faults.health = Some(health));
     shop.fails("compose up -d --wait-timeout 3", "shop_db").await?;
     shop.fails("compose up --no-recreate --wait --wait-timeout 1", "shop_db").await?;
-    wait_for_health(&shop, "unhealthy").await?;
+    wait_for(&shop, "{{.Health}}", "unhealthy").await?;
     shop.cluster.stop().await
 }
 
@@ -140,15 +140,27 @@ async fn a_first_run_does_not_switch_off_a_service_that_is_deployed_concurrently
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cp_does_not_skip_a_replica_that_has_exited() -> Result<()> {
-    let shop = Shop::up("web: { image: 'a:1', scale: 2, restart: 'no' }").await?;
-    let replicas = shop.cluster.ready("shop_web", 2).await?;
-    for first in replicas.iter().filter(|one| one.slot == 1) {
-        shop.cluster.end_container(first, 1).await?;
+async fn cp_does_not_skip_a_replica_without_a_container() -> Result<()> {
+    let shop = Shop::up("web: { image: 'a:1', deploy: { placement: { max_replicas_per_node: 1 } } }").await?;
+    shop.succeeds("service scale shop_web=2 --detach").await?;
+    wait_for(&shop, "{{.Name}}", "shop_web.2").await?;
+    shop.fails("compose cp .env web:/tmp", "shop_web.2 has no reachable container").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_and_up_revive_only_the_replica_that_has_failed() -> Result<()> {
+    let shop = Shop::up("worker: { image: 'a:1', scale: 2 }").await?;
+    for line in ["compose start", "compose up -d"] {
+        let before = shop.cluster.ready("shop_worker", 2).await?;
+        shop.cluster.end_container(&before[0], 1).await?;
+        wait_for(&shop, "{{.State}}", "exited").await?;
+        shop.succeeds(line).await?;
+        assert!(
+            shop.cluster.ready("shop_worker", 2).await?.iter().any(|one| one.id == before[1].id),
+            "{line}"
+        );
     }
-    wait_for_health(&shop, "").await?;
-    shop.fails("compose cp .env web:/tmp", "shop_web.1 is not running").await?;
-    shop.fails("compose cp web:/etc/hosts .", "shop_web.1 is not running").await?;
     shop.cluster.stop().await
 }
 
@@ -307,11 +319,13 @@ async fn a_run_can_wait_for_a_service_that_was_not_deployed_as_a_job() -> Result
     shop.cluster.stop().await
 }
 
-async fn wait_for_health(shop: &Shop, health: &str) -> Result<()> {
-    wait::until("ps shows the health", Duration::from_secs(30), async || {
-        let shown =
-            shop.succeeds("compose ps -a --format {{.Health}}").await.map_err(|error| error.to_string())?;
-        wait::expect(shown.lines().any(|line| line == health), || shown.clone())
+async fn wait_for(shop: &Shop, format: &str, value: &str) -> Result<()> {
+    wait::until("ps shows the value", Duration::from_secs(30), async || {
+        let shown = shop
+            .succeeds(&format!("compose ps -a --format {format}"))
+            .await
+            .map_err(|error| error.to_string())?;
+        wait::expect(shown.lines().any(|line| line == value), || shown.clone())
     })
     .await
 }

@@ -108,7 +108,9 @@ async fn cached_files_are_sent_to_a_cluster_that_lacks_them() -> Result<()> {
     .await?;
     compose(&cluster, directory, "--dry-run create").await?;
     ensure!(fs::read_dir(directory.join("skein/files"))?.count() == 1);
-    for (content, expected) in [(None, "2M; sent 2"), (None, "2M; unchanged"), (Some(b'b'), "2M; sent 2")] {
+    for (content, expected) in
+        [(None, "2M; sent 2"), (None, "2M; already in the cluster"), (Some(b'b'), "2M; sent 2")]
+    {
         content.map_or(Ok(()), |byte| fs::write(&file, vec![byte; 2 << 20]))?;
         let output = compose(&cluster, directory, "create").await?;
         ensure!(output.contains(expected), "{output}");

@@ -45,7 +45,7 @@ fn life(news: &ReportedStatus, before: Option<&AttemptStatus>) -> AttemptStatus 
     };
     let attempt = observed.progress.attempt;
     let serves = match observed.progress.phase {
-        InstancePhase::Ready => observed.readiness.is_serving(),
+        InstancePhase::Ready => observed.readiness.is_serving() || observed.is_last_resort(),
         InstancePhase::Running => before.is_none_or(|life| life.serves && life.attempt == attempt),
         InstancePhase::Pending
         | InstancePhase::Assigned

@@ -74,6 +74,7 @@ fn result_for_another_container_is_ignored() {
     let probes = Probes { readiness: Some(Box::new(probe(1, 1, 0))), ..Probes::default() };
     let mut probing = ContainerProbeState::default();
     let result = |container: &str, outcome| ProbeResult {
+        attempt: 1,
         instance: InstanceId::from_random(1),
         container: container.to_owned(),
         kind: ProbeKind::Readiness,

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     Timestamp,
-    instance::{InstanceCause, InstancePhase, MAX_LISTENED_PORTS, ObservedState},
+    instance::{InstanceCause, InstancePhase, MAX_LISTENED_PORTS, ObservedProcess, ObservedState},
 };
 
 use super::{AttemptTermination, InstanceRecord};
@@ -46,7 +46,21 @@ impl InstanceRecord {
             warns,
             has_closed_route: closed_route.is_some(),
             listened: self.listened.clone().filter(|_| runs || self.progress.phase == InstancePhase::Stopped),
+            process: self.process.filter(|_| runs),
+            has_served: self.has_served,
             ..ObservedState::of(self.progress, self.at)
+        }
+    }
+
+    pub(crate) fn set_process(&mut self, process: Option<ObservedProcess>, now: Timestamp) {
+        if std::mem::replace(&mut self.process, process) != process {
+            self.touch(now);
+        }
+    }
+
+    pub(crate) fn mark_server(&mut self, now: Timestamp) {
+        if !std::mem::replace(&mut self.has_served, true) {
+            self.touch(now);
         }
     }
 

@@ -118,6 +118,9 @@ impl InstanceRecord {
             // An interrupted attempt has not finished its work, regardless of its exit code.
             let has_failed = ending.failure || ending.interruption.is_some();
             self.give_up(if has_failed { TransitionCause::GivenUp } else { TransitionCause::Completed }, now);
+        } else if policy.only_servers && !self.has_served && (self.has_begun() || self.exit_code.is_some()) {
+            self.cause = format!("{}; not restarted without a restart key", self.cause);
+            self.give_up(TransitionCause::GivenUp, now);
         } else if let Some(limit) = self.exhausted(policy, now) {
             self.cause = format!("{}; gave up {limit}", self.cause);
             self.give_up(TransitionCause::GivenUp, now);
@@ -141,6 +144,16 @@ impl InstanceRecord {
         self.begin(TransitionCause::Restart, now);
     }
 
+    /// Counts a process that has started at another time than the attempt's as the next attempt, whatever the policy.
+    pub(crate) fn follow_restart(&mut self, started_at: Timestamp, now: Timestamp) {
+        if self.started_at.is_some_and(|known| known != started_at) && !self.progress.phase.is_terminal() {
+            "the container was restarted from outside Skein".clone_into(&mut self.cause);
+            (self.exit_code, self.cause_kind) = (None, Some(instance::InstanceCause::Other));
+            self.restarts.interrupted = self.restarts.interrupted.saturating_add(1);
+            self.begin(TransitionCause::Restart, now);
+        }
+    }
+
     fn give_up(&mut self, cause: TransitionCause, now: Timestamp) {
         self.ending = None;
         self.obstacle.clear();
@@ -148,7 +161,7 @@ impl InstanceRecord {
     }
 
     /// Returns a description of the restart limit, if it is reached.
-    fn exhausted(&self, policy: &RestartPolicy, now: Timestamp) -> Option<String> {
+    pub(crate) fn exhausted(&self, policy: &RestartPolicy, now: Timestamp) -> Option<String> {
         let limit = policy.max_attempts?;
         if policy.window.is_zero() {
             return (self.restarts.total >= limit).then(|| format!("after {limit} restarts"));

@@ -3,7 +3,7 @@
 //! The usual cause is a disk that is mounted late after a boot. The engine decides whether a path exists, because the
 //! agent's sandbox can have another view of the file system.
 //!
-//! Invariant: only the first attempt of an instance creates a directory for data.
+//! Invariant: only the first start of an instance's first container creates a directory for data.
 
 use std::path::Path;
 
@@ -15,9 +15,9 @@ use crate::RuntimeError;
 const TEMPORARY: &str = "/tmp";
 
 /// Makes the engine reject the mounts of `data_sources` instead of creating them. Returns whether any has changed.
-pub fn require_existing(mounts: &mut [Mount], data_sources: &[String], attempt: u32) -> bool {
+pub fn require_existing(mounts: &mut [Mount], data_sources: &[String], is_restart: bool) -> bool {
     let mut has_changed = false;
-    for mount in mounts.iter_mut().filter(|mount| attempt > 1 && mount.options.create) {
+    for mount in mounts.iter_mut().filter(|mount| is_restart && mount.options.create) {
         if data_sources.contains(&mount.source) && !Path::new(&mount.source).starts_with(TEMPORARY) {
             (mount.options.create, has_changed) = (false, true);
         }
@@ -57,7 +57,7 @@ mod tests {
                 read_only: false,
                 options: MountOptions { create: true, ..MountOptions::default() },
             }];
-            let has_changed = require_existing(&mut mounts, &data, attempt);
+            let has_changed = require_existing(&mut mounts, &data, attempt > 1);
             assert_eq!((mounts[0].options.create, has_changed), (creates, !creates), "{source} {attempt}");
         }
     }

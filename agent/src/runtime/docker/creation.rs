@@ -23,8 +23,8 @@ use super::{
     volumes::anonymous_volumes,
 };
 use crate::runtime::{
-    ContainerConfig, ContainerResolver, ContainerRuntime as _, ContainerView, Owner, RuntimeError,
-    container_name,
+    ContainerConfig, ContainerIdentity, ContainerResolver, ContainerRuntime as _, ContainerView, Owner,
+    RuntimeError, container_name,
 };
 
 /// How long to wait for the agent's name server, which retries binding its socket every second.
@@ -39,20 +39,7 @@ impl DockerRuntime {
         let name = container_name(&config.identity);
         let options =
             CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
-        let limit = self.connection.limits.read;
-        let version = self.connection.call(limit, |docker| async move { Ok(docker.client_version()) }).await;
-        let version = version.map_err(|error| error.on_read("version"))?;
-        if let Some(reason) = requirements::unmet(&config.container, &version) {
-            return Err(RuntimeError::Rejected(reason));
-        }
-        let chosen = image::choose(&self.connection, config).await?;
-        let mut body = Box::pin(self.connected_body(owner, config, &chosen.exposed)).await?;
-        body.image = Some(chosen.reference);
-        let mut anonymous = Vec::new();
-        if self.volume_watch.is_some() {
-            anonymous =
-                anonymous_volumes::name(&self.connection, owner, config, &chosen.volumes, &mut body).await?;
-        }
+        let (body, anonymous) = Box::pin(self.request_body(owner, config, &config.identity)).await?;
         // Boxed, because the request body makes the future large.
         let answer =
             Box::pin(self.create_with_defaults(&options, body, config.container.logging.as_ref())).await;
@@ -68,6 +55,35 @@ impl DockerRuntime {
             Err(error) if error.is(409) => self.adopt(owner, config, &name).await,
             Err(error) => Err(error.on_create(&config.container.image)),
         }
+    }
+
+    /// Returns the request and the names of its anonymous volumes, once the node is ready for the container. `creator` is
+    /// the container's first attempt.
+    pub(super) async fn request_body(
+        &self,
+        owner: Owner,
+        config: &ContainerConfig,
+        creator: &ContainerIdentity,
+    ) -> Result<(ContainerCreateBody, Vec<String>), RuntimeError> {
+        let limit = self.connection.limits.read;
+        let version = self.connection.call(limit, |docker| async move { Ok(docker.client_version()) }).await;
+        let version = version.map_err(|error| error.on_read("version"))?;
+        if let Some(reason) = requirements::unmet(&config.container, &version) {
+            return Err(RuntimeError::Rejected(reason));
+        }
+        let chosen = image::choose(&self.connection, config).await?;
+        let mut body = Box::pin(self.connected_body(owner, config, creator, &chosen.exposed)).await?;
+        body.image = Some(chosen.reference);
+        let mut anonymous = Vec::new();
+        if self.volume_watch.is_some() {
+            anonymous =
+                anonymous_volumes::name(&self.connection, owner, config, &chosen.volumes, &mut body).await?;
+        }
+        let host = body.host_config.get_or_insert_default();
+        if host.device_requests.is_some() && !self.profile().await?.has_nvidia_toolkit {
+            host.device_requests = None;
+        }
+        Ok((body, anonymous))
     }
 
     /// Returns the address of the agent's name server; `None` if it is disabled or cannot listen.
@@ -93,6 +109,7 @@ impl DockerRuntime {
         &self,
         owner: Owner,
         config: &ContainerConfig,
+        creator: &ContainerIdentity,
         exposed: &[String],
     ) -> Result<ContainerCreateBody, RuntimeError> {
         let has_services = *self.resolver.borrow() != ContainerResolver::Engine;
@@ -119,7 +136,7 @@ impl DockerRuntime {
                 if let Some(directory) = self.resolver_files.as_ref().filter(|_| has_services) {
                     let file = network::resolv_conf::mount(
                         directory,
-                        owner.node,
+                        resolv_conf::file_name(owner.node, creator),
                         config,
                         endpoint.gateway,
                         self.profile().await?.selinux,
@@ -147,7 +164,7 @@ impl DockerRuntime {
         Ok(body)
     }
 
-    async fn create_with_defaults(
+    pub(super) async fn create_with_defaults(
         &self,
         options: &CreateContainerOptions,
         mut body: ContainerCreateBody,
@@ -160,7 +177,6 @@ impl DockerRuntime {
         if profile.curves_cpu_shares {
             host.cpu_shares = host.cpu_shares.map(cpu_weight::compensate);
         }
-        host.device_requests.take_if(|_| !profile.has_nvidia_toolkit);
         host.log_config = log_config::config(logging, &default);
         let (limit, options) = (self.connection.limits.change, options.clone());
         self.connection

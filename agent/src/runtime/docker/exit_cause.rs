@@ -20,7 +20,7 @@ use bollard::{models::EventMessage, query_parameters::EventsOptions};
 use futures_util::StreamExt;
 use parking_lot::{Mutex, MutexGuard};
 use skein_agent_core::{Interruption, interruption::ExitEvidence};
-use skein_common::Timestamp;
+use skein_common::{Timestamp, signal::Signal};
 use tokio::time;
 
 use self::earlier_runs::EarlierRuns;
@@ -32,10 +32,6 @@ use super::{
 
 /// The engine's default network. It does not exist if the engine is configured to have none.
 const DEFAULT_NETWORK: &str = "bridge";
-/// SIGKILL, as it appears in the engine's events. A process cannot handle this signal.
-const KILL: &str = "9";
-/// The signals that make a process reload its settings or reopen its logs, by number and name.
-const RELOAD_SIGNALS: [(&str, &str); 4] = [("1", "HUP"), ("10", "USR1"), ("12", "USR2"), ("28", "WINCH")];
 /// Past events arrive immediately. Without this timeout, an engine whose clock is behind would continue with live
 /// events.
 const PAST_WITHIN: Duration = Duration::from_secs(1);
@@ -61,6 +57,11 @@ impl ExitCauseCache {
         self.lock().insert(id.to_owned(), CachedExitCause::Ours);
     }
 
+    /// Call it before the container starts again.
+    pub(super) fn forget(&self, id: &str) {
+        self.lock().remove(id);
+    }
+
     /// Forgets all containers except these.
     pub(super) fn keep<'a>(&self, ids: impl Iterator<Item = &'a str>) {
         let ids: HashSet<&str> = ids.collect();
@@ -77,8 +78,9 @@ impl DockerRuntime {
     pub(super) async fn fill_in_interruption(
         &self,
         view: &mut ContainerView,
+        started_at: Timestamp,
         stop_grace: Duration,
-        stop_signal: &str,
+        stop_signal: Signal,
     ) -> Result<(), RuntimeError> {
         let ContainerStatus::Exited { finished_at, interruption, .. } = &mut view.status else {
             return Ok(());
@@ -91,7 +93,9 @@ impl DockerRuntime {
                 let end = ExitEvidence {
                     finished_at: *finished_at,
                     engine_started_at: engine_started_at(&self.connection).await?,
-                    signalled_at: signalled_at(&self.connection, &view.id, stop_signal).await?,
+                    signalled_at: signalled_at(&self.connection, &view.id, stop_signal)
+                        .await?
+                        .filter(|at| *at >= started_at),
                     stop_grace,
                 };
                 let mut verdict = Interruption::of(end);
@@ -137,7 +141,7 @@ async fn started_without_bridge(connection: &EngineConnection) -> Result<Option<
 async fn signalled_at(
     connection: &EngineConnection,
     id: &str,
-    stop_signal: &str,
+    stop_signal: Signal,
 ) -> Result<Option<Timestamp>, RuntimeError> {
     let filter = |name: &str, value: &str| (name.to_owned(), vec![value.to_owned()]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -165,37 +169,10 @@ async fn signalled_at(
     Ok(signals.iter().filter_map(|event| stop_request_time(event, stop_signal)).max())
 }
 
-fn stop_request_time(event: &EventMessage, stop_signal: &str) -> Option<Timestamp> {
+/// After SIGKILL, the restart policy decides. As an interruption, it would repeat a script that a user has killed.
+fn stop_request_time(event: &EventMessage, stop_signal: Signal) -> Option<Timestamp> {
     let signal = event.actor.as_ref()?.attributes.as_ref()?.get("signal")?;
     let millis = u64::try_from(event.time_nano? / 1_000_000).ok()?;
-    asks_to_stop(signal, stop_signal).then(|| Timestamp::from_unix_ms(millis))
-}
-
-/// `signal` is a number. The container's `stop_signal` is a number or a name.
-fn asks_to_stop(signal: &str, stop_signal: &str) -> bool {
-    let own = stop_signal.to_ascii_uppercase();
-    let is_reload = |&(number, name): &(&str, &str)| {
-        signal == number && ![number, name].contains(&own.trim_start_matches("SIG"))
-    };
-    signal != KILL && !RELOAD_SIGNALS.iter().any(is_reload)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reload_signal_is_a_request_to_stop_only_if_it_is_the_stop_signal() {
-        for (signal, stop_signal, expected) in [
-            ("15", "", true),
-            ("15", "SIGQUIT", true),
-            ("9", "", false),
-            ("1", "", false),
-            ("10", "SIGWINCH", false),
-            ("28", "SIGWINCH", true),
-            ("28", "28", true),
-        ] {
-            assert_eq!(asks_to_stop(signal, stop_signal), expected, "{signal} {stop_signal}");
-        }
-    }
+    (Signal::parse(signal) == Some(stop_signal) && stop_signal != Signal::KILL)
+        .then(|| Timestamp::from_unix_ms(millis))
 }

@@ -109,11 +109,11 @@ pub(super) async fn is_copy(
     name: &str,
     view: &ContainerView,
 ) -> Result<bool, RuntimeError> {
-    if name.is_empty() || name.trim_start_matches('/') == container_name(&view.identity) {
+    if name.is_empty() || name.trim_start_matches('/') == container_name(view.creator()) {
         return Ok(false);
     }
     let inherited = inspect(connection, &view.image).await?.and_then(|image| image.config?.labels);
-    Ok(inherited.is_some_and(|all| all.get(labels::INSTANCE) == Some(&view.identity.instance.to_string())))
+    Ok(inherited.is_some_and(|all| all.get(labels::INSTANCE) == Some(&view.creator().instance.to_string())))
 }
 
 /// Returns `None` if the image is not on this node.

@@ -1,7 +1,7 @@
 //! Lists and inspects containers, and adds what the engine's description lacks.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::Ipv4Addr,
     time::Duration,
 };
@@ -60,7 +60,10 @@ impl DockerRuntime {
             self.ends.keep(found.iter().filter_map(|container| container.id.as_deref()));
             self.reached_at.send_replace(address_of(&self.address).await);
         }
-        let views: Vec<_> = stream::iter(found.into_iter().filter_map(|container| container.id))
+        let inherited = only.into_iter().flat_map(|instance| self.runs.containers_of(instance));
+        let ids: BTreeSet<_> =
+            found.into_iter().filter_map(|container| container.id).chain(inherited).collect();
+        let views: Vec<_> = stream::iter(ids)
             .map(|id| async move { self.inspect_container(owner, &id).await })
             .buffer_unordered(INSPECTS_AT_ONCE)
             .try_filter_map(|view| async { Ok(view) })
@@ -77,27 +80,31 @@ impl DockerRuntime {
         owner: Owner,
         id: &str,
     ) -> Result<Option<ContainerView>, RuntimeError> {
-        let Some(container) = self.inspect_raw(id).await? else {
+        let Some(mut container) = self.inspect_raw(id).await? else {
+            self.runs.forget(id).await;
             self.volume_watch.iter().for_each(|watch| watch.forget(id));
             self.sidecars.record(id, None);
             return Ok(None);
         };
+        let history = self.runs.history(container.id.as_deref().unwrap_or(id));
+        history.relabel(container.config.as_mut().and_then(|config| config.labels.as_mut()));
+        let started_at = view::started_at(&container).unwrap_or_default();
         let (mounted, network_owner) =
             (volume_watch::mounted(&container), sidecars::network_owner(&container));
         let stop_grace = container.config.as_ref().and_then(|config| config.stop_timeout);
         let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
-        let stop_signal = container.config.as_ref().and_then(|config| config.stop_signal.clone());
-        let (stop_signal, routed_at) = (stop_signal.unwrap_or_default(), network::routed_address(&container));
+        let (stop_signal, routed_at) = (view::stop_signal(&container), network::routed_address(&container));
         let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
         let name = container.name.clone().unwrap_or_default();
         let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
+        history.complete(&mut view, started_at);
         if image::is_copy(&self.connection, &name, &view).await? {
             return Ok(None);
         }
         self.check_sidecar(&mut view, network_owner).await?;
         self.check_interface(&mut view, routed_at).await?;
         let stop_grace = stop_grace.unwrap_or(DEFAULT_STOP_GRACE);
-        self.fill_in_interruption(&mut view, stop_grace, &stop_signal).await?;
+        self.fill_in_interruption(&mut view, started_at, stop_grace, stop_signal).await?;
         if let Some(watch) = &self.volume_watch {
             view.volumes = watch.observe(&self.connection, &view, mounted).await?;
         }
@@ -128,7 +135,7 @@ impl DockerRuntime {
         is_name && view::bound_addresses(container).any(|address| is_local_address(&address))
     }
 
-    /// Marks a sidecar whose network is gone.
+    /// Marks a sidecar whose network is gone. Each start of the owner creates another one.
     async fn check_sidecar(
         &self,
         view: &mut ContainerView,
@@ -136,8 +143,11 @@ impl DockerRuntime {
     ) -> Result<(), RuntimeError> {
         let owner = owner.filter(|_| view.status.is_running());
         self.sidecars.record(&view.id, owner.clone().map(|owner| (view.identity.instance, owner)));
-        if let (Some(owner), ContainerStatus::Running { health, .. }) = (owner, &mut view.status)
-            && self.inspect_raw(&owner).await?.and_then(|found| found.state?.running) != Some(true)
+        if let (Some(owner), ContainerStatus::Running { health, started_at }) = (owner, &mut view.status)
+            && self
+                .inspect_raw(&owner)
+                .await?
+                .is_none_or(|found| !view::is_running(&found) || view::started_at(&found) > Some(*started_at))
         {
             *health = ContainerHealth::Detached;
         }

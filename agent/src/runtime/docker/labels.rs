@@ -43,6 +43,12 @@ pub(super) fn write(labels: &mut HashMap<String, String>, owner: Owner, identity
     labels.extend(ours.map(|(name, value)| (name.to_owned(), value)));
 }
 
+/// The labels without the user's and the image's.
+pub(super) fn ours(labels: &HashMap<String, String>) -> HashMap<String, String> {
+    let ours = labels.iter().filter(|(name, _)| name.starts_with("io.skein."));
+    ours.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
 /// Returns values for the engine's `label` filter that select the owner's containers, or only one instance's
 /// containers.
 pub(super) fn filter(owner: Owner, only: Option<InstanceId>) -> Vec<String> {

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use bollard::query_parameters::{RemoveContainerOptions, StartContainerOptions, StopContainerOptions};
-use skein_common::{cause::EngineCause, instance::assignment::Assignment};
+use bollard::query_parameters::{
+    KillContainerOptions, RemoveContainerOptions, StartContainerOptions, StopContainerOptions,
+};
+use skein_common::{cause::EngineCause, instance::assignment::Assignment, signal::Signal};
 use tokio::time::{self, Instant};
 
-use super::{DockerRuntime, body, call_error::CallError, cpu_weight};
+use super::{DockerRuntime, body, call_error::CallError, cpu_weight, view};
 use crate::runtime::{ContainerRuntime as _, RuntimeError};
 
 /// How often to check whether another removal of the same container has finished.
 const REMOVAL_POLL: Duration = Duration::from_millis(100);
 
 impl DockerRuntime {
-    /// If the start is rejected, the container is removed to release its name.
+    /// If the start is rejected, the container is removed to release its name, unless it has run before.
     pub(super) async fn start_container(&self, id: &str) -> Result<(), RuntimeError> {
         let limit = self.connection.limits.start;
         let answer =
@@ -25,6 +27,7 @@ impl DockerRuntime {
         let Err(error) = answer else { return Ok(()) };
         let error = error.on_change(id);
         if let RuntimeError::Rejected(_) = &error
+            && !self.runs.contains(id)
             && let Err(left) = self.remove_container(id).await
         {
             tracing::warn!(
@@ -48,6 +51,20 @@ impl DockerRuntime {
             Err(error) if !error.is(404) => Err(error.on_change(id)),
             _ => Ok(()),
         }
+    }
+
+    pub(super) async fn signal_container(&self, id: &str, signal: Signal) -> Result<bool, RuntimeError> {
+        let container = self.inspect_raw(id).await?.ok_or_else(|| RuntimeError::NotFound(id.to_owned()))?;
+        if [Signal::KILL, view::stop_signal(&container)].contains(&signal) {
+            return Ok(false);
+        }
+        let options = KillContainerOptions { signal: signal.to_string() };
+        let kill = |docker: bollard::Docker| async move { docker.kill_container(id, Some(options)).await };
+        self.connection
+            .call(self.connection.limits.change, kill)
+            .await
+            .map(|()| true)
+            .map_err(|error| error.on_change(id))
     }
 
     pub(super) async fn update_container(

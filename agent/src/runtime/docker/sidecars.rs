@@ -1,6 +1,6 @@
 //! Lets a container use the network namespace of another one, and notices when that one is gone.
 //!
-//! Every restart creates a new container with a new namespace, so the sidecar must be created again as well.
+//! Every start of a container creates a new namespace, so its sidecars must start again as well.
 
 use std::{collections::HashMap, sync::Arc};
 

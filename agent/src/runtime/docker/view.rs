@@ -12,7 +12,7 @@ use bollard::models::{
     ContainerInspectResponse, ContainerState, ContainerStateStatusEnum as Status, Health as EngineHealth,
     HealthStatusEnum, NetworkSettings, PortMap,
 };
-use skein_common::{Timestamp, instance::PortBinding};
+use skein_common::{Timestamp, instance::PortBinding, signal::Signal};
 
 use super::{
     super::{ContainerHealth, ContainerStatus, ContainerView, Owner},
@@ -55,6 +55,7 @@ pub(super) fn view(
         false => ports(network.ports.as_ref()),
     };
     Some(ContainerView {
+        runs: Vec::new(),
         id: container.id?,
         image: container.image.unwrap_or_default(),
         ports,
@@ -64,6 +65,20 @@ pub(super) fn view(
         stack: labels.get(labels::STACK).cloned(),
         status,
     })
+}
+
+pub(super) fn started_at(container: &ContainerInspectResponse) -> Option<Timestamp> {
+    time(container.state.as_ref()?.started_at.as_deref())
+}
+
+pub(super) fn is_running(container: &ContainerInspectResponse) -> bool {
+    container.state.as_ref().is_some_and(|state| state.running == Some(true))
+}
+
+/// The signal from the container's spec or its image.
+pub(super) fn stop_signal(container: &ContainerInspectResponse) -> Signal {
+    let declared = container.config.as_ref().and_then(|config| config.stop_signal.as_deref());
+    declared.and_then(Signal::parse).unwrap_or(Signal::TERM)
 }
 
 fn is_in(settings: &NetworkSettings, network: &str) -> bool {

@@ -79,7 +79,8 @@ impl VolumeRuntime for DockerRuntime {
             .await;
         let volumes = listed.map_err(|error| error.on_read("volumes"))?.volumes.unwrap_or_default();
         let mut users: HashMap<String, Vec<VolumeUser>> = HashMap::new();
-        for container in self.all_containers().await? {
+        for mut container in self.all_containers().await? {
+            self.runs.history(container.id.as_deref().unwrap_or_default()).relabel(container.labels.as_mut());
             let mounts = || container.mounts.iter().flatten();
             for name in mounts().filter_map(|mount| mount.name.as_ref()).collect::<BTreeSet<_>>() {
                 let can_write =

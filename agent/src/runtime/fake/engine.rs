@@ -97,6 +97,7 @@ impl FakeEngineState {
         self.containers.entry(key).or_insert_with(|| FakeContainer {
             owner,
             view: ContainerView {
+                runs: Vec::new(),
                 volumes: Vec::new(),
                 id: id.clone(),
                 identity: identity.clone(),

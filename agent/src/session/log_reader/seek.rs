@@ -34,6 +34,17 @@ impl AttemptLog {
         matches!(self, Self::Container(log) if log.is_running)
     }
 
+    /// Whether a later attempt has run in the same container.
+    pub(super) const fn is_superseded(&self) -> bool {
+        matches!(self, Self::Container(log) if log.until.is_some())
+    }
+
+    /// When the attempt began, if its container has the lines of earlier ones.
+    pub(super) fn began(&self) -> Option<Timestamp> {
+        let Self::Container(log) = self else { return None };
+        Some(log.began).filter(|at| *at != Timestamp::default())
+    }
+
     /// An archive ignores the query.
     fn lines(&self, query: LogQuery) -> Lines {
         match self {
@@ -58,7 +69,8 @@ impl AttemptLog {
                     found = found.after(at);
                 }
             }
-            if first.is_none_or(|first| covers(first, found)) {
+            // A tail may have only lines of later attempts.
+            if first.map_or(!self.is_superseded(), |first| covers(first, found)) {
                 break;
             }
         }

@@ -52,6 +52,8 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         is_named: false,
         resizable: false,
         may_sleep: false,
+        lineage: None,
+        container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),
         devices: Vec::new(),
@@ -62,6 +64,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
 
 fn run_of(test: ProbeTest, target: Option<SocketAddr>, container: &str) -> ProbeRun {
     ProbeRun {
+        attempt: 1,
         uptime: Duration::ZERO,
         instance: InstanceId::from_random(1),
         container: container.to_owned(),
@@ -191,6 +194,7 @@ async fn exec_probes_report_failures_time_out_and_never_overlap() {
     let executor = Executor::new(Arc::new(engine.clone()), owner, files, puller, archive);
     let test = || ProbeTest::Exec(vec!["check".to_owned()]);
     let create = EngineAction::Create {
+        kept: None,
         assignment: assignment(test(), TEST_TIMEOUT),
         attempt: 1,
         image: String::new(),

@@ -21,7 +21,7 @@ use super::exec::{self, ExecRequestSender, request};
 use crate::{app::App, failure::Failure};
 
 pub struct ContainerStream {
-    pub(super) started: v1::ExecStarted,
+    pub started: v1::ExecStarted,
     pub(super) requests: ExecRequestSender,
     pub(super) answers: Streaming<v1::ExecResponse>,
 }

@@ -26,7 +26,7 @@ use crate::{app::App, failure::Failure};
 ///
 /// Follows the same rules as docker cp. If the destination is an existing directory, the source is copied into it. A
 /// source that ends with /. copies the contents of the directory. Use - to read a tar archive from standard input or
-/// write one to standard output. Files outside volumes are lost when the container restarts.
+/// write one to standard output. Files outside volumes are lost when the container is replaced.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -24,7 +24,7 @@ use crate::{
 /// Show the container logs of a service or an instance
 ///
 /// Lines from multiple instances are merged in time order. Each line is prefixed with the instance name and the attempt
-/// number, which increases with each new container of the instance: `shop_web.3 #2 |`. Lines from standard error use !
+/// number, which increases with each restart of the instance: `shop_web.3 #2 |`. Lines from standard error use !
 /// instead of |.
 ///
 /// Nodes keep the logs of removed containers for 7 days (logs.keep), even after their service is removed.

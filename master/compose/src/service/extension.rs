@@ -262,7 +262,7 @@ fn device(name: &str, field: &Field<'_>, report: &mut DiagnosticReport) -> Optio
     Some(request(u16::try_from(count).unwrap_or(u16::MAX), u16::try_from(share).unwrap_or(u16::MAX), models))
 }
 
-/// Reads the backoff between restarts. All other restart settings are in `deploy.restart_policy`.
+/// Reads the timing of restarts. All other restart settings are in `deploy.restart_policy`.
 fn restart(
     field: &Field<'_>,
     spec: &mut ServiceSpec,
@@ -270,9 +270,11 @@ fn restart(
     report: &mut DiagnosticReport,
 ) {
     let Some(section) = field.section(keys::BACKOFF, report) else { return };
-    for (key, time) in
-        [("max_delay", &mut spec.restart.max_delay), ("reset_after", &mut spec.restart.reset_after)]
-    {
+    for (key, time) in [
+        ("max_delay", &mut spec.restart.max_delay),
+        ("reset_after", &mut spec.restart.reset_after),
+        ("unhealthy_after", &mut spec.restart.unhealthy_after),
+    ] {
         if let Some(field) = section.get(key) {
             origins.add(format!("spec.restart.{key}"), &field.path, field.node.at);
             *time = field.duration(report);

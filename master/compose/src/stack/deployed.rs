@@ -88,10 +88,8 @@ impl Stack {
         Diagnostic { severity: Severity::Warning, ..self.locate(field, message.to_owned()) }
     }
 
-    /// Copies each service's last restart, last pull, anonymous volumes and default restart policy, so that applying
-    /// the files renews none.
+    /// Copies each service's last restart, last pull and anonymous volumes, so that applying the files renews none.
     pub(crate) fn keep_restarts(&mut self, deployed: &DeployedSpecs) {
-        self.keep_restart_limits(deployed);
         for service in &mut self.services {
             let Some(before) = deployed.get(&service.spec.name).map(|spec| &spec.container) else { continue };
             let container = &mut service.spec.container;

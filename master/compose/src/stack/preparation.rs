@@ -42,7 +42,7 @@ impl Stack {
             node_roles: self.has_role_constraints() || self.mounts_docker_socket(),
             stored_file: !deployed.is_empty() && self.has_private_ports(),
             has_history: !deployed.is_empty() && self.services.iter().any(may_limit_ports),
-            level: self.services.iter().any(|one| !one.volumes_from.is_empty()),
+            level: self.is_project || self.services.iter().any(|one| !one.volumes_from.is_empty()),
         }
     }
 
@@ -63,6 +63,7 @@ impl Stack {
         warnings.extend(self.limit_private_ports(deployed, stored_file));
         warnings.extend(self.reinterpreted_values(deployed));
         self.keep_restarts(deployed);
+        warnings.extend(self.complete_restart_policies(deployed, *level));
         self.reserve_names(deployed);
         self.keep_volume_affinities(running);
         if !Capability::DataGroups.is_enabled_at(*level) {

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use skein_common::{
     image::name_component,
     placement::{Affinity, AffinityKind, TopologyKey},
-    service::{DependencyCondition, Mount, MountKind, RestartCondition, ServiceMode, ServiceSpec},
+    service::{
+        CONTAINER_NAME_LABEL, DependencyCondition, Mount, MountKind, RestartCondition, ServiceMode,
+        ServiceSpec,
+    },
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
@@ -86,6 +89,9 @@ impl<'a> Relations<'a> {
             }
             self.network_mode(service, report);
             self.check_name_servers(key, report);
+            if let Some(name) = self.text(key, "container_name") {
+                service.spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
+            }
             let mut named: Vec<_> = (self.field(key, "container_name").into_iter())
                 .filter_map(|field| Some((field.text(report)?, key, field)))
                 .collect();

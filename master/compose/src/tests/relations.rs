@@ -9,45 +9,35 @@ fn spec<'a>(stack: &'a Stack, key: &str) -> &'a ServiceSpec {
     &stack.services.iter().find(|service| service.key == key).unwrap().spec
 }
 
+/// The spec of a service with these keys, and whether a warning names it.
+fn completed(keys: &str, deployed: Option<&ServiceSpec>, level: u32) -> (ServiceSpec, bool) {
+    let mut stack = project(&format!("services: {{ load: {{ <<: *a, {keys} }} }}"));
+    let deployed = deployed.into_iter().map(|spec| (spec.name.clone(), spec.clone())).collect();
+    let warning = stack.complete_restart_policies(&deployed, level);
+    (spec(&stack, "load").clone(), warning.is_some_and(|one| one.to_string().ends_with(": load")))
+}
+
 #[test]
-fn a_script_without_a_restart_key_is_not_repeated() {
-    for (keys, others, limit) in [
-        ("command: seed", "", Some(0)),
-        ("depends_on: [db]", "db: *a", Some(0)),
-        ("init: true", "", None),
-        ("command: seed, restart: on-failure", "", None),
-        ("command: seed, deploy: { restart_policy: { condition: on-failure } }", "", None),
-        ("command: serve, expose: [80]", "", None),
-        ("command: work, scale: 2", "", None),
-        ("command: serve", "web: { <<: *a, profiles: [web], depends_on: [seed] }", None),
+fn a_new_service_without_a_restart_key_needs_evidence() {
+    for (keys, level, expected) in [
+        ("command: work", 6, (true, None, true)),
+        ("expose: [80]", 6, (true, None, true)),
+        ("ports: ['80:80']", 6, (true, None, false)),
+        ("restart: on-failure", 6, (false, None, false)),
+        ("command: work", 5, (false, Some(0), true)),
+        ("ports: ['80:80']", 5, (false, None, false)),
     ] {
-        let stack = project(&format!("services: {{ seed: {{ <<: *a, {keys} }}, {others} }}"));
-        assert_eq!(spec(&stack, "seed").restart.max_attempts, limit, "{keys}");
+        let (ServiceSpec { restart, .. }, is_named) = completed(keys, None, level);
+        assert_eq!((restart.only_servers, restart.max_attempts, is_named), expected, "{keys} {level}");
+        assert_eq!(restart.unhealthy_after.is_some(), level == 6);
     }
 }
 
 #[test]
-fn a_worker_or_database_without_a_restart_key_is_restarted() {
-    for (keys, limit) in [
-        (["worker", "redis", "db", "import-worker", "cassandra-seed"], None),
-        (["import", "minio-init", "init_db", "db-seed", "app-migrations"], Some(0)),
-    ] {
-        for key in keys {
-            let stack = project(&format!("services: {{ {key}: {{ <<: *a, command: run }} }}"));
-            assert_eq!(spec(&stack, key).restart.max_attempts, limit, "{key}");
-        }
-    }
-}
-
-#[test]
-fn a_deployed_service_keeps_its_restarts() {
-    let text = "services: { seed: { <<: *a, command: work } }";
-    let restarted = text.replace("work", "work, restart: on-failure");
-    let awaited = text.replace("} }", "}, web: { <<: *a, depends_on: [seed] } }");
-    for (before, after) in [(text, text), (restarted.as_str(), text), (text, awaited.as_str())] {
-        let (mut stack, deployed) = (project(after), spec(&project(before), "seed").clone());
-        stack.keep_restarts(&[(deployed.name.clone(), deployed.clone())].into());
-        assert!(spec(&stack, "seed").can_reuse_instances(&deployed), "{before} {after}");
+fn a_deployed_service_keeps_its_policies() {
+    for (keys, level) in [("init: true", 5), ("init: true, restart: on-failure", 5), ("init: true", 6)] {
+        let (deployed, _) = completed(keys, None, level);
+        assert_eq!(completed("init: true", Some(&deployed), 6), (deployed, false), "{keys} {level}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests deployments from the command to their outcome, with the planner and agents that run every instance.
 
 mod completions;
+mod containers;
 mod deadlines;
 mod detached;
 mod jobs;

@@ -43,6 +43,12 @@ pub(super) fn trim(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>) {
             .filter(|i| i.desired == DesiredState::Stop && i.observed.progress.phase.is_terminal())
             .collect();
         ended.sort_by_key(|instance| std::cmp::Reverse((instance.created_revision, instance.id)));
+        // Rejected successors must not displace the instance whose container the next one inherits.
+        if slots.service.spec.container.is_kept()
+            && let Some(donor) = ended.iter().position(|instance| instance.may_have_container())
+        {
+            ended[..=donor].rotate_right(1);
+        }
         for instance in ended.into_iter().skip(keep) {
             draft.set_desired(instance, DesiredState::Remove, "");
         }

@@ -49,12 +49,14 @@ pub(super) fn retry(failed: &Instance, now: Timestamp) -> SlotRetry {
 /// Whether the agent has exhausted the restarts that the service allows. The service then stays as it is until it is
 /// updated, as in Swarm.
 pub(super) fn has_exhausted_restarts(state: &ClusterState, instance: &Instance) -> bool {
-    let Some(restart) = state.spec_of(instance).map(|spec| spec.restart) else { return false };
+    let Some(restart) = state.restart_policy_of(instance) else { return false };
     let restarts = instance.observed.failed_attempts();
     // Without a container, the agent no longer knows the instance or could not create it. Another node may succeed.
     let was_seen = !instance.observed.container_id.is_empty();
+    let is_at_limit = was_seen && restart.max_attempts.is_some_and(|limit| restarts >= limit);
+    // The exit code remains when a prune removes the container.
+    let is_script = restart.only_servers && (was_seen || instance.observed.exit_code.is_some());
     instance.observed.progress.phase == InstancePhase::Failed
-        && was_seen
         && restart.condition != RestartCondition::None
-        && restart.max_attempts.is_some_and(|limit| restarts >= limit)
+        && (is_at_limit || is_script)
 }

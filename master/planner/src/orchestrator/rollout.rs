@@ -128,7 +128,13 @@ fn replace<'a>(
         let follows_data = candidate.misplaced && service.spec.has_local_volumes();
         let is_move =
             slots.hold(candidate.slot).instance().is_some_and(|old| is_chosen_move(draft, slots, &old));
-        if (start_first || is_move) && candidate.ready && !follows_data {
+        // A container cannot start alongside itself.
+        let is_restart = || {
+            !candidate.misplaced
+                && most > 0
+                && draft.state.container_donor(service.id, candidate.slot, service.generation).is_some()
+        };
+        if (start_first || is_move) && candidate.ready && !follows_data && !is_restart() {
             moving += 1;
             slots.start_successor(draft, candidate.slot, &candidate.reason);
         } else if !candidate.ready {

@@ -201,12 +201,14 @@ impl<'a> ServiceSlots<'a> {
         }
     }
 
-    /// The free slots with data of their own that no scale-down has freed. A lower slot may have older data.
+    /// The free slots with data or a container of their own that no scale-down has freed. A lower slot may have older
+    /// data.
     fn interrupted_with_data(&self, draft: &PlanDraft<'_>) -> BTreeSet<Slot> {
         let free = self.slots.iter().filter(|record| !record.hold.is_held()).map(|record| record.slot);
         free.filter(|slot| {
             self.records(*slot).iter().any(|one| one.desired != DesiredState::Remove && !one.lost)
-                && !draft.state.volumes().data_records(self.service, *slot).is_empty()
+                && (!draft.state.volumes().data_records(self.service, *slot).is_empty()
+                    || draft.state.container_donor(self.service.id, *slot, self.service.generation).is_some())
                 && !keeps_replicas_together(&self.service.spec)
         })
         .collect()

@@ -296,10 +296,26 @@ async fn read_start_message(requests: &mut Streaming<v1::ExecRequest>) -> Result
     if found.0.is_empty() { Ok(start) } else { Err(found.into()) }
 }
 
-/// Finds the instance that `target` refers to.
-fn find(sessions: &SessionRegistry, state: &ClusterState, target: &str) -> Result<Arc<Instance>, CallError> {
+/// Finds the instance that the request refers to. The files of a project's container are accessible while it is stopped.
+fn find(
+    sessions: &SessionRegistry,
+    state: &ClusterState,
+    start: &v1::ExecStart,
+) -> Result<Arc<Instance>, CallError> {
+    let target = start.target.as_str();
+    let is_copy = matches!(start.connect_to, Some(ConnectTo::ReadPath(_) | ConnectTo::WritePath(_)));
+    let accessible = |instance: Arc<Instance>| {
+        let is_kept = state.spec_of(&instance).is_some_and(|spec| spec.container.is_kept());
+        // A backup or a restore relies on the volumes of a replica that it has stopped.
+        let is_held = state.volumes().stopped_for(instance.service, instance.slot).is_some();
+        if is_copy && is_kept && !is_held && instance.may_have_container() {
+            Ok(instance)
+        } else {
+            running(state, instance)
+        }
+    };
     if let Ok(instance) = read::instance(state, target) {
-        return running(state, instance);
+        return accessible(instance);
     }
     if let Ok(service) = read::service(state, target) {
         let candidates = state.instances_of(service.id).filter(|instance| is_up(instance));
@@ -314,7 +330,7 @@ fn find(sessions: &SessionRegistry, state: &ClusterState, target: &str) -> Resul
     // Prefer a running instance. Otherwise use the latest one, so that the error can explain why it is not running.
     let best = named.max_by_key(|one| (is_up(one), one.created_revision)).cloned();
     match best {
-        Some(instance) => running(state, instance),
+        Some(instance) => accessible(instance),
         None => Ok(read::instance(state, target)?),
     }
 }
@@ -342,7 +358,7 @@ async fn start_command(
     start: v1::ExecStart,
     requests: Streaming<v1::ExecRequest>,
 ) -> Result<ReceiverStream<ExecResponseItem>, CallError> {
-    let instance = find(&agents.sessions, state, &start.target)?;
+    let instance = find(&agents.sessions, state, &start)?;
     let name = state.instance_name(&instance);
     current_call::record_changed_object(|| name.clone());
     authorization::authorize_exec(&current_call::caller(), state, instance.service)?;
@@ -359,13 +375,17 @@ async fn start_command(
         );
         return Err(ExecError::Refused(why).into());
     }
-    if matches!(start.connect_to, Some(ConnectTo::Processes(_) | ConnectTo::Detached(_)))
-        && instance
-            .node
-            .and_then(|id| state.node(id))
-            .is_some_and(|one| legacy::agent_lacks(one, AgentCapability::ProcessControl))
+    let required = match start.connect_to {
+        Some(ConnectTo::Processes(_) | ConnectTo::Detached(_)) => {
+            Some((AgentCapability::ProcessControl, "list or detach processes: upgrade it to 0.5"))
+        }
+        Some(ConnectTo::Signal(_)) => Some((AgentCapability::Signals, "send signals: upgrade it to 0.6")),
+        _ => None,
+    };
+    if let Some((capability, problem)) = required
+        && instance.node.and_then(|id| state.node(id)).is_some_and(|one| legacy::agent_lacks(one, capability))
     {
-        let why = format!("the agent on {node} cannot list or detach processes: upgrade it to 0.5");
+        let why = format!("the agent on {node} cannot {problem}");
         return Err(ExecError::Refused(why).into());
     }
     let message = Some(exec_request::Message::Start(start));

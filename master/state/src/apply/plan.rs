@@ -25,7 +25,7 @@ use skein_common::{
 use super::{
     ApplyCommandResult, ApplyContext,
     instances::{
-        lost_instances, node_data,
+        containers, lost_instances, node_data,
         observe::progress::{self, ProgressEvent, ProgressOutcome},
     },
     jobs::{job, scheduled_jobs},
@@ -163,6 +163,7 @@ pub(super) fn create(step: &mut ApplyContext<'_>, new: &NewInstance) -> bool {
         beside: new.beside,
         moves_to: new.moves_to,
         resized: None,
+        lineage: None,
         ready_since: None,
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),
@@ -197,6 +198,7 @@ fn place(step: &mut ApplyContext<'_>, placement: &Placement) {
 
 /// Completes the placement of an instance that has been assigned a node.
 fn admit(step: &mut ApplyContext<'_>, instance: &mut Instance) {
+    containers::inherit(step.state, instance);
     networks::assign_address(step, instance);
     lost_instances::replace(step, instance);
     node_data::warn_of_data_left_behind(step, instance);

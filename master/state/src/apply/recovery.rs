@@ -175,6 +175,7 @@ fn adopt(
         beside: None,
         moves_to: None,
         resized: None,
+        lineage: new.lineage,
         ready_since: new.observed.is_ready().then_some(at),
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),

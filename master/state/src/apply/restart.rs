@@ -1,9 +1,14 @@
-//! Restarts one instance at a user's request.
+//! Restarts single instances at a user's request.
 //!
 //! Invariant: the command that stops the instance also creates its successor. The planner would fill the lowest free
 //! slot instead, which may have other volumes.
 
-use skein_common::{InstanceId, ServiceId, Timestamp, instance::DesiredState};
+use skein_common::{
+    InstanceId, ServiceId, Timestamp,
+    instance::{DesiredState, Instance},
+    random::SplitMix64,
+    service::Generation,
+};
 
 use super::{
     ApplyCommandResult, ApplyContext, plan, precondition,
@@ -38,13 +43,42 @@ pub(super) fn instance(
         let message = format!("cannot restart {name}, because {why}: see skein service ps {service_name}");
         return Err(precondition(Precondition::Busy, message));
     }
+    let generation = service.generation_after(Some(&old));
+    replace(step, &old, successor, generation);
+    // A lineage of its own gives the successor a new container.
+    if step.state.container_donor(id, old.slot, generation).is_some()
+        && let Some(created) = step.state.instance(successor)
+    {
+        step.put_instance(Instance { lineage: Some(successor), ..Instance::clone(created) });
+    }
+    Ok(CommandOutcome::Service(id))
+}
+
+/// Starts the replicas that have stayed down, without disturbing the others. Returns whether there are any.
+pub(super) fn failed_replicas(step: &mut ApplyContext<'_>, id: ServiceId) -> bool {
+    let Some(service) = step.state.service(id).cloned() else { return false };
+    let failed: Vec<_> = step.state.failed_replicas(&service).cloned().collect();
+    for old in &failed {
+        let successor = InstanceId::from_random(SplitMix64::new(old.id.get()).next_u64());
+        replace(step, old, successor, service.generation_after(Some(old)));
+    }
+    !failed.is_empty()
+}
+
+fn replace(step: &mut ApplyContext<'_>, old: &Instance, successor: InstanceId, generation: Generation) {
     let reason = format!("restarted by {}", step.actor_name());
-    let stop = DesiredChange { instance, desired: DesiredState::Stop, lost: false, only_live: false, reason };
+    let stop = DesiredChange {
+        instance: old.id,
+        desired: DesiredState::Stop,
+        lost: false,
+        only_live: false,
+        reason,
+    };
     let new = NewInstance {
         id: successor,
-        service: id,
+        service: old.service,
         slot: old.slot,
-        generation: service.generation_after(Some(&old)),
+        generation,
         placed: None,
         devices: Vec::new(),
         not_before: Timestamp::default(),
@@ -54,7 +88,6 @@ pub(super) fn instance(
         explanation: String::new(),
     };
     plan::desire(step, &stop);
-    completions::forget(step, id, old.slot);
+    completions::forget(step, old.service, old.slot);
     plan::create(step, &new);
-    Ok(CommandOutcome::Service(id))
 }

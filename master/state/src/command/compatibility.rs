@@ -188,9 +188,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         | CommandKind::RestartInstance { id: _, instance: _, successor: _ } => FeatureLevel::FOURTH,
         CommandKind::Sizing(_) => FeatureLevel::FOURTH,
         CommandKind::ConfigureCluster { expected: _, config } => level_of_config(config),
-        CommandKind::DeployStack(deploy) if deploy.controls_stops() => FeatureLevel::FIFTH,
         CommandKind::DeployStack(deploy) => {
-            deploy.services.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FOURTH, Ord::max)
+            let own = if deploy.controls_stops() { FeatureLevel::FIFTH } else { FeatureLevel::FOURTH };
+            deploy.services.iter().map(|spec| level_of_spec(spec)).fold(own, Ord::max)
         }
         CommandKind::ConcludeDeployment(_)
         | CommandKind::Maintenance(_)
@@ -258,7 +258,7 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
-    if spec.balance.keep_client_address.is_some() {
+    if spec.balance.keep_client_address.is_some() || spec.restart != spec.restart.fixed_part() {
         return FeatureLevel::SIXTH;
     }
     if container.has_tmpfs_flags() || spec.has_explicit_defaults() || !spec.balance.port_addresses.is_empty() {
@@ -305,6 +305,9 @@ fn has_new_target(policy: &AutoscalePolicy) -> bool {
 
 fn level_of_report(news: &ReportedStatus) -> FeatureLevel {
     match news {
+        ReportedStatus::Observed(observed) if observed.process.is_some() || observed.has_served => {
+            FeatureLevel::SIXTH
+        }
         ReportedStatus::Observed(observed)
             if observed.has_closed_route
                 || observed.reported_cause.is_some()

@@ -56,6 +56,8 @@ pub struct AdoptedInstance {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
     pub devices: Vec<DeviceShare>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<InstanceId>,
     /// The last report of its agent.
     pub observed: ObservedState,
 }

@@ -24,6 +24,7 @@ fn commands() -> Vec<Command> {
         node: NodeId::from_random(11),
         ports: Vec::new(),
         address: None,
+        lineage: None,
         devices: Vec::new(),
         observed: ObservedState::of(AttemptProgress { attempt: 2, phase: InstancePhase::Ready }, EPOCH),
     };

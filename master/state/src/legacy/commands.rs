@@ -17,6 +17,9 @@ impl Command {
     #[must_use]
     pub fn for_level(mut self, level: FeatureLevel) -> Self {
         let strip = |observed: &mut ObservedState| {
+            if level < FeatureLevel::SIXTH {
+                (observed.process, observed.has_served) = (None, false);
+            }
             // The report still has the message.
             if level < FeatureLevel::FIFTH {
                 (observed.has_closed_route, observed.reported_cause, observed.listened) = (false, None, None);
@@ -34,7 +37,10 @@ impl Command {
             }
         }
         if let CommandKind::Recovery(RecoveryCommand::Finish { adopt, .. }) = &mut self.kind {
-            adopt.iter_mut().for_each(|instance| strip(&mut instance.observed));
+            for instance in adopt {
+                strip(&mut instance.observed);
+                instance.lineage.take_if(|_| level < FeatureLevel::SIXTH);
+            }
         }
         if level < FeatureLevel::FIFTH {
             strip_fifth_level_of_specs(&mut self.kind);

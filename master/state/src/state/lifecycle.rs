@@ -8,10 +8,13 @@ use skein_common::{
 };
 
 use super::{ClusterState, Service};
-use crate::workloads::{
-    command_runs::RunPurpose,
-    deployments::ServiceChange,
-    lifecycle::{StackAction, StackCommand, StackRemoval, StartOptions},
+use crate::{
+    Capability,
+    workloads::{
+        command_runs::RunPurpose,
+        deployments::ServiceChange,
+        lifecycle::{StackAction, StackCommand, StackRemoval, StartOptions},
+    },
 };
 
 impl ClusterState {
@@ -95,14 +98,16 @@ impl ClusterState {
         };
         let restarts = matches!(command.action, StackAction::Restart(_));
         let start = |service: Arc<Service>| {
-            let unchanged = || service.is_stopped().then(|| self.declared_spec(&service, service.generation));
+            let is_down =
+                service.is_stopped() || (options.rerun && self.failed_replicas(&service).next().is_some());
+            let unchanged = || is_down.then(|| self.declared_spec(&service, service.generation));
             let spec = self.spec_to_start(&service, options, restarts).map(Arc::new).or_else(unchanged)?;
             Some((service, spec))
         };
         self.selected_by(command).into_iter().filter(|one| !one.deleting).filter_map(start).collect()
     }
 
-    /// `None` = the service gets no new containers.
+    /// `None` = the service gets no new instances.
     fn spec_to_start(
         &self,
         service: &Service,
@@ -114,13 +119,15 @@ impl ClusterState {
         if spec.schedule.is_some() || (has_exited && !options.rerun) {
             return None;
         }
+        // The time alone need not differ between two commands.
+        let mark = format!("{}/{}", self.time, self.revision.0);
+        let is_kept = spec.container.is_kept() && self.supports(Capability::KeptContainers);
         if service.is_scaled_to_zero() {
             spec.mode = ServiceMode::Replicated { replicas: self.deployed_replicas(service)? };
+        } else if (restarts || has_exited) && is_kept {
+            spec.container.mark_restart(&mark);
         } else if restarts || has_exited {
-            // The time alone need not differ between two commands.
-            spec.container
-                .labels
-                .insert(RESTARTED_LABEL.to_owned(), format!("{}/{}", self.time, self.revision.0));
+            spec.container.labels.insert(RESTARTED_LABEL.to_owned(), mark.clone());
         } else if !service.is_stopped() {
             return None;
         }
@@ -128,6 +135,9 @@ impl ClusterState {
             if let Some((files, newer)) = mount.options.files.as_mut().zip(options.files.get(&mount.source)) {
                 files.clone_from(newer);
             }
+        }
+        if is_kept && spec.container.mounts != service.spec.container.mounts {
+            spec.container.mark_restart(&mark);
         }
         if spec.restart.condition == RestartCondition::None && options.restart_on_failure.contains(&spec.name)
         {

@@ -31,6 +31,9 @@ pub struct Lifecycle {
     pub completed: BTreeSet<Slot>,
     /// The slots in which it has failed, and must not be restarted.
     pub failed: BTreeSet<Slot>,
+    /// An instance with the current command has listened on a port or passed a check, so it is no script.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_served: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

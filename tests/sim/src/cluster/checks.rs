@@ -6,6 +6,7 @@ pub(super) mod check;
 pub(super) mod convergence;
 pub(super) mod failures;
 pub(super) mod interruptions;
+mod kept_containers;
 pub(super) mod liveness;
 pub(super) mod pace;
 pub(super) mod plans;

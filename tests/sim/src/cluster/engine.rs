@@ -71,7 +71,7 @@ pub fn storage_of<'a>(service: &'a str, container: &'a ContainerSpec) -> Option<
 
 #[derive(Debug, Default)]
 pub struct SimEngine {
-    /// What each container was created from.
+    /// What each container was created from, or last reused for.
     pub assignments: BTreeMap<String, Arc<Assignment>>,
     pub disk: BTreeMap<String, Rows>,
     pub containers: BTreeMap<String, SeenContainer>,
@@ -112,6 +112,10 @@ impl SimEngine {
         }
         match action {
             EngineAction::Pull { image, .. } => self.pull(image),
+            EngineAction::Create { assignment, attempt, kept: Some(id), .. } if self.fits(id, assignment) => {
+                self.reuse(id, assignment, *attempt);
+                Ok(ActionOutput::Created(id.clone()))
+            }
             EngineAction::Create { assignment, attempt, exposed, .. } => {
                 self.create(assignment, *attempt, exposed)
             }
@@ -143,6 +147,24 @@ impl SimEngine {
         Ok(ActionOutput::Done)
     }
 
+    /// A container's ports cannot change.
+    pub fn fits(&self, id: &str, wanted: &Assignment) -> bool {
+        self.assignments.get(id).is_some_and(|own| own.ports == wanted.ports)
+    }
+
+    fn reuse(&mut self, id: &str, assignment: &Arc<Assignment>, attempt: u32) {
+        let run = (assignment.instance, attempt);
+        let Some(kept) = self.containers.get_mut(id).filter(|kept| (kept.instance, kept.attempt) != run)
+        else {
+            return;
+        };
+        ((kept.instance, kept.attempt), kept.is_reused) = (run, true);
+        if !kept.status.is_running() {
+            kept.status = ContainerStatus::Created;
+        }
+        self.assignments.insert(id.to_owned(), assignment.clone());
+    }
+
     fn create(
         &mut self,
         assignment: &Arc<Assignment>,
@@ -170,6 +192,7 @@ impl SimEngine {
             id: id.clone(),
             instance,
             attempt,
+            is_reused: false,
             image: image.to_owned(),
             status: ContainerStatus::Created,
             address: None,

@@ -91,10 +91,11 @@ fn overlaps_replaced_run(state: &ClusterState, was_unplaced: bool, new: &Instanc
 /// Returns whether the agent has used up the restarts of the instance. Only an update makes the slot run again.
 pub fn is_out_of_restarts(instance: &Instance, spec: &ServiceSpec) -> bool {
     let restarts = instance.observed.failed_attempts();
+    let is_script = spec.restart.only_servers && !spec.is_declared_server() && !instance.observed.has_served;
     !spec.mode.is_job()
         && instance.observed.progress.phase == InstancePhase::Failed
         && !instance.observed.container_id.is_empty()
-        && spec.restart.max_attempts.is_some_and(|limit| restarts >= limit)
+        && (is_script || spec.restart.max_attempts.is_some_and(|limit| restarts >= limit))
 }
 
 /// Counts the slots that have waited for a node for 10 s, or that have used up their restarts.

@@ -51,6 +51,7 @@ fn stories_keep_the_promises() {
     let survey = run_all(Workload::Story, 0..SEEDS / 4);
     let events = [
         "ComposeRefused",
+        "ContainerReused",
         "DaysPassed",
         "MachineRemoved",
         "MachineReverted",

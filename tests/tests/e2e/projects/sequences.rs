@@ -1,7 +1,8 @@
 //! Runs seeded sequences of commands and edits with both Docker Compose and `skein compose`.
 //!
 //! Invariant tested: after each step, both tools have succeeded or both have failed, have restarted the same containers,
-//! and run the same versions with the same data. Containers are observed through each machine's Docker.
+//! and run the same versions with the same data. They have also kept the same containers, with the same names and files.
+//! Containers are observed through each machine's Docker.
 
 use std::{fs, ops::Range};
 
@@ -38,6 +39,8 @@ const COMMANDS: &[&str] = &[
     "run --rm -T --no-deps SERVICE printenv ROLE",
     "exec -T SERVICE printenv ROLE",
     "cp compose.yaml store:/data/copy",
+    "cp compose.yaml store:/file-copy",
+    "restart mailer",
 ];
 
 #[derive(Debug)]
@@ -80,7 +83,16 @@ impl ComparedProject<'_> {
     async fn take(&self, number: usize, step: &SequenceStep) -> Result<Result<String, String>> {
         let Self { laptop, directory, tool, .. } = self;
         // A restart empties `/dev/shm`, even if the container is reused.
-        self.in_containers(&format!("touch /dev/shm/kept; [ ! -d /data ] || echo >/data/{number}")).await?;
+        self.in_containers(&format!(
+            "touch /dev/shm/kept /file{number}; [ ! -d /data ] || echo >/data/{number}"
+        ))
+        .await?;
+        for host in &self.hosts {
+            host.run(&format!(
+                "for id in $(docker ps -q); do [ -e /tmp/$id ] || echo {number} >/tmp/$id; done"
+            ))
+            .await?;
+        }
         if let Some(service) = step.edited {
             laptop.run(&format!("echo {service}={number} >>{directory}/.env")).await?;
         }
@@ -95,13 +107,17 @@ impl ComparedProject<'_> {
         }))
     }
 
+    /// A container's identity is its name, and the first step that found its ID.
     async fn state(&self) -> Result<Vec<String>> {
-        self.in_containers("echo $ROLE $(ls /dev/shm; ls /data)").await
+        self.in_containers("echo ${NAME#*-} since=$SINCE $ROLE $(ls /dev/shm; ls /data; ls /file*)").await
     }
 
     /// Runs a script in each running container, and returns the sorted lines.
     async fn in_containers(&self, script: &str) -> Result<Vec<String>> {
-        let script = format!("for id in $(docker ps -q); do docker exec $id sh -c '{script}'; done");
+        let (list, facts) =
+            ("docker ps --format '{{.ID}} {{.Names}}'", "-e NAME=$name -e SINCE=$(cat /tmp/$id 2>/dev/null)");
+        let script =
+            format!("{list} | while read id name; do docker exec {facts} $id sh -c '{script}'; done");
         let mut lines = Vec::new();
         for host in &self.hosts {
             lines.extend(host.run(&script).await?.lines().map(str::to_owned));
@@ -117,12 +133,7 @@ async fn compare(
     number: usize,
     step: &SequenceStep,
 ) -> Result<()> {
-    // As the manual says, `cp` must fail like `exec` if the container has stopped.
-    let like_exec = SequenceStep { edited: step.edited, command: "exec -T store true".to_owned() };
-    let is_stopped_copy = step.command.starts_with("cp ")
-        && !docker.state().await?.iter().any(|line| line.starts_with("store-"));
-    let reference = if is_stopped_copy { &like_exec } else { step };
-    let (expected, seen) = tokio::try_join!(docker.take(number, reference), skein.take(number, step))?;
+    let (expected, seen) = tokio::try_join!(docker.take(number, step), skein.take(number, step))?;
     ensure!(expected.as_ref().ok() == seen.as_ref().ok(), "Docker Compose: {expected:?}, Skein: {seen:?}");
     ensure!(seen.is_ok() || step.command != "up -d", "the project does not start: {seen:?}");
     wait::until("both tools run the same containers", LIMIT / 5, async || {

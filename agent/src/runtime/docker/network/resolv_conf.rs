@@ -35,7 +35,7 @@ const CREATED_WITHIN: Duration = Duration::from_hours(1);
 /// Writes the file for a container; `None` = the container mounts its own.
 pub(crate) async fn mount(
     directory: &Path,
-    node: NodeId,
+    name: String,
     config: &ContainerConfig,
     gateway: Ipv4Addr,
     has_selinux: bool,
@@ -44,7 +44,6 @@ pub(crate) async fn mount(
     if mounts.chain(config.files.iter().map(|file| &file.target)).any(|target| target == RESOLV_CONF) {
         return Ok(None);
     }
-    let name = file_name(node, &config.identity);
     let node = ResolverSettings::of_docker().await.or(ResolverSettings::of_machine().await);
     let (text, directory) =
         (settings(&config.container, gateway, node).to_text(), path::absolute(directory)?);
@@ -88,7 +87,7 @@ fn settings(spec: &ContainerSpec, gateway: Ipv4Addr, mut node: ResolverSettings)
     settings
 }
 
-fn file_name(node: NodeId, identity: &ContainerIdentity) -> String {
+pub(crate) fn file_name(node: NodeId, identity: &ContainerIdentity) -> String {
     format!("{node}-{}-{}.conf", identity.instance, identity.attempt)
 }
 
@@ -107,7 +106,7 @@ fn write(directory: &Path, name: &str, text: &str, has_selinux: bool) -> io::Res
 
 /// Deletes the files of this node whose containers are gone. The next call retries after a failure.
 pub(crate) async fn remove_unused(directory: &Path, node: NodeId, containers: &[ContainerView]) {
-    let used = containers.iter().map(|one| file_name(node, &one.identity)).collect();
+    let used = containers.iter().map(|one| file_name(node, one.creator())).collect();
     let (directory, prefix) = (directory.to_owned(), format!("{node}-"));
     let _retried =
         task::spawn_blocking(move || remove_others(&directory, &prefix, &used, CREATED_WITHIN)).await;

@@ -42,6 +42,7 @@ pub(crate) struct MountedVolume {
 #[derive(Debug, Clone)]
 struct WatchedContainer {
     instance: InstanceId,
+    attempt: u32,
     volumes: Vec<MountedVolume>,
     /// `None` = the container cannot write anything new.
     scan_at: Option<Instant>,
@@ -50,7 +51,7 @@ struct WatchedContainer {
 
 impl WatchedContainer {
     fn new(instance: InstanceId, volumes: Vec<MountedVolume>) -> Self {
-        Self { instance, volumes, scan_at: Some(Instant::now()), is_scanned: false }
+        Self { instance, attempt: 1, volumes, scan_at: Some(Instant::now()), is_scanned: false }
     }
 }
 
@@ -116,6 +117,11 @@ impl VolumeWatch {
         view: &ContainerView,
         mut volumes: Vec<MountedVolume>,
     ) -> Result<Vec<ObservedVolume>, RuntimeError> {
+        let (instance, attempt) = (view.identity.instance, view.identity.attempt);
+        // A container that starts again can write again.
+        self.containers
+            .lock()
+            .retain(|id, known| *id != view.id || (known.instance, known.attempt) == (instance, attempt));
         let is_new = !volumes.is_empty() && !self.containers.lock().contains_key(&view.id);
         if is_new {
             for MountedVolume { observed, .. } in
@@ -123,7 +129,7 @@ impl VolumeWatch {
             {
                 self.register(connection, observed).await?;
             }
-            let watched = WatchedContainer::new(view.identity.instance, volumes);
+            let watched = WatchedContainer { attempt, ..WatchedContainer::new(instance, volumes) };
             self.containers.lock().entry(view.id.clone()).or_insert(watched);
         }
         Ok(self.reported(&view.id, matches!(view.status, ContainerStatus::Exited { .. })).await)

@@ -1,4 +1,4 @@
-//! The commands that reach into running containers: `skein compose exec`, `attach`, `cp` and `top`.
+//! The commands that reach into containers: `skein compose exec`, `attach`, `cp` and `top`.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -67,7 +67,7 @@ pub struct AttachArgs {
     no_stdin: bool,
 }
 
-/// Copy files or directories between running containers and this machine
+/// Copy files or directories between containers and this machine
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein compose cp db:/tmp/dump.sql .")]
 pub struct CpArgs {
@@ -148,7 +148,7 @@ pub async fn exec(app: &App, project: &Project, args: ExecArgs) -> Result<(), Fa
     exec::connect(app, start)
         .await
         .map(drop)
-        .map_err(|failure| capabilities::explain_old_masters(failure, "exec --detach"))
+        .map_err(|failure| capabilities::explain_old_masters(failure, "exec --detach", "0.5"))
 }
 
 pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(), Failure> {
@@ -156,7 +156,15 @@ pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(
         .await
 }
 
-/// The running containers of the first `most` replicas; at least one. A copy must not silently miss a replica.
+fn has_container(one: &Instance) -> bool {
+    match ps::state(one) {
+        "running" | "restarting" => true,
+        "exited" => one.observed.as_ref().is_some_and(|own| !own.container_id.is_empty() || own.attempt > 1),
+        _ => false,
+    }
+}
+
+/// The containers of the first `most` replicas; at least one. A copy must not silently miss a replica.
 fn replicas_for_copy<'a>(
     key: &str,
     all: &'a [Instance],
@@ -167,12 +175,12 @@ fn replicas_for_copy<'a>(
     let mut found = Vec::new();
     for replica in selected.chunk_by(|one, other| one.name == other.name).take(most) {
         let before = found.len();
-        found.extend(replica.iter().copied().filter(|one| ps::state(one) == "running"));
+        found.extend(replica.iter().copied().filter(|one| has_container(one)));
         if found.len() == before {
             let choice =
                 if selected.len() > replica.len() { "select a replica with --index, or " } else { "" };
             return Err(Failure::Failed(format!(
-                "{} is not running\nnext: {choice}see skein compose ps -a {key}",
+                "{} has no reachable container\nnext: {choice}see skein compose ps -a {key}",
                 replica[0].name
             )));
         }
@@ -211,7 +219,7 @@ pub async fn top(app: &App, project: &Project, args: &TopArgs) -> Result<(), Fai
         let stream = ContainerStream::open(app, &one.id, ConnectTo::Processes(v1::ProcessList {})).await;
         let mut table = Vec::new();
         stream
-            .map_err(|failure| capabilities::explain_old_masters(failure, "top"))?
+            .map_err(|failure| capabilities::explain_old_masters(failure, "top", "0.5"))?
             .copy_both_ways(empty(), &mut table)
             .await?;
         let table = String::from_utf8_lossy(&table);

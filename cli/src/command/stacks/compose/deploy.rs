@@ -320,8 +320,8 @@ fn blocks(dependency: &Service, condition: DependencyCondition) -> bool {
     }
 }
 
-/// Marks the services whose containers are replaced; with `reruns`, also those that have exited. Returns the idle ones
-/// that must be removed to change their mode.
+/// Marks the services whose containers are replaced; with `reruns`, those that have exited start again. Returns the
+/// idle ones that must be removed to change their mode.
 fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) -> Vec<Service> {
     let started: BTreeSet<_> = stack.services.iter().map(|service| service.spec.name.clone()).collect();
     let (now, mut obsolete) = (now(), Vec::new());
@@ -335,8 +335,10 @@ fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) 
         });
         let Some(deployed) = find(known, &spec.name) else { continue };
         let is_forced = if is_named { args.force_recreate } else { args.always_recreate_deps };
-        if is_forced || (reruns && has_exited(deployed)) {
+        if is_forced {
             spec.container.labels.insert(RESTARTED.to_owned(), now.clone());
+        } else if reruns && has_exited(deployed) {
+            spec.container.mark_restart(&now);
         }
         if args.renew_anon_volumes && is_named {
             let project = u64::try_from(epoch).ok().map(|volume_epoch| ProjectMembership { volume_epoch });

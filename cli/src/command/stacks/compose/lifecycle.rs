@@ -5,12 +5,13 @@
 mod args;
 mod edited_files;
 mod selection;
+mod signals;
 
 use std::time::Duration;
 
-use skein_common::{image::with_tag, service::RestartCondition};
+use skein_common::{image::with_tag, service::RestartCondition, signal::Signal};
 use skein_compose::{STACK_LABEL, Stack, StackService};
-use skein_output::service::name;
+use skein_output::{instance, service::name, text::printable};
 use skein_proto::{
     convert::duration_to_wire,
     v1::{self, Service},
@@ -21,11 +22,11 @@ use self::{
     args::RemovedImages,
     selection::{SelectedServices, is_disposable, select},
 };
-use super::activity::is_active;
+use super::{activity::is_active, ps};
 use crate::{
     app::App,
     command::stacks::stack,
-    failure::Failure,
+    failure::{Failure, UnmetGoalReason},
     images::{docker, spec_of},
     legacy,
     progress::{self, WaitArgs, WaitGoal},
@@ -71,7 +72,20 @@ async fn stop_selected(
 }
 
 pub async fn kill(app: &App, project: &Project, args: &KillArgs) -> Result<(), Failure> {
-    stop_selected(app, project, &args.names, StopTimeout::KILL, args.remove_orphans).await
+    if args.signal == Signal::KILL {
+        return stop_selected(app, project, &args.names, StopTimeout::KILL, args.remove_orphans).await;
+    }
+    let (mut to_stop, mut result) = (Vec::new(), Ok(()));
+    for service in select(app, project, &args.names, args.remove_orphans).await?.deployed {
+        match signals::send(app, &service, args.signal).await {
+            Ok(is_stop) => to_stop.extend(is_stop.then(|| project.key(name(&service)).to_owned())),
+            Err(failure) => result = result.and(Err(failure)),
+        }
+    }
+    if !to_stop.is_empty() {
+        stop(app, project, &to_stop, StopTimeout::default()).await?;
+    }
+    result
 }
 
 pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(), Failure> {
@@ -93,7 +107,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
         until_ready: !args.wait,
     };
     warn_of_missing_replicas(app, &stack, &services, &started);
-    follow(app, &started, "starting", &wait).await?;
+    follow_start(app, project, &started, "starting", &wait).await?;
     // An earlier command may have started the others, and been interrupted.
     let others = services.iter().filter(|one| args.wait && started.iter().all(|new| new.id != one.id));
     progress::wait(app, others.map(WaitGoal::running).collect(), &wait).await?;
@@ -162,8 +176,10 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     // The history has no entry for this change, and the checkout may be outdated.
     for mut spec in services.iter().filter_map(spec_of) {
         if use_current_files(&mut spec, &stack) {
-            app.terminal
-                .note(&format!("{} gets this checkout's files, which differ from its own", spec.name));
+            app.terminal.note(&format!(
+                "{} restarts with this checkout's files instead of the version that it had",
+                spec.name
+            ));
         }
     }
     let edited = Box::pin(edited_files::find(app, &stack)).await;
@@ -182,7 +198,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     };
     warn_of_missing_replicas(app, &stack, &services, &restarted);
     let wait = WaitArgs { until_ready: true, ..wait_for_stops(&services, args.timeout) };
-    follow(app, &restarted, "restarting", &wait).await?;
+    follow_start(app, project, &restarted, "restarting", &wait).await?;
     Box::pin(transfer::check_source_files(app, &stack)).await?;
     edited_files::check(&stack, &restarted, &edited)
 }
@@ -339,6 +355,40 @@ fn wait_for_stops(services: &[Service], timeout: StopTimeout) -> WaitArgs {
         wait_timeout: usual.wait_timeout + services.iter().filter_map(grace).sum::<Duration>(),
         ..usual
     }
+}
+
+/// Shows why a container has failed. The definition has not changed, so there is nothing to resume or to roll back.
+async fn follow_start(
+    app: &App,
+    project: &Project,
+    services: &[Service],
+    activity: &str,
+    wait: &WaitArgs,
+) -> Result<(), Failure> {
+    use UnmetGoalReason::{InstancesFailed, JobFailed, RolloutPaused};
+    const LOG_LINES: u32 = 20;
+    let mut result = follow(app, services, activity, wait).await;
+    let Err(Failure::NotConverged(unmet)) = &mut result else { return result };
+    for goal in
+        unmet.iter_mut().filter(|goal| matches!(goal.obstacle, InstancesFailed | JobFailed | RolloutPaused))
+    {
+        let Some(service) = services.iter().find(|one| name(one) == goal.name) else { continue };
+        let instances = ps::containers(app, service).await.unwrap_or_default();
+        let Some(failed) = instances
+            .iter()
+            .find(|one| one.generation >= service.generation && !instance::message(one).is_empty())
+        else {
+            continue;
+        };
+        progress::print_log_tail(app, service, LOG_LINES).await;
+        goal.message =
+            printable(&format!("{} has failed to start: {}", failed.name, instance::message(failed)));
+        goal.next = format!(
+            "fix the cause, then skein compose restart {0}; for a new container, skein compose up -d --force-recreate {0}",
+            project.key(&goal.name)
+        );
+    }
+    result
 }
 
 async fn follow(app: &App, services: &[Service], activity: &str, wait: &WaitArgs) -> Result<(), Failure> {

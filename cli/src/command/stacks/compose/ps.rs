@@ -122,8 +122,18 @@ pub fn state(one: &Instance) -> &'static str {
     }
 }
 
-/// The masters cannot tell an image's passing health check from none, so a ready instance is healthy.
-fn health(one: &Instance) -> &'static str {
+/// A container without a check is never healthy. Only the agent knows whether the image has one.
+fn health(one: &Instance, spec: Option<&ServiceSpec>) -> &'static str {
+    let is_declared = || spec.is_some_and(|spec| spec.container.has_readiness_check());
+    let process = one.observed.as_ref().and_then(|observed| observed.process);
+    let is_checked = process.map_or_else(is_declared, |process| process.is_checked);
+    match health_if_checked(one) {
+        "healthy" | "starting" if !is_checked => "",
+        health => health,
+    }
+}
+
+fn health_if_checked(one: &Instance) -> &'static str {
     match phase(one) {
         _ if state(one) != "running" => "",
         _ if instance::is_ready(one) && instance::state(one) != RunState::Failing => "healthy",
@@ -171,11 +181,14 @@ pub fn image_name<'a>(spec: Option<&'a ServiceSpec>, one: &'a Instance) -> &'a s
 
 fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value {
     let (spec, observed) = (spec_of(service), one.observed.clone().unwrap_or_default());
-    let (state, health, since) = (state(one), health(one), text::age(observed.at.as_ref(), text::now()));
+    let started_at = observed.process.and_then(|process| process.started_at).or(observed.at);
+    let (state, health, since) =
+        (state(one), health(one, spec.as_ref()), text::age(started_at.as_ref(), text::now()));
     let code = if state == "running" { Some(0) } else { observed.exit_code };
     let shown_code = code.map(|code| format!(" ({code})")).unwrap_or_default();
     let status = match (state, health) {
-        ("running", "") => "Up (stopping)".to_owned(),
+        ("running", _) if phase(one) > Phase::Ready => format!("Up {since} (stopping)"),
+        ("running", "") => format!("Up {since}"),
         ("running", "starting") => format!("Up {since} (health: starting)"),
         ("running", _) => format!("Up {since} ({health})"),
         ("exited", _) => format!("Exited{shown_code}"),
@@ -223,7 +236,20 @@ mod tests {
                 message: message.into(),
                 ..Observed::default()
             });
-            assert_eq!(health(&Instance { observed, state: state.into(), ..Instance::default() }), expected);
+            assert_eq!(
+                health_if_checked(&Instance { observed, state: state.into(), ..Instance::default() }),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_checked_container_is_healthy() {
+        for (is_checked, expected) in [(None, ""), (Some(false), ""), (Some(true), "healthy")] {
+            let process = is_checked
+                .map(|is_checked| skein_proto::v1::ObservedProcess { is_checked, ..Default::default() });
+            let observed = Some(Observed { phase: Phase::Ready.into(), process, ..Observed::default() });
+            assert_eq!(health(&Instance { observed, ..Instance::default() }, None), expected);
         }
     }
 
@@ -231,7 +257,7 @@ mod tests {
     fn a_ready_instance_with_a_closed_route_is_unhealthy() {
         let observed = Some(Observed { phase: Phase::Ready.into(), ..Observed::default() });
         let one = Instance { observed, state: RunState::Failing.into(), ..Instance::default() };
-        assert_eq!(health(&one), "unhealthy");
+        assert_eq!(health_if_checked(&one), "unhealthy");
     }
 
     #[test]
@@ -245,7 +271,7 @@ mod tests {
         ] {
             let observed = Some(Observed { phase: phase.into(), attempt, ..Observed::default() });
             let one = Instance { observed, lost, ..Instance::default() };
-            assert_eq!((state(&one), health(&one)), expected);
+            assert_eq!((state(&one), health_if_checked(&one)), expected);
         }
     }
 }

@@ -60,6 +60,7 @@ pub struct UpdateArgs {
 ///
 /// The restart is a rollout, so the service's update policy determines how many instances are replaced at a time.
 /// An image with no tag or the latest tag is updated to its current version; any other image stays the same.
+/// A Compose project keeps its containers unless the image changes.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  skein service restart shop_web\n  skein service restart shop_web shop_worker --detach"
@@ -138,6 +139,9 @@ pub struct SpecChangeArgs {
     /// Replace all instances even if nothing has changed
     #[arg(long)]
     pub force: bool,
+    /// Makes `force` keep the containers of a project.
+    #[arg(skip)]
+    pub is_restart: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -176,7 +180,7 @@ pub async fn run(app: &App, args: &UpdateArgs) -> Result<(), Failure> {
 /// # Errors
 /// As [`run`].
 pub async fn restart(app: &App, args: &RestartArgs) -> Result<(), Failure> {
-    let force = SpecChangeArgs { force: true, ..SpecChangeArgs::default() };
+    let force = SpecChangeArgs { force: true, is_restart: true, ..SpecChangeArgs::default() };
     let restarted = each(app, &args.services, async |service| {
         let service = change(app, &service, &force, ResolveArgs::default()).await?;
         app.print_done(&service, &format!("{} restarting", name(&service)))?;
@@ -198,6 +202,13 @@ async fn change(
         let known = app.api.service(service).await?;
         let mut spec = known.spec.clone().unwrap_or_default();
         change.apply_to(&mut spec)?;
+        if let Some(mut kept) = images::spec_of(&known)
+            .map(|spec| spec.container)
+            .filter(|own| change.is_restart && own.is_kept())
+        {
+            kept.mark_restart(&crate::restart::now());
+            spec.container.get_or_insert_default().labels.extend(kept.labels.remove_entry(RESTARTED));
+        }
         if change.image.is_some() || change.force {
             Box::pin(images::pin_update(app, &mut spec, &known, change.image.is_some(), resolve)).await?;
         }

@@ -49,7 +49,7 @@ pub const EXTENSION: Syntax = Section(
         ("priority", Integer(0, 100)),
         ("probes", Section(keys::PROBES, &[("liveness readiness startup", PROBE)])),
         ("progress_deadline", DURATION),
-        ("restart", Section(keys::BACKOFF, &[("max_delay reset_after", DURATION)])),
+        ("restart", Section(keys::BACKOFF, &[("max_delay reset_after unhealthy_after", DURATION)])),
         ("routes", List(&ROUTE)),
         ("schedule", Either(&CRON, &SCHEDULE)),
         ("send_files", FLAG),

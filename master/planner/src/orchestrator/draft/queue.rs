@@ -14,7 +14,7 @@ use std::{
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId, Timestamp,
     cause::recorded::PREEMPTED,
-    instance::{DesiredState, Instance, Slot},
+    instance::{DesiredState, Instance, InstancePhase, Slot},
     service::{ConcurrencyPolicy, Generation, ServiceMode, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
@@ -490,6 +490,12 @@ impl<'a> PlanDraft<'a> {
             MoveTarget { to, from: beside.and_then(|beside| beside.node) }
         });
         let item = waiting.item(self.state, &self.planned, self.now);
+        if moves_to.is_none()
+            && beside.is_none()
+            && let Some(kept) = self.node_with_container(waiting, &item)
+        {
+            return PlacementItem { bound: Some(kept), ..item };
+        }
         if item.is_home || item.bound.is_some() {
             return item;
         }
@@ -498,6 +504,19 @@ impl<'a> PlanDraft<'a> {
         let pulled = pulled.filter(|node| item.pinned.is_none() && !item.former_copies.contains(node));
         let bound = bound.or(pulled.map(|to| MoveTarget { to: *to, from: None }));
         PlacementItem { bound: bound.or_else(|| self.node_with_earlier_files(waiting, &item)), ..item }
+    }
+
+    /// The node with the container in which the instance can continue.
+    fn node_with_container(&self, waiting: &QueuedInstance, item: &PlacementItem) -> Option<MoveTarget> {
+        let donor = self.state.container_donor(waiting.service, waiting.slot, waiting.generation)?;
+        let is_recreated = self
+            .state
+            .instance(waiting.instance)
+            .is_some_and(|one| one.node.is_none() && one.lineage.is_some());
+        let to = donor.node.filter(|node| item.pinned.is_none() && !item.former_copies.contains(node))?;
+        let has_refused = donor.observed.progress.phase == InstancePhase::Rejected
+            || donor.has_failed() && !donor.may_have_container();
+        (!is_recreated && !has_refused).then_some(MoveTarget { to, from: None })
     }
 
     /// Only the node with the earlier project files can find out whether they include data that the new ones lack.
@@ -523,7 +542,10 @@ impl<'a> PlanDraft<'a> {
         let successor = QueuedInstance { generation, ..QueuedInstance::of(instance) };
         let item = self.item(&successor);
         // The move that brought a placed instance to its node is over.
-        let bound = item.bound.filter(|_| instance.node.is_none());
+        let bound = item
+            .bound
+            .filter(|_| instance.node.is_none())
+            .or_else(|| self.node_with_container(&successor, &item));
         PlacementItem { bound: bound.or_else(|| self.node_with_earlier_files(&successor, &item)), ..item }
     }
 

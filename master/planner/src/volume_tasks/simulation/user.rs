@@ -145,6 +145,7 @@ impl Simulation {
             let adopt = lost.instances().filter(|one| one.is_live()).filter_map(|one| {
                 let (ports, devices, observed) = (Vec::new(), Vec::new(), one.observed.clone());
                 Some(AdoptedInstance {
+                    lineage: None,
                     address: None,
                     id: one.id,
                     service: one.service,

@@ -14,7 +14,7 @@ use skein_common::{
 };
 
 use self::progress::{ProgressEvent, ProgressOutcome};
-use super::node_data;
+use super::{containers, node_data};
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, workloads::completions},
     capability::Capability,
@@ -67,6 +67,7 @@ fn advance(step: &mut ApplyContext<'_>, before: &Instance, observed: &ObservedSt
     step.put_instance(instance.clone());
     node_data::record(step, &instance);
     completions::record(step, &instance);
+    containers::record_server(step, &instance);
     emit_progress_event(step, &before.observed, &instance);
     emit_readiness_event(step, &before.observed, &instance);
     emit_warning_event(step, &before.observed, &instance);
@@ -114,6 +115,7 @@ fn gone(step: &mut ApplyContext<'_>, instance: &Instance) {
         progress,
         at: step.state.time,
         container_id: String::new(),
+        process: None,
         message,
         reported_cause: instance.observed.reported_cause.filter(|_| !wanted),
         ..instance.observed.clone()

@@ -20,7 +20,7 @@ use skein_common::{
 
 use crate::{
     apply::{
-        ApplyCommandResult, ApplyContext, precondition,
+        ApplyCommandResult, ApplyContext, precondition, restart,
         workloads::{completions, generation::SpecOrigin, history, rollout, service, stops},
     },
     capability::Capability,
@@ -127,7 +127,8 @@ fn start_or_stop(
     let has_changed = if is_stopped {
         stops::stop(step, service.id) || before.service(service.id).is_some_and(|old| !old.is_stopped())
     } else {
-        !deploy.is_rollback() && stops::resume(step, service.id)
+        !deploy.is_rollback()
+            && (stops::resume(step, service.id) || restart::failed_replicas(step, service.id))
     };
     if has_changed && service.change == ServiceChange::Unchanged {
         service.change = ServiceChange::Updated;
@@ -242,8 +243,15 @@ fn renewed(service: &Service) -> Service {
     Service { deleting: false, rollout, ..service.clone() }
 }
 
-/// Removing the label of the last restart would restart the service again.
+/// Removing the label of the last restart would restart the service again. A client before version 0.6 also omits a
+/// part of a project's restart policy.
 fn keep_restart(spec: &mut Arc<ServiceSpec>, current: &ServiceSpec) {
+    if spec.is_in_project()
+        && current.restart.unhealthy_after.is_some()
+        && spec.restart == current.restart.fixed_part()
+    {
+        Arc::make_mut(spec).restart = current.restart;
+    }
     if let Some(time) = current.container.labels.get(RESTARTED_LABEL) {
         let labels = &mut Arc::make_mut(spec).container.labels;
         labels.entry(RESTARTED_LABEL.to_owned()).or_insert_with(|| time.clone());

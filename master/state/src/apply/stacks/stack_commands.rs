@@ -9,6 +9,7 @@ use crate::{
     apply::{
         ApplyCommandResult, ApplyContext,
         jobs::scheduled_jobs,
+        restart,
         workloads::{generation::SpecOrigin, service, stops},
     },
     command::{Actor, CommandOutcome, DependencyRelease, ObjectKind, Rejection},
@@ -86,6 +87,7 @@ fn start(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Reje
         if service.is_scaled_to_zero() {
             stops::stop(step, service.id);
         }
+        restart::failed_replicas(step, service.id);
         stops::resume(step, service.id);
         // A version that has passed its wait is restarted even while a dependency is failing.
         if matches!(command.action, StackAction::Restart(_))

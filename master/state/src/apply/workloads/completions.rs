@@ -72,6 +72,7 @@ pub(in crate::apply) fn inherited(
     is_rollback: bool,
 ) -> Lifecycle {
     let mut lifecycle = before.map(|service| service.lifecycle.clone()).unwrap_or_default();
+    lifecycle.has_served &= before.is_some_and(|old| old.spec.container.has_command_of(&spec.container));
     if lifecycle.finished().next().is_some() && !before.is_some_and(|old| keeps_results(&old.spec, spec)) {
         lifecycle.forget_results(|_| true);
     }

@@ -12,7 +12,7 @@ use skein_common::{
     Revision, ServiceId,
     service::{Generation, OneOff, ServiceMode, ServiceSpec, rollout::RolloutPhase},
 };
-use skein_compose::{RESTARTED, Stack};
+use skein_compose::{Stack, stack::preparation::DeploymentFacts};
 use skein_master_planner::{
     deployments::rollback,
     storage_admission::{StorageAdmission, StorageIntent, StorageReport, StorageSurvey},
@@ -91,7 +91,25 @@ impl SimCluster {
 
     fn read_project(&mut self, files: Checkout, with_tools: bool) -> Option<Stack> {
         self.project.checkout = files;
-        files.read(with_tools).map_err(|errors| self.fail(format!("{files} is invalid: {errors:?}"))).ok()
+        let state = &self.raft.state;
+        let deployed = || {
+            state
+                .services_of_stack(PROJECT)
+                .map(|one| (one.spec.name.clone(), ServiceSpec::clone(&one.spec)))
+                .collect()
+        };
+        let facts = DeploymentFacts {
+            deployed: deployed(),
+            running: deployed(),
+            node_roles: Vec::new(),
+            stored_file: String::new(),
+            has_history: true,
+            level: state.level().number(),
+        };
+        let prepared = files
+            .read(with_tools)
+            .and_then(|mut stack| stack.prepare(&facts, &mut Vec::new()).map(|()| stack));
+        prepared.map_err(|errors| self.fail(format!("{files} is invalid: {errors:?}"))).ok()
     }
 
     fn leave_foreign_data(&mut self, stack: &Stack, machine: usize) -> Option<String> {
@@ -112,7 +130,7 @@ impl SimCluster {
             let is_known = |name: &str| listed.contains(name) || state.service_by_name(name).is_some();
             spec.depends_on.retain(|one| is_known(&one.service));
             if state.service_by_name(&spec.name).is_some_and(|one| state.has_exited(one)) {
-                spec.container.labels.insert(RESTARTED.to_owned(), self.now.to_string());
+                spec.container.mark_restart(&self.now.to_string());
             }
         }
         CommandKind::DeployStack(Arc::new(DeployStack {

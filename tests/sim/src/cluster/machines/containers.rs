@@ -25,12 +25,12 @@ impl SimCluster {
             (false, false) => ProbeOutcome::Passed,
         };
         let can_be_fatal = run.kind != ProbeKind::Readiness && run.probe().is_some();
-        let ProbeRun { instance, container, kind, .. } = run;
+        let ProbeRun { instance, container, attempt, kind, .. } = run;
         if can_be_fatal && matches!(outcome, ProbeOutcome::Failed(_)) {
             self.unhealthy.insert(container.clone());
             self.record_failure(instance);
         }
-        let result = ProbeResult { instance, container, kind, outcome };
+        let result = ProbeResult { instance, container, attempt, kind, outcome };
         self.after(1, 900, SimEvent::Probed { node, life, result });
     }
 
@@ -54,7 +54,7 @@ impl SimCluster {
 
     /// Lets an action take effect in the engine, whether or not the agent that requested it is still alive.
     pub(in crate::cluster) fn take_effect(&mut self, node: usize, life: u64, action: EngineAction) {
-        if !self.nodes[node].powered {
+        if !self.nodes[node].powered || self.has_died_with_agent(node, life, &action) {
             return;
         }
         self.check_action(node, &action);
@@ -74,6 +74,10 @@ impl SimCluster {
             trace::format_action(&action),
             trace::format_action_result(&outcome)
         ));
+        if let (EngineAction::Create { assignment, .. }, Ok(ActionOutput::Created(id))) = (&action, &outcome)
+        {
+            self.check_container_is_kept(node, assignment, id);
+        }
         self.record_effect(node, &action, outcome.is_ok());
         if let (EngineAction::Start { container, .. }, Ok(_)) = (&action, &outcome)
             && self.nodes[node].engine.has_check(container)
@@ -99,6 +103,22 @@ impl SimCluster {
             self.notify(node, instance, container);
         }
         self.after(0, 15, SimEvent::Answer { node, life, action, outcome });
+    }
+
+    /// Whether a step of a dead agent can no longer affect a kept container. The agent itself records a reuse. Docker
+    /// locks a container during its start, so the next agent's inspection follows it, and a stop ends only the run that
+    /// it found.
+    fn has_died_with_agent(&self, node: usize, life: u64, action: &EngineAction) -> bool {
+        let node = &self.nodes[node];
+        node.life != life
+            && match action {
+                EngineAction::Create { kept, .. } => kept.is_some(),
+                EngineAction::Start { container, .. } | EngineAction::Stop { container, .. } => {
+                    node.agent.is_some()
+                        && node.engine.containers.get(container).is_some_and(|one| one.is_reused)
+                }
+                EngineAction::Pull { .. } | EngineAction::Remove { .. } => false,
+            }
     }
 
     fn record_effect(&mut self, node: usize, action: &EngineAction, has_succeeded: bool) {

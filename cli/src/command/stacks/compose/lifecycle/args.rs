@@ -1,5 +1,7 @@
 //! The arguments of the commands that stop, start and remove a project's services.
 
+use skein_common::signal::Signal;
+
 use crate::stop_timeout::StopTimeout;
 
 /// Stop services without removing them
@@ -15,28 +17,25 @@ pub struct StopArgs {
     pub timeout: StopTimeout,
 }
 
-/// Stop services without a grace period
+/// Send a signal to the containers
+///
+/// SIGKILL and a container's stop signal stop its service. After any other signal, the restart policy still applies.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  skein compose kill worker")]
+#[command(after_help = "Examples:\n  skein compose kill worker\n  skein compose kill -s HUP proxy")]
 pub struct KillArgs {
     /// Services [default: all]
     #[arg(value_name = "SERVICE")]
     pub names: Vec<String>,
-    /// Only SIGKILL is supported
-    #[arg(long, short, default_value = "SIGKILL", value_parser = only_sigkill)]
-    signal: String,
+    /// Name or number of the signal
+    #[arg(long, short, default_value = "SIGKILL", value_parser = parse_signal)]
+    pub signal: Signal,
     /// Include the services that are not in the files
     #[arg(long)]
     pub remove_orphans: bool,
 }
 
-fn only_sigkill(text: &str) -> Result<String, String> {
-    match text.to_uppercase().trim_start_matches("SIG") {
-        "KILL" | "9" => Ok(text.to_owned()),
-        other => Err(format!(
-            "only SIGKILL is supported: use skein compose stop, or skein compose exec SERVICE kill -{other} 1"
-        )),
-    }
+fn parse_signal(text: &str) -> Result<Signal, &'static str> {
+    Signal::parse(text).ok_or("expected the name or number of a Linux signal, such as HUP or 1")
 }
 
 /// Start services that were stopped or have exited
@@ -57,7 +56,7 @@ pub struct StartArgs {
     grace_seconds: Option<u32>,
 }
 
-/// Send the project's mounted paths again, and replace the containers
+/// Send the project's mounted paths again, and restart the containers
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  skein compose restart proxy")]
 pub struct RestartArgs {

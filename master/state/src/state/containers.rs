@@ -1,0 +1,72 @@
+//! Queries about the containers of projects, which outlive their instances and restart only on evidence.
+
+use std::sync::Arc;
+
+use skein_common::{
+    ServiceId,
+    instance::{DesiredState, Instance, InstancePhase, Slot},
+    service::{Generation, RestartPolicy},
+};
+
+use super::{ClusterState, Service};
+use crate::Capability;
+
+impl ClusterState {
+    /// The slot's last placed instance, if an instance of this generation may continue in its container.
+    #[must_use]
+    pub fn container_donor(
+        &self,
+        service: ServiceId,
+        slot: Slot,
+        generation: Generation,
+    ) -> Option<&Arc<Instance>> {
+        let spec = self
+            .spec(service, generation)
+            .filter(|spec| spec.container.is_kept() && self.supports(Capability::KeptContainers))?;
+        let placed = self.instances_in(service, slot).filter(|one| one.node.is_some());
+        // A successor that has failed alongside the holder is younger, but has ended earlier.
+        let held = placed.filter(|one| !self.has_yielded(one));
+        let last = held.max_by_key(|one| (one.created_revision, one.id))?;
+        (!last.lost && last.desired != DesiredState::Remove && spec.keeps_containers_of(self.spec_of(last)?))
+            .then_some(last)
+    }
+
+    fn has_yielded(&self, successor: &Instance) -> bool {
+        let holder = successor.beside.and_then(|id| self.instance(id));
+        holder.is_some_and(|holder| {
+            let retired_at = |one: &Instance| {
+                one.history.iter().find(|step| step.desired > DesiredState::Run).map(|step| step.at)
+            };
+            retired_at(successor).is_some_and(|own| retired_at(holder).is_none_or(|other| own <= other))
+        })
+    }
+
+    /// The replicas that stay down without a `restart` key while others run.
+    pub(crate) fn failed_replicas<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = &'a Arc<Instance>> {
+        let runs = service.spec.restart.only_servers
+            && !service.is_stopped()
+            && !service.is_waiting()
+            && !self.has_exited(service);
+        self.instances_of(service.id).filter(move |one| {
+            runs && one.observed.progress.phase == InstancePhase::Failed
+                && one.desired == DesiredState::Run
+                && !one.lost
+                && self.is_current(one)
+                && !self.instances_in(service.id, one.slot).any(|other| other.is_live())
+        })
+    }
+
+    /// The instance's policy, with the settings that change in place. `only_servers` is cleared for a known server.
+    #[must_use]
+    pub fn restart_policy_of(&self, instance: &Instance) -> Option<RestartPolicy> {
+        let (own, service) = (self.spec_of(instance)?, self.service(instance.service));
+        let spec = service.filter(|_| self.is_current(instance)).map_or(own, |service| &service.spec);
+        let has_served = service
+            .is_some_and(|one| one.lifecycle.has_served && one.spec.container.has_command_of(&own.container));
+        let only_servers = spec.restart.only_servers && !spec.is_declared_server() && !has_served;
+        Some(RestartPolicy { only_servers, ..spec.restart })
+    }
+}

@@ -1,0 +1,42 @@
+//! Tests that a project's containers live as they do in Docker. The scripts run on the only node.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use skein_tests::deployment::{Deployment, DeploymentSetup};
+
+use super::{LIMIT, log_in};
+
+async fn start() -> Result<(Deployment, &'static str)> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    let skein = log_in(&cluster, &["--role", "operator"]).await?;
+    cluster.agents[0].machine.import_busybox().await?;
+    fs::write(cluster.machines.shared().join("containers.sh"), include_str!("containers.sh"))?;
+    run(&cluster, skein, "deploy").await?;
+    Ok((cluster, skein))
+}
+
+async fn run(cluster: &Deployment, skein: &str, part: &str) -> Result<()> {
+    let output = cluster.agents[0]
+        .machine
+        .output_within(LIMIT, &format!("bash /mnt/containers.sh {part} {skein} 2>&1"))
+        .await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    Ok(())
+}
+
+pub async fn a_container_keeps_its_name_files_and_log() -> Result<()> {
+    let (cluster, skein) = start().await?;
+    run(&cluster, skein, "commands").await?;
+    cluster.finish(&[]).await
+}
+
+pub async fn a_kept_container_passes_every_guard_after_a_reboot() -> Result<()> {
+    let (cluster, skein) = start().await?;
+    run(&cluster, skein, "guards").await?;
+    cluster.agents[0].machine.power_off().await?;
+    cluster.agents[0].machine.boot().await?;
+    run(&cluster, skein, "rebooted").await?;
+    cluster.machines.passed();
+    Ok(())
+}

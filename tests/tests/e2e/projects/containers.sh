@@ -1,0 +1,113 @@
+#!/usr/bin/env bash
+# Usage: containers.sh PART SKEIN...; see containers.rs.
+set -Eeu
+trap '[ $BASH_SUBSHELL != 0 ] || { echo "failed at lines $LINENO ${BASH_LINENO[*]}"; compose ps -a; docker ps -a; }' ERR
+part=$1 skein=("${@:2}")
+mkdir -p /root/shop && cd /root/shop
+
+compose() { "${skein[@]}" compose "$@" </dev/null; }
+eventually() { local end=$((SECONDS + 90)); until "$@"; do [ $SECONDS -lt $end ] || return 1; sleep 0.2; done; }
+shows() { compose ps -a --format '{{.Status}}: {{.Message}}' "$1" | grep -qE "$2"; }
+has_lines() { [ "$(grep -c "$2" "$1")" = "$3" ]; }
+has_name() { [ -n "$(docker ps -q --filter "name=^$1$")" ]; }
+identity() { docker inspect -f '{{.Id}}' forge shop-side-1; }
+serves() { [ "$(docker exec "$1" timeout 2 wget -qO- "http://$2/starts" 2>/dev/null | wc -l)" = "$3" ]; }
+# is_run N: the first container runs for the N-th time, and has its secret, its sidecar and its service's name.
+is_run() {
+    eventually serves shop-side-1 127.0.0.1 "$1"
+    eventually serves shop-worker-1 app "$1"
+    eventually shows app '^Up [0-9a-z ]+:'
+    [ "$(identity) $(docker exec forge cat /run/secrets/key)" = "$(cat first) hidden" ]
+}
+
+deploy() {
+    echo hidden >key
+    echo first >settings
+    cat >compose.yaml <<'END'
+x-box: &box { image: "box:1", pull_policy: never, init: true, command: sleep 9999 }
+services:
+  app:
+    <<: *box
+    container_name: forge
+    command: sh -c 'grep -s . /broken && exit 3; trap "echo reloaded" HUP; echo >>/starts; echo run $$(wc -l </starts);
+      httpd -h /; until rm /crash 2>/dev/null; do sleep 0.2; done; exit 1'
+    secrets: [key]
+    volumes: ["/srv/forge:/data", "./settings:/settings:ro"]
+  side: { <<: *box, network_mode: "service:app", restart: always }
+  worker: *box
+secrets: { key: { file: ./key } }
+END
+    local foreign
+    foreign=$(docker create --name shop-worker-1 box:1 true)
+    compose up -d 2>&1 | tee said
+    grep -q 'without a restart key.*: app, worker$' said
+    [ "$(docker inspect -f '{{.Name}}' "$foreign")" = /shop-worker-1 ]
+    docker rm "$foreign"
+    eventually has_name shop-worker-1
+    identity >first
+    is_run 1
+    eventually has_served
+}
+has_served() { compose ps -o json app | grep -qE '"has_?[sS]erved": true'; }
+
+commands() {
+    "${skein[@]}" compose logs -f app </dev/null >followed 2>&1 &
+    follower=$!
+    trap 'kill $follower' EXIT
+    docker exec forge touch /crash || true
+    is_run 2
+    docker restart forge
+    is_run 3
+    echo edited >new && mv new settings
+    compose restart app
+    is_run 4
+    docker exec forge grep -q edited /settings
+    compose kill -s HUP app
+    eventually has_lines followed reloaded 1
+    compose kill -s TERM app
+    shows app ^Exited
+    compose cp key app:/copied
+    compose start
+    is_run 5
+    docker exec forge test -s /copied
+    eventually has_lines followed 'run 5' 1
+    has_lines followed '| run ' 5
+    has_lines <(compose logs app) '| run ' 5
+    "${skein[@]}" service restart shop_app
+    is_run 6
+
+    docker kill shop-worker-1
+    eventually shows worker '^Exited .137.*without a restart key'
+    docker exec forge sh -c 'echo bad setting >/broken'
+    if compose restart app 2>said; then false; fi
+    cat said
+    grep -q '| bad setting' said
+    grep -q 'then skein compose restart app' said
+    compose up -d --force-recreate app
+    eventually serves forge 127.0.0.1 1
+}
+
+guards() {
+    compose stop
+    docker network prune -f
+    compose start
+    is_run 2
+    mv /srv/forge /srv/away
+    # The masters reject the restart if they already know that the path is gone.
+    "${skein[@]}" service restart --detach shop_app || docker exec forge touch /crash || true
+    eventually shows app 'mount its disk'
+    [ ! -e /srv/forge ]
+    docker run -d --name twin --network none -v /srv:/data -l com.docker.compose.project=shop \
+        -l com.docker.compose.service=app box:1 sleep 9999
+    eventually shows app 'waiting for container twin'
+    mv /srv/away /srv/forge
+    docker rm -f twin
+    is_run 3
+    systemctl restart docker
+    is_run 4
+    sync
+}
+
+rebooted() { is_run 5; }
+
+"$part"
