@@ -495,6 +495,11 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Returns the counters of a running container.
     async fn sample(&self, id: &str) -> Result<ContainerSample, RuntimeError>;
 
+    /// Returns a container's total CPU time, if that is cheap to read. Blocks briefly.
+    fn cpu_time(&self, _id: &str) -> Option<Duration> {
+        None
+    }
+
     /// Returns the ids of a container's processes; empty = the agent cannot see them.
     fn processes(&self, _id: &str) -> Vec<i32> {
         Vec::new()

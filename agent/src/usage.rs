@@ -11,6 +11,7 @@
 //! See `session` for how samples are sent. The masters store them and act on them.
 
 pub mod capacity;
+mod cpu_jumps;
 pub mod history;
 pub mod host;
 mod rounds;
@@ -38,7 +39,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::{capacity::capacity, host::HostSampler};
-use self::{history::History, host::HostCounters, rounds::SamplingSchedule};
+use self::{cpu_jumps::CpuWatches, history::History, host::HostCounters, rounds::SamplingSchedule};
 use crate::{
     host::kernel_stats::permille,
     runtime::{ContainerRuntime, ContainerSample, Throttling},
@@ -111,6 +112,7 @@ pub struct UsageSampler {
     samples: HashMap<String, ContainerSample>,
     /// The usage of containers that have been sampled at least twice.
     usage: BTreeMap<InstanceId, InstanceUsage>,
+    cpu: CpuWatches,
 }
 
 impl UsageSampler {
@@ -126,7 +128,8 @@ impl UsageSampler {
         let (reports, received) = watch::channel(UsageReport::default());
         let host = HostSamplerState::Idle(Box::new(host));
         let (rounds, samples, usage) = (SamplingSchedule::default(), HashMap::new(), BTreeMap::new());
-        (Self { runtime, running, monitoring, rounds, host, reports, samples, usage }, received)
+        let cpu = CpuWatches::new();
+        (Self { runtime, running, monitoring, rounds, host, reports, samples, usage, cpu }, received)
     }
 
     /// Runs until `stop` is cancelled, or until the sender of `running` is gone.
@@ -135,6 +138,7 @@ impl UsageSampler {
         loop {
             self.plan();
             let next = self.rounds.next().into_iter().chain(newcomers_at).min();
+            let watches_cpu = self.running.borrow().iter().any(|one| self.is_autoscaled(one));
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -143,6 +147,7 @@ impl UsageSampler {
                     Err(_) => return,
                 },
                 Ok(()) = self.monitoring.changed() => {}
+                () = time::sleep_until(self.cpu.due_at()), if watches_cpu => self.watch_cpu().await,
                 () = time::sleep_until(next.unwrap_or_else(Instant::now)) => {
                     let due = self.rounds.due(Instant::now());
                     let work = self.work(&due);
@@ -271,6 +276,7 @@ fn usage(instance: InstanceId, earlier: &ContainerSample, later: &ContainerSampl
         instance,
         at: later.at,
         cpu_millis,
+        cpu_jump_millis: None,
         memory_bytes: later.memory.working_set,
         unreclaimable_bytes: later.memory.unreclaimable,
         network_receive_rate: per_second(before.receive.bytes, traffic.receive.bytes, passed),

@@ -2,7 +2,12 @@
 //!
 //! Invariant: every interval is short enough that samples stay valid. The autoscaler discards a sample after 45 s.
 
-use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +36,8 @@ pub struct SamplingSettings {
     pub sampling: SamplingMode,
     /// Services that override the interval.
     pub services: BTreeMap<ServiceId, Duration>,
+    /// Services whose requests and CPU usage are also watched for jumps.
+    pub autoscaled: BTreeSet<ServiceId>,
     /// `None` = no master has sent the limits of the log archive.
     pub logs: Option<LogsConfig>,
     /// The port for `/metrics` on the node's advertised address.
@@ -43,6 +50,7 @@ impl Default for SamplingSettings {
             interval: DEFAULT_INTERVAL,
             sampling: SamplingMode::default(),
             services: BTreeMap::new(),
+            autoscaled: BTreeSet::new(),
             logs: None,
             agent_port: None,
         }

@@ -5567,7 +5567,7 @@ pub struct EvaluateResponse {
     #[prost(uint32, tag = "1")]
     pub replicas: u32,
     /// AsMeasured, MetricsBroken, Stopped, Off, Woken (requests arrived while scaled to zero), or the last limit applied:
-    /// Activation, Burst, UpWindow, DownWindow, Cooldown, UpRate, DownRate, AtMin or AtMax.
+    /// Unserved, Activation, Burst, UpWindow, DownWindow, Streams, Cooldown, UpRate, DownRate, AtMin or AtMax.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
     /// The raw recommendation from the metrics. Unset if they could not be read.
@@ -5635,7 +5635,7 @@ pub struct MetricProposal {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AppliedLimit {
-    /// Activation, Burst, UpWindow, DownWindow, Cooldown, UpRate, DownRate, AtMin or AtMax.
+    /// Unserved, Activation, Burst, UpWindow, DownWindow, Streams, Cooldown, UpRate, DownRate, AtMin or AtMax.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// Number of instances before the limit was applied.
@@ -12492,6 +12492,12 @@ pub struct InstanceLoad {
     /// Counts since the last report.
     #[prost(message, optional, tag = "4")]
     pub counts: ::core::option::Option<LoadCounts>,
+    /// Requests whose response has not started. 0 before version 0.6.
+    #[prost(uint32, tag = "5")]
+    pub unanswered: u32,
+    /// WebSockets, and responses that have started but not finished. 0 before version 0.6.
+    #[prost(uint32, tag = "6")]
+    pub streams: u32,
 }
 /// Request counts for a period.
 #[derive(Debug)]
@@ -12959,6 +12965,9 @@ pub struct InstanceUsage {
     /// Memory usage that the kernel cannot reclaim: without file cache, but with shared memory and tmpfs.
     #[prost(uint64, optional, tag = "13")]
     pub unreclaimable_bytes: ::core::option::Option<u64>,
+    /// CPU usage of an autoscaled instance in the last two seconds. Set only while that is far above cpu_millis.
+    #[prost(uint64, optional, tag = "14")]
+    pub cpu_jump_millis: ::core::option::Option<u64>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -13655,6 +13664,9 @@ pub struct Monitoring {
     /// As in MonitoringConfig.
     #[prost(uint32, optional, tag = "5")]
     pub agent_port: ::core::option::Option<u32>,
+    /// Services for which a jump in requests or CPU usage triggers an early heartbeat.
+    #[prost(string, repeated, tag = "6")]
+    pub autoscaled_service_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13709,6 +13721,9 @@ pub struct Heartbeat {
     /// the node was restored from a snapshot. 0 before version 0.5.
     #[prost(uint64, tag = "90")]
     pub saved_revision: u64,
+    /// The demand for an autoscaled service has jumped, so the autoscaler should run now.
+    #[prost(bool, tag = "89")]
+    pub demand_jumped: bool,
 }
 /// The state of an agent's machine. A change triggers an early heartbeat.
 #[derive(Debug)]

@@ -551,7 +551,7 @@ proptest! {
             protocol: if retries % 2 == 0 { Protocol::Tcp } else { Protocol::Udp },
             published: (tries % 2 == 0).then_some(8080),
             front: FrontLoad { waiting: front, refused: late, connections: ok, connected },
-            instances: vec![InstanceLoad { instance: InstanceId::from_random(id), in_flight, out, counts }],
+            instances: vec![InstanceLoad { instance: InstanceId::from_random(id), in_flight, unanswered: in_flight / 2, streams: in_flight / 3, out, counts }],
         };
         let report = LoadReport { at: Timestamp::from_unix_ms(id >> 20), interval: Duration::from_millis(id >> 30), ports: vec![port] };
         prop_assert_eq!(LoadReport::try_from(v1::LoadReport::from(&report)), Ok(report));

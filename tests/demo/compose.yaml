@@ -17,6 +17,5 @@ services:
         condition: any
     x-skein:
       balance: { mode: http, algorithm: round_robin, slow_start: 0s }
-      # A `healthcheck` would start a process every second, which alone exceeds the CPU target in autoscale.yaml.
       probes:
         readiness: { http: { port: 8080, path: /healthz }, interval: 1s, timeout: 10s }

@@ -191,18 +191,30 @@ is_balanced() {
 # The response must come from a container other than the client's.
 is_found_by_name() { skein exec "$service.1" /skein-sample get http://web:8080/ 2>/dev/null | jq -e '.hostname | test("^demo-web-[23]$")' >/dev/null; }
 
-# send_requests NODE RATE [PATH]: sends RATE requests per second to the node's published port until `all_answered`.
+# send_requests NODE RATE: sends RATE requests per second to the node's published port until `all_answered`.
 send_requests() {
     # Line-buffered, because curl is killed before it finishes.
     stdbuf --output=L curl --silent --rate "$2/s" --max-time 3 --output /dev/null --write-out '%{http_code}\n' \
-        "http://$(ingress_of "$1"):$WEB_PORT/${3:-?}[1-100000]" >"$home/answers" &
+        "http://$(ingress_of "$1"):$WEB_PORT/?[1-100000]" >"$home/answers" &
     clients=$!
 }
 all_answered() {
     kill "$clients" 2>/dev/null || true
     wait "$clients" 2>/dev/null || true
-    [ "$(sort -u "$home/answers")" = 200 ]
+    all_succeeded
 }
+all_succeeded() { [ "$(sort -u "$home/answers")" = 200 ]; }
+
+# send_slow_requests GAP COUNT: sends a request every GAP seconds without waiting for the previous response. An
+# instance serves one of them at a time.
+send_slow_requests() (
+    for _ in $(seq "$2"); do
+        curl --silent --max-time 60 --output /dev/null --write-out '%{http_code}\n' \
+            "http://$(ingress_of n1):$WEB_PORT/serial?ms=300" >>"$home/answers" &
+        sleep "$1"
+    done
+    wait
+)
 
 try_change() { skein service scale --detach "$service=6" >/dev/null 2>&1; }
 
@@ -253,6 +265,7 @@ runs_in_pool() {
     [ "$(json service ps demo_batch | jq '[.[] | select(.desired == "DESIRED_RUN" and .observed.phase == "PHASE_READY")] | length')" = 2 ] \
         && [ "$(json pool inspect burst | jq '[.nodes[]? | select(.phase == "POOL_PHASE_JOINED")] | length')" = 2 ]
 }
+has_grown() { sleep 0.2 && [ "$(instances | wc -l)" = 6 ]; }
 is_small_again() { pool_is_empty && healthy 2; }
 
 # The provider of this pool is examples/pools/local-pool: it starts and stops agents on this machine.
@@ -276,12 +289,16 @@ END
 follow_the_load() {
     step "Let instances and nodes follow the load, without any reservations"
     local clients
-    run skein cluster config --set monitoring.interval=1s
     run skein stack deploy -c "$compose" -c tests/demo/autoscale.yaml "$stack"
+    : >"$home/answers"
+    send_slow_requests 0.5 6
     begin
-    send_requests n1 50 'burn?ms=8&n='
-    verify "the measured CPU usage takes web from 3 to 6 instances within TIME" within 60 healthy 6
-    verify "all ${fact}REQUESTS requests$plain succeeded" all_answered
+    send_slow_requests 0.05 300 &
+    clients=$!
+    verify "ten times the requests take web to 6 instances within TIME" within 60 has_grown
+    wait "$clients"
+    show skein autoscale history "$service"
+    verify "all ${fact}REQUESTS requests$plain succeeded" all_succeeded
     write_pool
     run skein pool apply -f .demo/pool.yaml
     begin

@@ -3,6 +3,7 @@
 //! Invariant: only release binaries are measured. Results are printed and never asserted, so no test depends on the
 //! speed of a machine.
 
+mod autoscale;
 mod balance;
 mod continuity;
 mod deploy;
@@ -50,6 +51,8 @@ pub enum BenchmarkKind {
     Failover,
     /// Deployments beside Docker Compose, Swarm and `docker run`.
     Deploy,
+    /// The reaction to sudden load, beside a model of Kubernetes' autoscaler.
+    Autoscale,
     /// A large cluster of hollow agents: filled in one burst, then a failover.
     Scale,
     /// Memory of idle processes.
@@ -117,6 +120,7 @@ impl BenchmarkKind {
             Self::Instances => Box::pin(instances::measure(plan)).await,
             Self::Failover => Box::pin(failover::measure(plan)).await,
             Self::Deploy => return Box::pin(deploy::measure(plan)).await,
+            Self::Autoscale => return Box::pin(autoscale::measure(plan)).await,
             Self::Scale => Box::pin(scale::measure(plan)).await,
             Self::Memory => Box::pin(footprint::measure(plan)).await,
             Self::Algorithms => Box::pin(balance::uneven::measure(plan)).await,

@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the body of a response with status 200.
 ///

@@ -9,7 +9,7 @@ pub(crate) mod client_filter;
 mod idle_lease;
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     sync::{
@@ -22,9 +22,12 @@ use std::{
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
-use skein_agent_core::balance::{
-    AttemptResult, EndpointLease, EndpointLoad, EndpointRequest, EndpointSet, NoEndpoint, ResolvedEndpoint,
-    RetryBudget,
+use skein_agent_core::{
+    balance::{
+        AttemptResult, EndpointLease, EndpointLoad, EndpointRequest, EndpointSet, NoEndpoint, RequestPhase,
+        ResolvedEndpoint, RetryBudget,
+    },
+    demand_jump::RequestWatch,
 };
 use skein_agent_network::ClientTag;
 use skein_common::{
@@ -94,6 +97,7 @@ pub(crate) struct ServicePort {
     departures: Mutex<BTreeMap<(InstanceId, SocketAddr), CancellationToken>>,
     /// The totals at the last report.
     told: Mutex<FrontLoad>,
+    watch: Mutex<RequestWatch>,
     /// Notified when an endpoint has capacity again, or when there are new endpoints.
     freed: Notify,
     signals: PortSignals,
@@ -117,6 +121,7 @@ pub(crate) struct LeasedEndpoint {
     state: Arc<PortState>,
     taken: Instant,
     is_noted: bool,
+    phase: Cell<Option<RequestPhase>>,
     /// Dropped after the lease, so that the woken request finds free capacity.
     port: WakeWaiting,
 }
@@ -142,6 +147,7 @@ impl ServicePort {
             departed: Mutex::default(),
             departures: Mutex::default(),
             told: Mutex::default(),
+            watch: Mutex::default(),
             freed: Notify::new(),
             signals,
             began: Instant::now(),
@@ -253,7 +259,9 @@ impl ServicePort {
         let news = |instance, load: &EndpointLoad| {
             // Read before the counts, so that a request that ends now is not missing from both.
             let (in_flight, out) = (load.in_flight(), load.out(now));
-            InstanceLoad { instance, in_flight, out, counts: load.take_new_counts() }
+            let [unanswered, streams] =
+                [RequestPhase::Unanswered, RequestPhase::Streaming].map(|phase| load.in_phase(phase));
+            InstanceLoad { instance, in_flight, unanswered, streams, out, counts: load.take_new_counts() }
         };
         let state = self.state.load();
         let mut instances: Vec<InstanceLoad> =
@@ -267,6 +275,15 @@ impl ServicePort {
         instances.retain(|load| !load.is_zero());
         instances.sort_by_key(|load| load.instance);
         (since, instances)
+    }
+
+    /// See [`RequestWatch::has_jumped`].
+    pub(crate) fn has_demand_jumped(&self) -> bool {
+        let (state, front) = (self.state.load(), self.load());
+        let loads = || state.set.members().iter().map(|member| &member.load);
+        let sent: u64 = loads().map(|load| load.chosen()).sum();
+        let unanswered: u32 = loads().map(|load| load.in_phase(RequestPhase::Unanswered)).sum();
+        lock(&self.watch).has_jumped(sent + front.refused, unanswered + front.waiting)
     }
 
     /// Returns the load of each endpoint since it was added.
@@ -353,13 +370,16 @@ impl ServicePort {
             self.budget.earn();
         }
         let state = Arc::clone(state);
-        Ok(LeasedEndpoint {
+        let held = LeasedEndpoint {
             lease,
             state,
             taken: Instant::now(),
             is_noted: false,
+            phase: Cell::new(None),
             port: WakeWaiting(Arc::clone(self)),
-        })
+        };
+        held.enter(Some(RequestPhase::Unanswered));
+        Ok(held)
     }
 
     /// Leases the endpoint of a connection that the previous agent process has opened and counted.
@@ -370,7 +390,14 @@ impl ServicePort {
     ) -> Option<LeasedEndpoint> {
         let state = self.state();
         let (lease, port) = (state.set.resume(instance, address)?, WakeWaiting(Arc::clone(self)));
-        Some(LeasedEndpoint { lease, state, taken: Instant::now(), is_noted: true, port })
+        Some(LeasedEndpoint {
+            phase: Cell::new(None),
+            lease,
+            state,
+            taken: Instant::now(),
+            is_noted: true,
+            port,
+        })
     }
 
     async fn wait(
@@ -501,11 +528,16 @@ impl LeasedEndpoint {
         &self.state.policy
     }
 
+    pub(crate) fn enter(&self, phase: Option<RequestPhase>) {
+        self.load().change_phase(self.phase.replace(phase), phase);
+    }
+
     /// Records the result of the request for the endpoint. The response body may still be in transit.
     pub(crate) fn record_result(&mut self, ending: AttemptResult) {
         if std::mem::replace(&mut self.is_noted, true) {
             return;
         }
+        self.enter(matches!(ending, AttemptResult::Answered(_)).then_some(RequestPhase::Streaming));
         let (took, now, rule) = (self.taken.elapsed(), self.port.0.now(), self.state.policy.ejection);
         if self.state.set.record_result(&self.lease, ending, took, now, rule) {
             let ResolvedEndpoint { instance, address, .. } = self.lease.endpoint;
@@ -517,6 +549,7 @@ impl LeasedEndpoint {
 impl Drop for LeasedEndpoint {
     fn drop(&mut self) {
         self.record_result(AttemptResult::Abandoned);
+        self.enter(None);
     }
 }
 

@@ -384,6 +384,7 @@ impl<'a> TcpRelay<'a> {
             return;
         }
         let begun = requests.client_sent(bytes);
+        self.held.enter(requests.phase());
         if begun > 0 {
             self.began.set(Instant::now());
             let first = u32::from(!self.is_counted.replace(true));
@@ -406,6 +407,7 @@ impl<'a> TcpRelay<'a> {
         requests.instance_sent(bytes, |status| {
             self.held.load().count(AttemptResult::Answered(status), self.began.get().elapsed());
         });
+        self.held.enter(requests.phase());
         if requests.is_opaque() {
             self.count_connection();
         }
@@ -414,6 +416,7 @@ impl<'a> TcpRelay<'a> {
     /// Counts the requests that will get no response.
     fn count_open(&self, ending: AttemptResult) {
         let requests = std::mem::take(&mut *self.requests.borrow_mut());
+        self.held.enter(None);
         (0..requests.open()).for_each(|_| self.held.load().count(ending, self.began.get().elapsed()));
     }
 

@@ -22,7 +22,7 @@ pub use self::{
     algorithms::{EndpointRequest, NoEndpoint},
     connection_reuse::IdleLimit,
     counters::{AttemptResult, EndpointVerdict},
-    endpoint_load::EndpointLoad,
+    endpoint_load::{EndpointLoad, RequestPhase},
     endpoint_set::{EndpointLease, EndpointSet, EndpointSetMember, ResolvedEndpoint},
     hash::key,
     retry_budget::RetryBudget,

@@ -10,6 +10,7 @@ pub mod assignments;
 pub mod backoff;
 pub mod balance;
 pub mod container;
+pub mod demand_jump;
 pub mod early_health;
 pub mod endpoints;
 pub mod engine_view;

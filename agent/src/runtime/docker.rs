@@ -313,6 +313,10 @@ impl ContainerRuntime for DockerRuntime {
         }
     }
 
+    fn cpu_time(&self, id: &str) -> Option<Duration> {
+        cgroup::cpu_time(id)
+    }
+
     fn processes(&self, id: &str) -> Vec<i32> {
         cgroup::processes(id)
     }

@@ -56,6 +56,8 @@ const SHORTEST_INTERVAL: Duration = Duration::from_millis(50);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum time between early heartbeats, regardless of how many services receive their first request.
 const EARLY_EVERY: Duration = Duration::from_millis(250);
+/// How often autoscaled services are checked for a jump in demand.
+const JUMP_CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Agents spread sending their usage history to a new leader over this many heartbeats, because it is large and all
 /// agents have to send it.
@@ -161,6 +163,8 @@ pub(crate) struct SessionLoop<'a> {
     /// There was more to report than fits into one message.
     more: bool,
     beat_due: bool,
+    /// The next heartbeat requests a pass of the autoscaler.
+    demand_jumped: bool,
     /// The usage history is due to be sent to this leader.
     past_due: bool,
     /// The reason for a resync request that has not been sent yet.
@@ -242,6 +246,7 @@ pub(crate) async fn open<'a>(
         told_urgent: held.urgent,
         more: false,
         beat_due: false,
+        demand_jumped: false,
         past_due: false,
         resync: None,
         assigned: assigned.into(),
@@ -324,9 +329,12 @@ impl SessionLoop<'_> {
             meter.as_ref().is_some_and(|meter| meter.has_waiting_requests()) || !machines.silent().is_empty();
         let demand = meter.as_ref().map(|meter| meter.demand().as_ref());
         let mut next_early = Instant::now();
+        let mut jump_checks = time::interval(JUMP_CHECK_EVERY);
+        jump_checks.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
         let past_at = first_beat + interval.mul_f64(PAST_WITHIN * dice);
         loop {
             let has_something = self.has_pending_message();
+            let is_autoscaling = !self.parts.monitoring.borrow().autoscaled.is_empty();
             tokio::select! {
                 biased;
                 message = self.inbound.message() => {
@@ -363,6 +371,7 @@ impl SessionLoop<'_> {
                     next_early = Instant::now() + EARLY_EVERY;
                     self.beat_due = true;
                 }
+                _ = jump_checks.tick(), if is_autoscaling => self.check_for_jump(),
                 () = machines.changed() => self.beat_due = true,
                 () = self.machine.due() => self.beat_due = true,
                 _ = beats.tick() => {
@@ -371,6 +380,17 @@ impl SessionLoop<'_> {
                 }
             }
         }
+    }
+
+    fn check_for_jump(&mut self) {
+        let SessionComponents { balancer, monitoring, usage, .. } = &*self.parts;
+        let in_requests = balancer
+            .as_ref()
+            .is_some_and(|one| one.meter().has_demand_jumped(&monitoring.borrow().autoscaled));
+        let in_cpu = usage.has_changed().unwrap_or(false)
+            && usage.borrow().instances.iter().any(|one| one.cpu_jump_millis.is_some());
+        self.demand_jumped |= in_requests || in_cpu;
+        self.beat_due |= self.demand_jumped;
     }
 
     fn has_pending_message(&self) -> bool {
@@ -437,6 +457,7 @@ impl SessionLoop<'_> {
         let taken_ports = balancer.iter().flat_map(|one| one.taken_ports()).map(u32::from).collect();
         let checks = Some(v1::NodeChecks { certificates, taken_ports, ..self.parts.checks.report() });
         let (machine, saved_revision) = (self.machine.status(), self.parts.revision.saved());
+        let demand_jumped = std::mem::take(&mut self.demand_jumped);
         let usage = &mut self.parts.usage;
         if !usage.has_changed().unwrap_or(false) {
             return v1::Heartbeat {
@@ -446,6 +467,7 @@ impl SessionLoop<'_> {
                 network,
                 machine,
                 saved_revision,
+                demand_jumped,
                 ..v1::Heartbeat::default()
             };
         }
@@ -459,6 +481,7 @@ impl SessionLoop<'_> {
             network,
             machine,
             saved_revision,
+            demand_jumped,
         }
     }
 

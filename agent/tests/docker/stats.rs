@@ -29,6 +29,8 @@ async fn counters_track_cpu_memory_and_network_usage() {
     // Only one thread burns CPU, so this catches a wrong time unit.
     let burnt = after.cpu.checked_sub(before.cpu).expect("time grows");
     assert!(burnt <= begun.elapsed() * 2, "{burnt:?}");
+    let quick = sandbox.runtime.cpu_time(&id).expect("a local cgroup");
+    assert!((after.cpu..=sandbox.runtime.sample(&id).await.expect("a sample").cpu).contains(&quick));
     let filled = after.memory.working_set.checked_sub(before.memory.working_set).expect("memory grew");
     assert!(filled > 30 << 20 && filled < 64 << 20, "{filled}");
     assert!(before.memory.working_set < 16 << 20, "{before:?}");

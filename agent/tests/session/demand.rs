@@ -13,7 +13,7 @@ use skein_common::{
     metric::load::LoadReport,
     service::{BalancePolicy, Protocol},
 };
-use skein_proto::v1::{session_request, session_response};
+use skein_proto::v1::{Monitoring, session_request, session_response};
 use tokio::net::TcpStream;
 
 use crate::{
@@ -96,5 +96,31 @@ async fn request_to_a_scaled_to_zero_service_is_reported_immediately() {
     let (mut session, _) = master.accept_hello().await;
     session.welcome(2, CALM * 3).await;
     assert_eq!(wait_for_waiting_requests(&mut session).await, 1);
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn a_jump_in_requests_to_an_autoscaled_service_requests_a_pass() {
+    let (mut master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().unwrap());
+    let proxy = Some(ProxyConfig { ingress: Ipv4Addr::LOCALHOST.into(), threads: 1 });
+    let config = AgentConfig { proxy, ..config(&[&master], folder.path()) };
+    let agent = Agent::start(config, FakeRuntime::new()).await.unwrap();
+    let (mut session, _) = master.accept_hello().await;
+    session.welcome(1, CALM * 3).await;
+    let (port, mut clients) = (free_port(), Vec::new());
+    serve(&mut session, 1, port).await;
+    for _ in 0..20 {
+        clients.push(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap());
+    }
+    let autoscaled_service_ids = vec![ServiceId::from_random(9).to_string()];
+    session
+        .send(session_response::Message::Monitoring(Monitoring {
+            autoscaled_service_ids,
+            ..Monitoring::default()
+        }))
+        .await;
+    while !matches!(session.next().await.unwrap(), session_request::Message::Heartbeat(beat) if beat.demand_jumped)
+    {
+    }
     agent.stop().await;
 }

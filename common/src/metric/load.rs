@@ -59,6 +59,10 @@ pub struct InstanceLoad {
     pub instance: InstanceId,
     /// Requests in flight; in mode tcp, open connections.
     pub in_flight: u32,
+    /// Requests whose response has not started. Agents before version 0.6 report 0.
+    pub unanswered: u32,
+    /// WebSockets, and responses that have started but not finished. Agents before version 0.6 report 0.
+    pub streams: u32,
     /// Set while the node sends no requests to the instance.
     pub out: Option<EjectionStatus>,
     pub counts: RequestCounts,
@@ -202,6 +206,12 @@ impl FrontLoad {
 }
 
 impl InstanceLoad {
+    /// The load of an instance that has nothing open.
+    #[must_use]
+    pub const fn new(instance: InstanceId, counts: RequestCounts) -> Self {
+        Self { instance, in_flight: 0, unanswered: 0, streams: 0, out: None, counts }
+    }
+
     #[must_use]
     pub fn is_zero(&self) -> bool {
         self.in_flight == 0 && self.out.is_none() && self.counts.is_zero()
@@ -379,7 +389,7 @@ mod tests {
 
     fn report(seconds: u64, tries: u64, retries: u64, in_flight: u32, waiting: u32) -> LoadReport {
         let counts = RequestCounts { tries, retries, ..RequestCounts::default() };
-        let instance = InstanceLoad { instance: InstanceId::from_random(1), in_flight, out: None, counts };
+        let instance = InstanceLoad { in_flight, ..InstanceLoad::new(InstanceId::from_random(1), counts) };
         LoadReport {
             at: Timestamp::from_unix_ms(seconds * 1_000),
             interval: Duration::from_secs(seconds),

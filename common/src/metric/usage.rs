@@ -50,6 +50,9 @@ pub struct InstanceUsage {
     pub instance: InstanceId,
     pub at: Timestamp,
     pub cpu_millis: u64,
+    /// The CPU usage of an autoscaled instance in the last two seconds, while that is far above `cpu_millis`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_jump_millis: Option<u64>,
     /// Memory usage without inactive file cache (the working set of cAdvisor).
     pub memory_bytes: u64,
     /// Memory usage without any file cache. Agents before version 0.5 do not report it.
@@ -77,6 +80,7 @@ impl InstanceUsage {
             instance,
             at,
             cpu_millis: 0,
+            cpu_jump_millis: None,
             memory_bytes: 0,
             unreclaimable_bytes: None,
             network_receive_rate: 0,

@@ -118,6 +118,8 @@ fn port(service: ServiceId) -> PortLoad {
     let instance = |number| InstanceLoad {
         instance: InstanceId::from_random(number),
         in_flight: 2,
+        unanswered: 0,
+        streams: 0,
         out: None,
         counts: counts.clone(),
     };

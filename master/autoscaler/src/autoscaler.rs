@@ -1,7 +1,7 @@
 //! The leader's autoscaler. One pass over all services that have a policy returns the changes to propose.
 //!
 //! Invariant: the result is a function of the observations since this master became the leader. Anything that must
-//! survive a leader change is replicated ([`AutoscaleState`]). A missing measurement never reduces the replica count.
+//! survive a leader change is replicated (`AutoscaleState`). A missing measurement never reduces the replica count.
 //! Memory use grows only with the number of services.
 //!
 //! See `skein-master-leader` for the controller that runs the passes and proposes their results.
@@ -10,36 +10,43 @@ mod forecasts;
 
 use std::{
     borrow::Cow,
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
 
 use skein_common::{
-    InstanceId, Revision, ServiceId, Timestamp,
-    service::{AutoscaleMetric, AutoscalePolicy, MetricTarget, PortPublishing, PortSpec, ServiceSpec},
+    Revision, ServiceId, Timestamp,
+    service::{
+        AutoscaleMetric, AutoscaleMode, AutoscalePolicy, Generation, MetricTarget, PortPublishing, PortSpec,
+        ServiceSpec,
+    },
 };
 use skein_master_state::{
+    capability::Capability,
     command::AutoscaleStep,
     scaling::scaling_decision::{Burst, DecisionRecord, ForeseenNeed, ProposalSource, ScalingReason},
     sleep,
-    state::{AutoscaleState, ClusterState, Service},
+    state::{ClusterState, Service},
 };
 
 use super::{
     Decision, DecisionInput, PredictedDemand, RawRecommendation, ReplicaProposal, ScalingHistory,
-    ServiceReading, Signals, decide, demand_history::DemandRecorder, load_window::LoadWindow,
-    observations::Observations, proposal, quantity, queueing::QueueDetector,
-    service_forecast::ServiceForecast, usage_window::UsageWindow,
+    ServiceReading, Signals, decide,
+    demand_history::DemandRecorder,
+    load_window::{LoadWindow, MeasuredDemand},
+    observations::Observations,
+    proposal, quantity,
+    scale_down::{self, ScaleDownDelays},
+    service_forecast::ServiceForecast,
+    unserved::{ServiceTraffic, UnservedDemand, UnservedProposal},
+    usage_window::{self, UsageWindow},
 };
 
 /// A metric that has been unavailable for this long is reported.
 const BROKEN_AFTER: Duration = Duration::from_secs(30);
 /// Minimum time between two published forecasts of a service.
 const FORESEEN_EVERY: Duration = Duration::from_secs(60);
-/// Smaller differences in CPU usage do not make one instance busier than another.
-const BUSY_STEP_MILLIS: u64 = 100;
 
 /// The autoscaler's in-memory state for all services.
 #[derive(Debug, Default)]
@@ -59,7 +66,10 @@ pub(super) struct TrackedService {
     broken_since: Option<Timestamp>,
     foreseen_told: Option<Timestamp>,
     latest: Option<Arc<LatestDecision>>,
-    queue: QueueDetector,
+    /// The version of the service that `unserved` has observed.
+    generation: Option<Generation>,
+    unserved: UnservedDemand,
+    delays: ScaleDownDelays,
     pub(super) forecast: ServiceForecast,
 }
 
@@ -81,7 +91,14 @@ impl Autoscaler {
             watched.seen = None;
             watched.memory.wishes.clear();
             watched.broken_since = None;
+            (watched.unserved, watched.delays) = Default::default();
         }
+    }
+
+    /// Whether a service has just fallen behind its requests, so that the next pass should follow soon.
+    #[must_use]
+    pub fn is_alert(&self, now: Timestamp) -> bool {
+        self.services.values().any(|watched| watched.unserved.detector.has_just_fallen_behind(now))
     }
 
     /// The latest decision for a service.
@@ -102,17 +119,13 @@ impl Autoscaler {
     #[must_use]
     pub fn pass(&mut self, state: &ClusterState, seen: &Observations<'_>) -> Vec<AutoscaleStep> {
         let autoscaled = |id| state.service(id).filter(|service| service.is_autoscaled());
-        // For each service, whether its policy needs latencies.
-        let wanted: BTreeMap<ServiceId, bool> = state
-            .services()
-            .filter(|service| service.is_autoscaled())
-            .map(|service| (service.id, has_latency_target(service) || has_default_target(service)))
-            .collect();
-        let with_latencies = |id| wanted.get(&id).copied().unwrap_or_default();
+        let wanted: BTreeSet<ServiceId> =
+            state.services().filter(|service| service.is_autoscaled()).map(|service| service.id).collect();
+        let with_latencies = |id| wanted.contains(&id);
         self.load.take(seen.now, seen.reports, state.nodes().map(AsRef::as_ref), with_latencies);
         self.usage.forget_old(seen.now);
-        self.services.retain(|id, _| wanted.contains_key(id));
-        let services = wanted.keys().filter_map(|id| autoscaled(*id));
+        self.services.retain(|id, _| wanted.contains(id));
+        let services = wanted.iter().filter_map(|id| autoscaled(*id));
         services.filter_map(|service| self.evaluate_service(state, service, seen)).collect()
     }
 
@@ -129,9 +142,9 @@ impl Autoscaler {
         let watched = services.entry(service.id).or_insert_with(TrackedService::new);
         watched.sync_from_state(service, current, now);
         watched.forecast.follow(&policy);
-        let instances = usage.instances(state, service, seen.usage, now);
-        let mut signals = Signals::of(instances);
         let demand = load.of(service.id);
+        let instances = usage.instances(state, service, seen.usage, demand.is_rising(), now);
+        let mut signals = Signals::of(instances);
         // A node without a recent report may have received requests, and other clients may bypass the balancers.
         let may_be_asked =
             current > 0 && (stays_awake || !load.is_complete() && service.spec.is_load_balanced());
@@ -141,11 +154,15 @@ impl Autoscaler {
                 signals.shared.extend(shared(target, &demand, signals.ready));
             }
         }
+        let unserved = watched.unserved_demand(state, service, load, &demand, signals.ready, now);
+        signals.unserved = unserved.least;
         if lacks_capacity_target(service) {
             signals.awaited_milli = quantity::milli(demand.awaited);
             signals.occupied = demand.occupied;
-            signals.awaited_limit = has_default_target(service)
-                .then(|| watched.queue.limit(&demand, current, signals.ready, now));
+            signals.awaited_limit = unserved.useful;
+        }
+        if watched.delays.waits_for_streams(now) {
+            signals.streaming = scale_down::needed_for_streams(state, service.id, load);
         }
         if !signals.held && sleeps_without_requests(&service.spec) {
             signals.shared.extend(
@@ -160,7 +177,6 @@ impl Autoscaler {
                 signals.shared.insert(target.metric.clone(), shared);
             }
         }
-        let known = service.autoscale.as_deref();
         let asleep = current == 0 && !service.is_autoscaling_suspended();
         let foreseen = watched.forecast.predicted_demand(&policy, now);
         let mut question = DecisionInput {
@@ -180,12 +196,14 @@ impl Autoscaler {
             question.signals = &without;
             decision = decide(&question);
         }
+        let (min, is_idle) = (question.effective_min(), !demand.wanted && service.spec.is_load_balanced());
+        decision.obstacle = unserved.obstacle.or(watched.delays.record(&decision, min, is_idle));
         watched.forecast.measure(&decision, signals.ready, now);
         let latest =
             watched.record_latest(&service.spec, decision, &signals, foreseen, load.is_complete(), now);
-        let mut step = watched.step_to_replicate(service, known, &policy, latest, now)?;
+        let mut step = watched.step_to_replicate(state, service, &policy, latest, now)?;
         if step.record.replicas < current {
-            step.busy = busiest(state, service.id, step.record.replicas, load, seen);
+            step.busy = scale_down::busiest(state, service.id, step.record.replicas, load, seen);
         }
         Some(step)
     }
@@ -223,12 +241,13 @@ fn has_latency_target(service: &Service) -> bool {
 /// Whether the policy relies on the default target or on latency, which do not show how many requests an instance can
 /// serve.
 fn lacks_capacity_target(service: &Service) -> bool {
-    let is_capacity = |target: &MetricTarget| {
+    has_default_target(service) || (has_latency_target(service) && !has_capacity_target(service))
+}
+
+/// Such a target counts unserved requests itself, and states how many instances they need.
+fn has_capacity_target(service: &Service) -> bool {
+    service.spec.autoscale.iter().flat_map(|policy| &policy.targets).any(|target| {
         matches!(target.metric, AutoscaleMetric::Requests | AutoscaleMetric::InFlight | AutoscaleMetric::Load)
-    };
-    service.spec.autoscale.as_ref().is_some_and(|policy| {
-        policy.uses_default_target()
-            || (has_latency_target(service) && !policy.targets.iter().any(is_capacity))
     })
 }
 
@@ -244,32 +263,9 @@ fn has_balanced_port(state: &ClusterState, service: &Service) -> bool {
     spec.is_load_balanced() || state.instances_of(service.id).any(|one| !one.observed.exposed.is_empty())
 }
 
-/// The instances that a scale-down to `keep` should spare: those with the most open requests, then the most CPU usage.
-/// Replicas with data stop in the order of their slots, so that the same data stays in use.
-fn busiest(
-    state: &ClusterState,
-    service: ServiceId,
-    keep: u32,
-    load: &LoadWindow,
-    seen: &Observations<'_>,
-) -> BTreeSet<InstanceId> {
-    let live = || state.instances_of(service).filter(|instance| instance.is_live());
-    if live().any(|instance| !state.volumes().data_of(instance).is_empty()) {
-        return BTreeSet::new();
-    }
-    let open = load.open_requests(service);
-    let mut busy = Vec::from_iter(live().filter_map(|instance| {
-        let cpu = (seen.usage)(instance).map_or(0, |usage| usage.cpu_millis / BUSY_STEP_MILLIS);
-        let work = (open.get(&instance.id).copied().unwrap_or_default(), cpu);
-        (work > (0, 0)).then_some((Reverse(work), instance.slot, instance.id))
-    }));
-    busy.sort_unstable();
-    busy.into_iter().take(usize::try_from(keep).unwrap_or(usize::MAX)).map(|(.., id)| id).collect()
-}
-
 fn shared(
     MetricTarget { metric, value_milli: target_milli }: &MetricTarget,
-    demand: &super::load_window::MeasuredDemand,
+    demand: &MeasuredDemand,
     ready: u32,
 ) -> Option<(AutoscaleMetric, ServiceReading)> {
     let (value, recent) = match metric {
@@ -304,7 +300,9 @@ impl TrackedService {
             broken_since: None,
             foreseen_told: None,
             latest: None,
-            queue: QueueDetector::default(),
+            generation: None,
+            unserved: UnservedDemand::default(),
+            delays: ScaleDownDelays::default(),
             forecast: ServiceForecast::default(),
         }
     }
@@ -321,6 +319,41 @@ impl TrackedService {
             self.memory.wishes.push_back(RawRecommendation { at: now, replicas: current });
         }
         self.seen = Some(service.modified_revision);
+    }
+
+    fn unserved_demand(
+        &mut self,
+        state: &ClusterState,
+        service: &Service,
+        load: &LoadWindow,
+        demand: &MeasuredDemand,
+        ready: u32,
+        now: Timestamp,
+    ) -> UnservedProposal {
+        if self.generation.replace(service.generation) != Some(service.generation) {
+            self.unserved.forget_trial();
+        }
+        let follows_schedule =
+            service.spec.autoscale.as_ref().is_some_and(|policy| policy.mode == AutoscaleMode::Schedule);
+        if follows_schedule || has_capacity_target(service) {
+            return UnservedProposal::default();
+        }
+        let cpu = self.latest.iter().flat_map(|latest| &latest.record.proposals).find(|one| {
+            matches!(one.metric, AutoscaleMetric::Cpu | AutoscaleMetric::CpuCores)
+                && one.source == ProposalSource::Measured
+                && one.replicas.is_ok()
+        });
+        self.unserved.propose(&ServiceTraffic {
+            now,
+            demand,
+            flow_since: &|since| load.flow_since(service.id, since),
+            current: service.spec.replicas().unwrap_or_default(),
+            ready,
+            started: usage_window::started_replicas(state, service),
+            cpu_pressure: cpu
+                .map(|one| quantity::float(one.value_milli) / quantity::float(one.target_milli.max(1))),
+            shortens_queues: has_default_target(service),
+        })
     }
 
     fn record_latest(
@@ -356,21 +389,24 @@ impl TrackedService {
     /// The data to replicate, if anything has changed.
     fn step_to_replicate(
         &mut self,
+        state: &ClusterState,
         service: &Service,
-        known: Option<&AutoscaleState>,
         policy: &AutoscalePolicy,
         (decision, record): (Decision, Arc<DecisionRecord>),
         now: Timestamp,
     ) -> Option<AutoscaleStep> {
+        let known = service.autoscale.as_deref();
         self.memory.record_recommendation(&decision, policy.up.window.max(policy.down.window));
         let asleep = decision.replicas == 0 && (decision.from > 0 || known.is_some_and(|state| state.asleep));
         let burst_known = known.and_then(|state| state.burst);
         let foreseen_known = known.and_then(|state| state.foreseen);
         let foreseen = self.foreseen_need(&decision, policy, foreseen_known, now);
         let was_broken = known.and_then(|state| state.last.as_ref()).is_some_and(|last| last.broken);
+        let obstacle_known = known.and_then(|state| state.last.as_ref()?.obstacle);
         let changed = decision.replicas != decision.from
             || asleep != known.is_some_and(|state| state.asleep)
             || record.broken != was_broken
+            || (record.obstacle != obstacle_known && state.supports(Capability::ScalingObstacles))
             || is_other_burst(burst_known, decision.burst, policy.burst.window)
             || foreseen != foreseen_known;
         if !changed {
@@ -429,6 +465,8 @@ impl ScalingHistory {
     /// Keeps the proposed replica count for the longest window. The actual count is in the replicated state.
     fn record_recommendation(&mut self, decision: &Decision, kept: Duration) {
         let now = decision.at;
+        // A window needs only the latest time of each count, however often passes run.
+        self.wishes.retain(|known| Some(known.replicas) != decision.wish);
         self.wishes.extend(decision.wish.map(|replicas| RawRecommendation { at: now, replicas }));
         self.burst = decision.burst;
         let stale = |wishes: &VecDeque<RawRecommendation>| {

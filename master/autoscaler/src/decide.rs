@@ -59,6 +59,9 @@ pub fn decide(question: &DecisionInput<'_>) -> Decision {
         CombinedProposal::For(wish) => limits.apply(wish),
         // Waiting requests wake the service, whatever metrics its policy uses.
         CombinedProposal::Unknown if question.has_waiting_requests() => limits.apply(0),
+        CombinedProposal::Unknown if question.signals.unserved > question.current => {
+            limits.apply(question.current)
+        }
         CombinedProposal::Unknown => limits.bounds_only(),
     }
     decision

@@ -9,7 +9,7 @@ use skein_common::{
     service::{AutoscaleMetric, AutoscalePolicy},
 };
 use skein_master_state::scaling::scaling_decision::{
-    Burst, LimitKind, ProposalSource, ReplicaChange, ScalingLimitRecord, ScalingReason,
+    Burst, LimitKind, ProposalSource, ReplicaChange, ScalingLimitRecord, ScalingObstacle, ScalingReason,
 };
 
 use super::{
@@ -31,6 +31,7 @@ pub struct Decision {
     /// In the order in which they were applied.
     pub limits: Vec<ScalingLimitRecord>,
     pub burst: Option<Burst>,
+    pub obstacle: Option<ScalingObstacle>,
 }
 
 /// Formats a value given in thousandths, without trailing zeros.
@@ -92,7 +93,7 @@ impl fmt::Display for Decision {
         for limit in &self.limits {
             write!(f, "; {limit}")?;
         }
-        Ok(())
+        self.obstacle.map_or(Ok(()), |obstacle| write!(f, "; {obstacle}"))
     }
 }
 

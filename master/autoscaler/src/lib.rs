@@ -18,14 +18,16 @@ mod observations;
 mod open_work;
 mod proposal;
 mod quantity;
-mod queueing;
 mod record;
+mod scale_down;
 mod service_forecast;
+mod shortage;
 mod signal;
 pub mod sizing;
 #[cfg(test)]
 mod tests;
 mod time_buckets;
+mod unserved;
 mod usage_window;
 
 pub use self::{

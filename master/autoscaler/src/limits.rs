@@ -1,5 +1,5 @@
-//! Turns the proposed replica count into the final one. Limits apply in this order: activation, burst, windows,
-//! cooldown, rates, waking, bounds.
+//! Turns the proposed replica count into the final one. Limits apply in this order: unserved requests, activation,
+//! burst, windows, streams, cooldown, rates, waking, bounds.
 //!
 //! Invariant: each limit that changes the count is recorded along with the previous count. The bounds come last and
 //! always apply.
@@ -42,6 +42,7 @@ impl<'a> ReplicaLimiter<'a> {
     pub fn apply(&mut self, wish: u32) {
         let DecisionInput { policy, current, signals, .. } = *self.question;
         self.decision.reason = ScalingReason::Within;
+        let wish = self.at_least(LimitKind::Unserved, wish, signals.unserved);
         // While there is any demand, run at least `activation` instances.
         let active = if wish > 0 || signals.held { wish.max(policy.activation) } else { wish };
         self.record_limit(LimitKind::Activation, wish, active);
@@ -49,6 +50,8 @@ impl<'a> ReplicaLimiter<'a> {
         let burst = self.burst(active);
         self.record_limit(LimitKind::Burst, active, burst);
         let steady = self.apply_stabilization(burst);
+        let streaming = Some(signals.streaming.min(current)).filter(|count| *count > policy.min).unwrap_or(0);
+        let steady = self.at_least(LimitKind::Streams, steady, streaming);
         let cool = if self.cools_down() && steady != current { current } else { steady };
         self.record_limit(LimitKind::Cooldown, steady, cool);
         let allowed = self.apply_rate_limits(cool);
@@ -57,6 +60,11 @@ impl<'a> ReplicaLimiter<'a> {
         if let Some(burst) = &mut self.decision.burst {
             burst.most = burst.most.max(self.decision.replicas);
         }
+    }
+
+    fn at_least(&mut self, kind: LimitKind, wish: u32, least: u32) -> u32 {
+        self.record_limit(kind, wish, wish.max(least));
+        wish.max(least)
     }
 
     /// Above the threshold, the short window takes precedence. The service does not scale down until the short window
@@ -140,9 +148,11 @@ impl<'a> ReplicaLimiter<'a> {
         }
     }
 
-    /// With the default rates, a burst may scale up tenfold. User-defined rates always apply.
+    /// With the default rates, a burst or unserved requests may scale up tenfold. User-defined rates always apply.
     fn surge(&self) -> u32 {
-        let is_usual = self.decision.burst.is_some() && self.question.policy.up == ScaleRules::up();
+        let DecisionInput { policy, signals, current, .. } = *self.question;
+        let is_unserved = signals.unserved > current && policy.burst.threshold_percent > 0;
+        let is_usual = (self.decision.burst.is_some() || is_unserved) && policy.up == ScaleRules::up();
         if is_usual { count(self.start(DEFAULT_RATE_PERIOD).max(1).saturating_mul(BURST_RATE)) } else { 0 }
     }
 
@@ -211,6 +221,7 @@ impl Decision {
             proposals: Vec::new(),
             limits: Vec::new(),
             burst: None,
+            obstacle: None,
         }
     }
 

@@ -17,6 +17,7 @@ use skein_common::{
     InstanceId, NodeId, ServiceId, Timestamp,
     metric::load::{LatencyHistogram, LoadReport, PortLoad, RequestCounts, bucket_start},
     node::{Liveness, Node},
+    service::Protocol,
 };
 
 use super::{open_work::OpenWork, quantity::float};
@@ -39,6 +40,7 @@ pub struct LoadWindow {
     nodes: BTreeMap<NodeId, NodeLoad>,
     /// The sums over all nodes, as of the last pass.
     services: BTreeMap<ServiceId, (MeasuredDemand, LatencyHistogram)>,
+    streaming: BTreeSet<InstanceId>,
     complete: bool,
 }
 
@@ -64,6 +66,9 @@ struct LoadTick {
 #[derive(Debug, Default)]
 struct RequestTotals {
     asked: u64,
+    /// New requests over TCP, counted when they reach the balancer. A datagram needs no response.
+    arrivals: f64,
+    responses: f64,
     /// Total duration of all requests, in seconds. Dividing it by the elapsed time gives the average concurrency.
     busy: f64,
     /// The sum of the latencies, in seconds.
@@ -123,6 +128,10 @@ pub struct MeasuredDemand {
     pub awaited: f64,
     /// The number of instances with a long request or an active connection, which `awaited` omits.
     pub occupied: u32,
+    /// The requests that wait for a response now.
+    pub unanswered: u64,
+    /// The fastest quarter of the responses took at most this long.
+    pub fast_latency: Duration,
     pub outcomes: RequestOutcomes,
     /// `None` = there were no more responses than [`OUTLIERS`].
     pub median_ms: Option<f64>,
@@ -131,6 +140,36 @@ pub struct MeasuredDemand {
     pub repeated_ms: f64,
     /// Whether there were requests, or any are in flight or waiting.
     pub wanted: bool,
+}
+
+impl MeasuredDemand {
+    /// Whether the short window has clearly more requests than the long one.
+    pub fn is_rising(&self) -> bool {
+        self.rate_now > self.rate.mul_add(1.5, 1.0)
+    }
+}
+
+/// The requests of one service in a part of the window.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RequestFlow {
+    pub length: Duration,
+    /// Per second.
+    pub arrivals: f64,
+    pub responses: f64,
+    /// The average number of answered requests that were waiting.
+    pub awaited: f64,
+}
+
+impl RequestFlow {
+    /// The number of requests behind a rate.
+    pub fn count(&self, rate: f64) -> f64 {
+        (rate * self.length.as_secs_f64()).max(0.0)
+    }
+
+    /// The mean, in seconds.
+    pub fn latency(&self) -> f64 {
+        if self.responses > 0.0 { self.awaited / self.responses } else { 0.0 }
+    }
 }
 
 impl LoadWindow {
@@ -164,6 +203,8 @@ impl LoadWindow {
             node.ticks.retain(|tick| now.since(tick.at) <= if tick.at == node.at { WINDOW } else { window });
             node.add_to(&mut self.services, now);
         }
+        let loads = self.nodes.values().flat_map(|node| &node.latest.ports).flat_map(|port| &port.instances);
+        self.streaming = loads.filter(|load| load.streams > 0).map(|load| load.instance).collect();
         let occupied: BTreeSet<_> = self.nodes.values().flat_map(|node| node.open.occupied(now)).collect();
         for (service, _) in occupied {
             self.services.entry(service).or_default().0.occupied += 1;
@@ -191,11 +232,36 @@ impl LoadWindow {
         let median_ms = (latencies.count() > OUTLIERS).then(|| millis(0.5));
         MeasuredDemand {
             median_ms,
+            fast_latency: latencies.quantile(0.25).unwrap_or_default(),
             p95_ms: millis(0.95),
             repeated_ms,
             awaited: demand.awaited.max(open),
             ..*demand
         }
+    }
+
+    /// Sums the reports that mostly cover the time after `since`.
+    pub fn flow_since(&self, service: ServiceId, since: Timestamp) -> RequestFlow {
+        let mut flow = RequestFlow::default();
+        let newest = self.nodes.values().map(|node| node.at).max().unwrap_or_default();
+        // The clients of an overdue node have moved to the others.
+        for node in self.nodes.values().filter(|node| newest.since(node.at) < SHORT.max(node.latest.interval))
+        {
+            let ticks = || node.ticks.iter().filter(|tick| tick.at.since(since) > tick.length / 2);
+            let length: Duration = ticks().map(|tick| tick.length).sum();
+            for totals in ticks().filter_map(|tick| tick.services.get(&service)).filter(|_| !length.is_zero())
+            {
+                flow.length = flow.length.max(length);
+                flow.arrivals += totals.arrivals / length.as_secs_f64();
+                flow.responses += totals.responses / length.as_secs_f64();
+                flow.awaited += totals.awaited / length.as_secs_f64();
+            }
+        }
+        flow
+    }
+
+    pub fn has_streams(&self, instance: InstanceId) -> bool {
+        self.streaming.contains(&instance)
     }
 
     /// The requests and connections that each instance of the service has open.
@@ -216,7 +282,8 @@ impl NodeLoad {
         now: Timestamp,
         with_latencies: impl Fn(ServiceId) -> bool,
     ) {
-        (self.latest, self.at) = (report.clone(), now);
+        let previous = std::mem::replace(&mut self.latest, report.clone());
+        self.at = now;
         self.open.record(report, now);
         if report.interval > SILENCE {
             return;
@@ -226,6 +293,10 @@ impl NodeLoad {
         }
         let Some(tick) = self.ticks.back_mut() else { return };
         tick.length += report.interval;
+        // These have been counted, and now appear again as waiting, sent or refused.
+        for port in previous.ports.iter().filter(|port| port.front.waiting > 0) {
+            tick.services.entry(port.service).or_default().arrivals -= f64::from(port.front.waiting);
+        }
         for port in &report.ports {
             tick.services.entry(port.service).or_default().add(
                 port,
@@ -272,6 +343,10 @@ impl NodeLoad {
             let (demand, _) = services.entry(port.service).or_default();
             demand.wanted |= port.front.waiting > 0 || port.instances.iter().any(|one| one.in_flight > 0);
             let waiting = if silence < SHORT { port.front.waiting.into() } else { 0 };
+            if port.protocol == Protocol::Tcp && silence < SHORT {
+                demand.unanswered +=
+                    waiting + port.instances.iter().map(|one| u64::from(one.unanswered)).sum::<u64>();
+            }
             demand.rate += rate(waiting, long);
             demand.rate_now += rate(waiting, short);
             demand.in_flight += float(waiting);
@@ -282,6 +357,7 @@ impl NodeLoad {
 
 impl RequestTotals {
     fn add(&mut self, port: &PortLoad, time: Duration, with_latencies: bool) {
+        let (asked, answered) = (self.asked, self.outcomes.answered);
         self.asked = self.asked.saturating_add(port.front.refused);
         self.outcomes.add(RequestOutcomes { timed_out: port.front.refused, ..RequestOutcomes::default() });
         for one in &port.instances {
@@ -299,6 +375,10 @@ impl RequestTotals {
             if with_latencies {
                 self.latencies.merge(latencies);
             }
+        }
+        if port.protocol == Protocol::Tcp {
+            self.arrivals += float(self.asked - asked) + f64::from(port.front.waiting);
+            self.responses += float(self.outcomes.answered - answered);
         }
     }
 }

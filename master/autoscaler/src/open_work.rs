@@ -1,5 +1,5 @@
 //! Finds the instances that are busy with work that has no latency: a long request, or a connection that carries something
-//! other than HTTP requests, such as a WebSocket or TLS.
+//! other than HTTP requests, such as TLS. The balancers count streams themselves; see `scale_down`.
 //!
 //! Invariant: an idle connection is no work, and memory is used only for the instances in a node's latest report.
 
@@ -36,7 +36,7 @@ struct OpenConnections {
     answered_at: Timestamp,
     /// The latest report with more requests than connections, which shows that the balancer recognizes the requests.
     reused_at: Option<Timestamp>,
-    /// The latest report with data that neither a request nor the start of the first connection explains.
+    /// The latest report with data that no request, stream or start of the first connection explains.
     streamed_at: Option<Timestamp>,
 }
 
@@ -93,7 +93,8 @@ impl OpenConnections {
             self.reused_at = Some(now);
         }
         let has_requests = (*tries > 0 || ended > 0) && is_recent(self.reused_at, now);
-        if (*bytes_in > 0 || *bytes_out > 0) && !has_requests && now.since(self.since) >= LONG {
+        let is_explained = has_requests || load.streams > 0;
+        if (*bytes_in > 0 || *bytes_out > 0) && !is_explained && now.since(self.since) >= LONG {
             self.streamed_at = Some(now);
         }
     }

@@ -86,14 +86,14 @@ pub fn measured(question: &DecisionInput<'_>, target: &MetricTarget) -> ReplicaP
 }
 
 /// The instances that a scale-down keeps in case each serves one request at a time. Such a server uses little CPU while
-/// it waits, and is fast until it is saturated. A queue can also add instances.
+/// it waits, and is fast until it is saturated.
 pub fn for_awaited_requests(question: &DecisionInput<'_>) -> ReplicaProposal {
     let target = MetricTarget { metric: AutoscaleMetric::InFlight, value_milli: SERIAL_UTILIZATION };
     let mut proposal = unmeasured(question, &target);
     let signals = question.signals;
     let total = signals.awaited_milli.max(u64::from(signals.occupied) * SERIAL_UTILIZATION);
     propose_from_total(question, &mut proposal, float(total), float(SERIAL_UTILIZATION));
-    let most = signals.awaited_limit.unwrap_or(question.current).max(signals.occupied.min(question.current));
+    let most = signals.awaited_limit.unwrap_or(question.current).max(signals.occupied).min(question.current);
     ReplicaProposal { replicas: proposal.replicas.map(|count| count.min(most)), ..proposal }
 }
 

@@ -24,6 +24,7 @@ impl Decision {
             limits: self.limits.clone(),
             broken: false,
             forecast: foreseen.map(forecast_record),
+            obstacle: self.obstacle,
         }
     }
 }
@@ -40,6 +41,7 @@ impl From<&DecisionRecord> for Decision {
             proposals: record.proposals.iter().map(proposal).collect(),
             limits: record.limits.clone(),
             burst: None,
+            obstacle: record.obstacle,
         }
     }
 }

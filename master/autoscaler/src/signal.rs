@@ -22,6 +22,10 @@ pub struct Signals {
     pub occupied: u32,
     /// The most instances that the waiting requests justify. `None` = the current number.
     pub awaited_limit: Option<u32>,
+    /// The fewest instances that serve all requests, if the service has recently failed to.
+    pub unserved: u32,
+    /// The instances that a scale-down keeps for their open streams.
+    pub streaming: u32,
     /// Service-wide metrics.
     pub shared: ByMetric<ServiceReading>,
 }

@@ -6,7 +6,7 @@
 //! counts once it has dropped to idle or to that of the other replicas, or the warm-up is over.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -27,6 +27,8 @@ const WINDOW: Duration = Duration::from_secs(15);
 const SILENCE: Duration = Duration::from_secs(45);
 /// Maximum time from a measurement to the pass that uses it: a heartbeat (2 s) and the time between two passes (5 s).
 const TRANSIT: Duration = Duration::from_secs(7);
+/// A jump in CPU usage without more requests may be a periodic task, so it counts only after this long.
+const UNEXPLAINED_JUMP: Duration = Duration::from_secs(5);
 /// How long a server may keep compiling or filling caches after it listens. Real load on a new service waits as long.
 pub(crate) const WARM_UP_WHILE_READY: Duration = Duration::from_secs(90);
 
@@ -44,6 +46,9 @@ struct RecentSamples {
     seen: VecDeque<TimedUsage>,
     /// The start of the attempt whose startup is known to be over.
     settled_attempt: Option<Timestamp>,
+    jumped_at: Option<Timestamp>,
+    /// The CPU usage of a confirmed jump, which replaces a lower average.
+    jump_millis: u64,
 }
 
 /// A measurement. Both times are by the leader's clock.
@@ -78,8 +83,11 @@ impl UsageWindow {
         self.samples.retain(|_, recent| is_recent(recent));
     }
 
-    fn take(&mut self, usage: &InstanceUsage, now: Timestamp) {
+    fn take(&mut self, usage: &InstanceUsage, jump_counts_after: Duration, now: Timestamp) {
         let recent = self.samples.entry(usage.instance).or_default();
+        recent.jumped_at = usage.cpu_jump_millis.map(|_| recent.jumped_at.unwrap_or(now));
+        let is_confirmed = recent.jumped_at.is_some_and(|at| now.since(at) >= jump_counts_after);
+        recent.jump_millis = usage.cpu_jump_millis.filter(|_| is_confirmed).unwrap_or_default();
         if recent.newest == usage.at && !recent.seen.is_empty() {
             return;
         }
@@ -127,11 +135,17 @@ impl UsageWindow {
         state: &ClusterState,
         service: &Service,
         usage: &dyn Fn(&Instance) -> Option<InstanceUsage>,
+        has_more_requests: bool,
         now: Timestamp,
     ) -> Vec<InstanceSample> {
         let policy = service.spec.autoscale_policy();
         let metrics = policy.iter().flat_map(|policy| &policy.targets).map(|target| &target.metric);
         let measured: Vec<_> = metrics.filter(|metric| metric.is_usage()).collect();
+        let jump_counts_after = match &policy {
+            Some(policy) if policy.burst.threshold_percent == 0 => Duration::MAX,
+            _ if has_more_requests => Duration::ZERO,
+            _ => UNEXPLAINED_JUMP,
+        };
         let mut samples = Vec::new();
         let mut slot = None;
         let mut best: Option<&Instance> = None;
@@ -155,7 +169,7 @@ impl UsageWindow {
             if !measured.is_empty()
                 && let Some(usage) = usage(instance)
             {
-                self.take(&usage, now);
+                self.take(&usage, jump_counts_after, now);
                 if usage.cpu_millis <= settled_cpu {
                     self.end_startup(instance, &service.spec, now);
                 }
@@ -207,7 +221,7 @@ impl UsageWindow {
         });
         let window = counted.first().map_or(Duration::ZERO, |first| last.seen.since(first.begun));
         let reading = |metric: &&AutoscaleMetric| {
-            let mean = of(metric, sum.0, sum.1) / count;
+            let mean = of(metric, (sum.0 / count).max(recent.jump_millis), sum.1 / count);
             let value_milli = match metric {
                 // Whole hundredths, so that an idle process can scale to zero.
                 AutoscaleMetric::CpuCores => mean / 10 * 10,
@@ -256,6 +270,14 @@ pub fn cpu_demand(
     let each = if cpu > 0 { cpu } else { 1_000 };
     // Instances without a sample are assumed to be as busy as the others.
     (known > 0).then(|| float(used) / float(each) * float(all) / float(known))
+}
+
+/// The number of replicas whose instance has been ready at some time.
+pub fn started_replicas(state: &ClusterState, service: &Service) -> u32 {
+    let started = state
+        .instances_of(service.id)
+        .filter(|one| one.is_live() && (one.is_ready() || last_change(one).is_some()));
+    u32::try_from(BTreeSet::from_iter(started.map(|one| one.slot)).len()).unwrap_or(u32::MAX)
 }
 
 /// Of two instances in a slot, the one that serves has the higher rank.
@@ -441,7 +463,8 @@ mod tests {
                     let cpu_millis = if one.created_at < added_at { others } else { 400 };
                     Some(InstanceUsage { cpu_millis, ..InstanceUsage::idle(one.id, now) })
                 };
-                samples = window.instances(state, state.service(fixture.service).unwrap(), &usage, now);
+                samples =
+                    window.instances(state, state.service(fixture.service).unwrap(), &usage, false, now);
             }
             assert_eq!(samples[2].class(&AutoscaleMetric::Cpu, PASS, PASS, fixture.cluster.now), expected);
         }

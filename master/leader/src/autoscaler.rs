@@ -1,5 +1,5 @@
 //! Computes replica counts from load and usage: periodically, and immediately when requests are waiting for a service
-//! that is scaled to zero.
+//! that is scaled to zero, or when an agent sees demand jump.
 //!
 //! Invariant: when the system clock jumps, the time windows restart with the available data. The results of a pass
 //! apply only to services that have not changed since, so a pass that commits late has no effect.
@@ -20,6 +20,10 @@ use crate::{
 
 /// Minimum interval between passes, even when a pass is requested.
 const SHORTEST: Duration = Duration::from_millis(200);
+/// In a large cluster, passes take longer and are requested more often, so each node adds to that interval.
+const PAUSE_PER_NODE: Duration = Duration::from_micros(500);
+/// The period while a service has just fallen behind its requests.
+const ALERT_PERIOD: Duration = Duration::from_secs(1);
 /// Maximum number of decisions in one command; each takes a few kilobytes.
 const DECISIONS: usize = 1_000;
 /// Maximum number of forecasters that are rebuilt in one pass.
@@ -33,7 +37,7 @@ struct Autoscaling {
 
 pub fn runner(period: Duration) -> Runner {
     let warning = Some("autoscaling decisions not committed; retrying");
-    let policy = Policy { warning, signal: Some(Signal::WaitingRequests), ..Policy::named("autoscaler") };
+    let policy = Policy { warning, signal: Some(Signal::Demand), ..Policy::named("autoscaler") };
     Runner::new(policy, Autoscaling { period, due_at: Duration::ZERO })
 }
 
@@ -52,6 +56,9 @@ impl Controller for Autoscaling {
         let decisions = autoscaler.pass(state, &seen);
         let recorded = autoscaler.update_forecasts(state, &seen);
         let refits = autoscaler.refits(state, node_pools::start_time(state), now);
+        if autoscaler.is_alert(now) {
+            self.due_at = self.due_at.min(elapsed + ALERT_PERIOD);
+        }
         drop(autoscaler);
         // Each refit takes milliseconds, so it runs without the lock.
         for refit in refits.iter().take(REFITS) {
@@ -62,7 +69,7 @@ impl Controller for Autoscaling {
         let decisions = decisions.into_iter().map(|decisions| CommandKind::Autoscale { decisions });
         let recorded = recorded.map(|(bucket, demands)| CommandKind::RecordDemand { bucket, demands });
         Output {
-            pause: SHORTEST,
+            pause: SHORTEST.max(PAUSE_PER_NODE * u32::try_from(state.nodes().count()).unwrap_or(u32::MAX)),
             ..Output::new(decisions.chain(recorded), self.due_at.saturating_sub(elapsed))
         }
     }

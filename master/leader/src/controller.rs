@@ -34,8 +34,8 @@ pub enum Signal {
     Changes,
     Commit,
     Reports,
-    /// Requests are waiting for a service without replicas.
-    WaitingRequests,
+    /// Requests are waiting for a service without replicas, or an agent has seen demand jump.
+    Demand,
     Recording,
 }
 

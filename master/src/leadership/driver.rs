@@ -109,7 +109,7 @@ impl Driver {
             Ok(()) = self.applied.changed(), if is(Signal::Commit) => runner.wake(),
             Ok(()) = self.recorded.changed(), if is(Signal::Recording) => runner.wake(),
             () = sessions.receivers.observer.queued.notified(), if is(Signal::Reports) => runner.wake(),
-            () = sessions.receivers.autoscaler.poked.notified(), if is(Signal::WaitingRequests) => runner.wake(),
+            () = sessions.receivers.autoscaler.poked.notified(), if is(Signal::Demand) => runner.wake(),
         }
     }
 }

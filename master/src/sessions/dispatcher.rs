@@ -110,7 +110,9 @@ impl DispatchDriver {
         match change {
             StateChange::Service { service, deleted } => {
                 let interval = service.spec.monitoring_interval.filter(|_| !deleted);
-                self.context.dispatch.monitoring.borrow().services.get(&service.id).copied() != interval
+                let known = self.context.dispatch.monitoring.borrow();
+                known.services.get(&service.id).copied() != interval
+                    || known.autoscaled.contains(&service.id) != (service.is_autoscaled() && !deleted)
             }
             StateChange::Settings(_) => true,
             StateChange::Instance { .. } | StateChange::Node { .. } | StateChange::Event(_) => false,

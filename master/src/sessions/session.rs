@@ -374,6 +374,9 @@ impl<'a> Session<'a> {
                 &self.context.store.snapshot(),
             );
         }
+        if wire.demand_jumped {
+            self.context.receivers.autoscaler.poked.notify_one();
+        }
         let (store, agent) = (&self.context.store, (self.entry.mailbox.node, self.process));
         let measurements = &self.context.receivers.measurements;
         let record = |checks| {

@@ -159,6 +159,8 @@ capabilities! {
         KeptContainers,
         /// A restart policy can be limited to servers, and can leave an unhealthy container running.
         RestartEvidence,
+        /// A scaling decision records why the replica count does not follow the demand.
+        ScalingObstacles,
     }
 }
 

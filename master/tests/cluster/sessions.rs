@@ -184,7 +184,7 @@ async fn balancer_load_is_available_from_every_master() {
             protocol: skein_common::service::Protocol::Tcp,
             published: Some(8080),
             front: FrontLoad { waiting: 3, refused: 1, ..FrontLoad::default() },
-            instances: vec![InstanceLoad { instance: ready.instance, in_flight: 4, out, counts }],
+            instances: vec![InstanceLoad { in_flight: 4, out, ..InstanceLoad::new(ready.instance, counts) }],
         }],
     };
     let heartbeat = v1::Heartbeat { load: Some((&load).into()), ..v1::Heartbeat::default() };

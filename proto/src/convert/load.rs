@@ -13,7 +13,7 @@ mirror_checked!(PortLoad <=> v1::PortLoad {
     service as service_id, container_port, protocol, published as published_port, front, instances,
 } in "load.");
 mirror_checked!(InstanceLoad <=> v1::InstanceLoad {
-    instance as instance_id, in_flight, out, counts,
+    instance as instance_id, in_flight, unanswered, streams, out, counts,
 } in "load.");
 mirror!(FrontLoad <=> v1::FrontLoad { waiting, refused, connections, connected });
 mirror_enum!(EjectionCause <=> v1::OutCause { ServerErrors, Unreachable, Late, Broken, Check });

@@ -23,6 +23,7 @@ impl From<&SamplingSettings> for v1::Monitoring {
             interval: Some(duration_to_wire(monitoring.interval)),
             sampling: v1::Sampling::from(monitoring.sampling).into(),
             services: services.collect(),
+            autoscaled_service_ids: monitoring.autoscaled.iter().map(ToString::to_string).collect(),
             logs: monitoring.logs.map(Into::into),
             agent_port: monitoring.agent_port.map(u32::from),
         }
@@ -42,10 +43,13 @@ impl TryFrom<v1::Monitoring> for SamplingSettings {
             let interval = duration_from_wire(field, required(field, own.interval)?)?;
             Ok((parse("monitoring.services.service_id", &own.service_id)?, bounded(interval)))
         });
+        let autoscaled =
+            wire.autoscaled_service_ids.iter().map(|id| parse("monitoring.autoscaled_service_ids", id));
         Ok(Self {
             interval: interval.transpose()?.map_or(usual.interval, bounded),
             sampling: SamplingMode::from_number(wire.sampling).ok().flatten().unwrap_or_default(),
             services: services.collect::<Result<_, InvalidMessage>>()?,
+            autoscaled: autoscaled.collect::<Result<_, InvalidMessage>>()?,
             logs: wire.logs.map(LogsConfig::try_from).transpose()?,
             agent_port: wire.agent_port.and_then(|port| port.try_into().ok()),
         })
@@ -66,10 +70,12 @@ mod tests {
             interval: Duration::from_millis(1),
             sampling: SamplingMode::Random,
             services,
+            autoscaled: [two].into(),
             logs: Some(LogsConfig { keep: Some(Duration::ZERO), max_size: Some(7) }),
             agent_port: Some(7060),
         };
         let heard = SamplingSettings::try_from(v1::Monitoring::from(&told)).expect("it is well formed");
+        assert_eq!(heard.autoscaled, told.autoscaled);
         assert_eq!((heard.logs, heard.agent_port), (told.logs, told.agent_port));
         assert_eq!((heard.interval, heard.sampling), (MIN_INTERVAL, SamplingMode::Random));
         assert_eq!((heard.interval_of(one), heard.interval_of(two)), (Duration::from_secs(5), MAX_INTERVAL));

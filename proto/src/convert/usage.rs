@@ -22,7 +22,7 @@ mirror_checked! {
 mirror_checked! {
     InstanceUsage <=> v1::InstanceUsage {
         instance as instance_id, at, cpu_millis, memory_bytes, unreclaimable_bytes, network_receive_rate,
-        network_transmit_rate, disk_read_rate, disk_write_rate, pids, oom_kills, pressure,
+        network_transmit_rate, disk_read_rate, disk_write_rate, pids, oom_kills, pressure, cpu_jump_millis,
     } in "instances."
     to_wire(usage) { throttled_permille: usage.throttled_permille.map(u32::from) }
     from_wire(wire) { throttled_permille: wire.throttled_permille.map(permille) }

@@ -22,6 +22,7 @@ flag               environment           meaning
 
 /                    who answers, as JSON       /burn?ms=N       keep a core busy
 /slow?ms=N           answer late                /fill?mib=N      keep N MiB of memory
+/serial?ms=N         the same, one at a time    /work?ms=N       use N ms of CPU time
 /fail?status=N       answer with this status    /exit?code=N     answer, then exit
 /healthz             200 or 503                 /health?set=ok|fail  switch /healthz
 /log?line=TEXT&to=stdout|stderr   print a line

@@ -34,6 +34,8 @@ pub struct SampleApp {
     requests: AtomicU64,
     unhealthy: AtomicBool,
     ballast: Mutex<Vec<u8>>,
+    /// Held during a request to `/serial`.
+    turn: Mutex<()>,
 }
 
 /// Returns the host name of the container, such as `web-1`.
@@ -55,6 +57,7 @@ impl SampleApp {
             requests: AtomicU64::new(0),
             unhealthy: AtomicBool::new(false),
             ballast: Mutex::default(),
+            turn: Mutex::default(),
         }
     }
 
@@ -72,6 +75,15 @@ impl SampleApp {
             }
             "/burn" => {
                 burn(duration(request)?);
+                self.identity_response(number)
+            }
+            "/serial" => {
+                let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+                thread::sleep(duration(request)?);
+                self.identity_response(number)
+            }
+            "/work" => {
+                work(duration(request)?).ok_or_else(|| Response::text(500, "cannot read the CPU time\n"))?;
                 self.identity_response(number)
             }
             "/fill" => self.fill(request)?,
@@ -150,6 +162,19 @@ fn code(
     u16::try_from(number).ok().filter(|code| allowed.contains(code)).ok_or_else(|| {
         Response::text(400, format!("{name}: allowed are {} to {}\n", allowed.start(), allowed.end()))
     })
+}
+
+/// Uses this much CPU time. Unlike [`burn`], it takes longer when the CPU is shared.
+fn work(time: Duration) -> Option<()> {
+    let used = || {
+        let counters = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+        counters.split(' ').next()?.parse().ok().map(Duration::from_nanos)
+    };
+    let end = used()? + time;
+    while used()? < end {
+        burn(Duration::from_micros(200));
+    }
+    Some(())
 }
 
 fn burn(time: Duration) {

@@ -177,6 +177,27 @@ pub async fn an_idle_service_scales_to_zero_and_wakes_on_request() -> Result<()>
     end(cluster).await
 }
 
+pub async fn a_replica_that_is_no_longer_ready_gets_help() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    let stack = "services:
+  web:
+    image: skein-sample:v1
+    ports: ['8088:8080']
+    x-skein:
+      autoscale: { max: 2 }
+      probes: { readiness: { http: { port: 8080, path: /healthz }, interval: 1s } }";
+    cluster.deploy("autoscale", stack).await?;
+    let edges = cluster.published(8088).await?;
+    cluster.get_from(&cluster.ready(WEB, 1, LIMIT).await?[0], "/health?set=fail").await?;
+    wait_for_replicas(&cluster, WEB, LIMIT, |_, ready| ready == 0).await?;
+    let traffic = Traffic::start(&edges, CALM);
+    wait_for_replicas(&cluster, WEB, LIMIT, |desired, ready| desired == 2 && ready == 1).await?;
+    traffic.stop().await;
+    let events = cluster.skein(&["events"]).await?;
+    ensure!(events.contains("unserved requests"), "{events}");
+    end(cluster).await
+}
+
 /// Each query of the worker's metric increases it.
 const UNDECLARED: &str = "
 x-base: &base { image: 'skein-sample:v1', environment: { SAMPLE_START_AFTER_MS: 3000 } }

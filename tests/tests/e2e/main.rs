@@ -62,6 +62,7 @@ fn regular_tests() -> Vec<MachineTest> {
     tests![
         alerts::node_down_alert_fires_and_resolves_exactly_once,
         anonymous::a_master_with_256_mb_serves_an_admin_during_1000_unfinished_calls,
+        autoscale::a_replica_that_is_no_longer_ready_gets_help,
         autoscale::tenfold_load_scales_up_and_back_down,
         autoscale::services_without_probes_wake_scale_and_move,
         autoscale::a_leader_failover_does_not_interrupt_scaling,

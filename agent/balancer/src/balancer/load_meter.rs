@@ -3,7 +3,11 @@
 //! Invariant: each report covers everything since the previous one, including ports and endpoints that were removed in
 //! between. The counters are atomics, so measuring never blocks a request.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
 
 use parking_lot::{Mutex, MutexGuard};
 use skein_common::{
@@ -85,6 +89,15 @@ impl LoadMeter {
     #[must_use]
     pub fn has_waiting_requests(&self) -> bool {
         self.lock().ports.values().any(|port| port.load().waiting > 0)
+    }
+
+    /// Whether the requests to one of these services have jumped. Call this at a fixed interval.
+    #[must_use]
+    pub fn has_demand_jumped(&self, services: &BTreeSet<ServiceId>) -> bool {
+        let metered = self.lock();
+        let watched = metered.ports.iter().filter(|(((service, ..), _), _)| services.contains(service));
+        // Every port must update its averages.
+        watched.fold(false, |any, (_, port)| any | port.has_demand_jumped())
     }
 
     fn lock(&self) -> MutexGuard<'_, LoadMeterState> {

@@ -160,3 +160,30 @@ async fn waiting_and_rejected_requests_count_as_demand() {
     assert_eq!(rig.report().ports[0].front.refused, 1);
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn unanswered_requests_and_streams_are_counted_in_both_modes() {
+    for mode in [BalanceMode::Http, BalanceMode::Tcp] {
+        let one = TestEndpoint::start(1).await;
+        let rig = TestBalancer::start(BalancePolicy { mode, ..http() }, &[&one]).await;
+        let mut clients = Vec::new();
+        for (request, rest) in [
+            ("HEAD /who", "\r\n"),
+            ("GET /hang", "\r\n"),
+            ("GET /upgrade", "connection: upgrade\r\nupgrade: websocket\r\n\r\n"),
+            ("GET /large", "\r\n"),
+        ] {
+            let mut client = rig.connect().await;
+            client.write_all(format!("{request} HTTP/1.1\r\nhost: web\r\n{rest}").as_bytes()).await.unwrap();
+            if request != "GET /hang" {
+                client.read_u8().await.unwrap();
+            }
+            clients.push(client);
+        }
+        rig.reported(|load| (load.unanswered, load.streams) == (1, 2)).await;
+        clients.truncate(2);
+        rig.reported(|load| (load.unanswered, load.streams) == (1, 0)).await;
+        drop(clients);
+        rig.stop().await;
+    }
+}

@@ -37,10 +37,20 @@ pub struct EndpointLoad {
     leases: AtomicU32,
     /// The number of leases whose connections need not delay the stop of the removed endpoint.
     idle: AtomicU32,
+    /// The number of leases in each [`RequestPhase`].
+    phases: [AtomicU32; 2],
     pub(super) meter: EndpointCounters,
     pub(super) failures: EjectionState,
     latency_us: AtomicU64,
     latency_at_ms: AtomicU64,
+}
+
+/// The progress of an open request. An idle connection has none, nor has one whose protocol is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestPhase {
+    Unanswered,
+    /// The response has started, or has upgraded the connection.
+    Streaming,
 }
 
 /// Why a lease could not be acquired.
@@ -55,6 +65,24 @@ impl EndpointLoad {
     #[must_use]
     pub fn in_flight(&self) -> u32 {
         self.leases.load(Acquire) & !CLOSED
+    }
+
+    #[must_use]
+    pub fn in_phase(&self, phase: RequestPhase) -> u32 {
+        self.phases[phase as usize].load(Relaxed)
+    }
+
+    /// Moves one lease to another phase. It must start and end without one.
+    pub fn change_phase(&self, from: Option<RequestPhase>, to: Option<RequestPhase>) {
+        if from == to {
+            return;
+        }
+        if let Some(to) = to {
+            self.phases[to as usize].fetch_add(1, Relaxed);
+        }
+        if let Some(from) = from {
+            self.phases[from as usize].fetch_sub(1, Relaxed);
+        }
     }
 
     /// Whether a lease is held by a request, or by a connection that is not counted as idle.

@@ -7,6 +7,8 @@
 //! counts as idle while a request is in flight. At most [`MAX_LINE`] bytes are buffered, and only for a line that
 //! arrives in fragments.
 
+use super::RequestPhase;
+
 /// Maximum length of a fragmented line. Most servers reject longer ones.
 const MAX_LINE: usize = 16 << 10;
 /// Maximum number of pipelined requests. Each takes one bit in [`Http1Tracker::heads`].
@@ -26,6 +28,8 @@ pub struct Http1Tracker {
     heads: u64,
     /// One side has announced that the connection closes after the response.
     is_last: bool,
+    /// A response with status 101 has made the connection opaque.
+    is_upgraded: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -117,6 +121,15 @@ impl Http1Tracker {
             && is_at_start(&self.from_instance)
     }
 
+    #[must_use]
+    pub fn phase(&self) -> Option<RequestPhase> {
+        if self.open > 0 {
+            return Some(RequestPhase::Unanswered);
+        }
+        (self.is_upgraded || self.from_instance.message.part != MessagePart::Start)
+            .then_some(RequestPhase::Streaming)
+    }
+
     /// Whether at least one request has started.
     #[must_use]
     pub fn is_http(&self) -> bool {
@@ -137,7 +150,7 @@ impl Http1Tracker {
 
     /// Stops looking for requests.
     pub fn mark_opaque(&mut self) {
-        *self = Self { protocol: DetectedProtocol::Opaque, ..Self::default() };
+        *self = Self { protocol: DetectedProtocol::Opaque, is_upgraded: self.is_upgraded, ..Self::default() };
     }
 
     fn read_requests(&mut self, mut bytes: &[u8]) -> Result<(), NotHttp1> {
@@ -203,6 +216,7 @@ impl Http1Tracker {
                 } else {
                     answered(status);
                     if status == 101 {
+                        self.is_upgraded = true;
                         return Err(NotHttp1);
                     }
                     message.is_bodiless = self.heads & 1 == 1 || matches!(status, 204 | 304);

@@ -1,5 +1,6 @@
 //! Simulates a service, its balancers and its leaders, pass by pass.
 
+mod overload;
 mod signals;
 
 use skein_common::{
@@ -98,7 +99,10 @@ impl AutoscalerFixture {
             protocol: skein_common::service::Protocol::Tcp,
             published: None,
             front: FrontLoad { waiting: self.waiting, ..FrontLoad::default() },
-            instances: vec![InstanceLoad { instance, in_flight: self.in_flight, out: None, counts }],
+            instances: vec![InstanceLoad {
+                in_flight: self.in_flight,
+                ..InstanceLoad::new(instance, counts)
+            }],
         };
         let at = self.cluster.now;
         LoadReport { at, interval, ports: vec![port] }

@@ -233,7 +233,7 @@ fn samples() -> Vec<Sample> {
             protocol: skein_common::service::Protocol::Tcp,
             published: Some(8080),
             front: skein_common::metric::load::FrontLoad::default(),
-            instances: vec![InstanceLoad { instance, in_flight: 3, out: None, counts }],
+            instances: vec![InstanceLoad { in_flight: 3, ..InstanceLoad::new(instance, counts) }],
         }],
         ..LoadReport::default()
     };

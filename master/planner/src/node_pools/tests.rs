@@ -224,6 +224,7 @@ fn foresee(world: &mut PoolTestCluster, service: ServiceId, replicas: u32, after
         proposals: Vec::new(),
         limits: Vec::new(),
         broken: false,
+        obstacle: None,
         forecast: None,
     };
     let step = AutoscaleStep {

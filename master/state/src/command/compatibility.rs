@@ -295,6 +295,12 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
 }
 
 fn level_of_decisions(decisions: &[AutoscaleStep]) -> FeatureLevel {
+    let mut records = decisions.iter().map(|one| &one.record);
+    if records
+        .any(|one| one.obstacle.is_some() || one.limits.iter().any(|limit| limit.kind.needs_sixth_level()))
+    {
+        return FeatureLevel::SIXTH;
+    }
     if decisions.iter().all(|one| one.busy.is_empty()) { FeatureLevel::FIRST } else { FeatureLevel::FOURTH }
 }
 

@@ -47,6 +47,7 @@ fn record() -> DecisionRecord {
         proposals: vec![proposal, broken],
         limits: vec![ScalingLimitRecord { kind: LimitKind::UpRate, from: 5, to: 4 }],
         broken: true,
+        obstacle: None,
         forecast: Some(ForecastRecord {
             model: "daily season".to_owned(),
             need_milli: 4_500,

@@ -10,6 +10,7 @@ use crate::{
     access::AccessCommand,
     command::{Actor, Command, CommandKind, RecoveryCommand},
     feature_level::FeatureLevel,
+    scaling::scaling_decision::ScalingReason,
 };
 
 impl Command {
@@ -44,6 +45,18 @@ impl Command {
         }
         if level < FeatureLevel::FIFTH {
             strip_fifth_level_of_specs(&mut self.kind);
+        }
+        if level < FeatureLevel::SIXTH
+            && let CommandKind::Autoscale { decisions } = &mut self.kind
+        {
+            // The text of the event still has the causes.
+            for record in decisions.iter_mut().map(|one| Arc::make_mut(&mut one.record)) {
+                record.obstacle = None;
+                record.limits.retain(|limit| !limit.kind.needs_sixth_level());
+                if matches!(record.reason, ScalingReason::Limited(kind) if kind.needs_sixth_level()) {
+                    record.reason = ScalingReason::Within;
+                }
+            }
         }
         if level < FeatureLevel::FOURTH
             && let CommandKind::Autoscale { decisions } = &mut self.kind

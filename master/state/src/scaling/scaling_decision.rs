@@ -27,6 +27,16 @@ pub struct DecisionRecord {
     /// A metric has been unavailable for a while.
     pub broken: bool,
     pub forecast: Option<ForecastRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<ScalingObstacle>,
+}
+
+/// Why the number of instances does not follow the demand. Only the user can remove the cause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScalingObstacle {
+    NotReady,
+    NoGain,
+    IdleMemory,
 }
 
 /// The number of instances that one metric, or its forecast, proposes.
@@ -90,9 +100,16 @@ pub enum LimitKind {
     DownRate,
     Min,
     Max,
+    Unserved,
+    Streams,
 }
 
 impl LimitKind {
+    /// Masters before version 0.6 cannot read it.
+    pub(crate) const fn needs_sixth_level(self) -> bool {
+        matches!(self, Self::Unserved | Self::Streams)
+    }
+
     /// A stable name for scripts.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -106,6 +123,8 @@ impl LimitKind {
             Self::DownRate => "DownRate",
             Self::Min => "AtMin",
             Self::Max => "AtMax",
+            Self::Unserved => "Unserved",
+            Self::Streams => "Streams",
         }
     }
 }
@@ -175,6 +194,8 @@ impl fmt::Display for LimitKind {
             Self::DownRate => "the rate for shrinking",
             Self::Min => "the minimum",
             Self::Max => "the maximum",
+            Self::Unserved => "unserved requests",
+            Self::Streams => "open streams",
         })
     }
 }
@@ -182,5 +203,16 @@ impl fmt::Display for LimitKind {
 impl fmt::Display for ScalingLimitRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {} instead of {}", self.kind, self.to, self.from)
+    }
+}
+
+impl fmt::Display for ScalingObstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {Self::NotReady => "requests are unserved, but new instances do not become ready: see `skein service ps`",
+Self::NoGain => "requests are slow or unserved, but more instances did not help: check `skein logs`, and what the \
+                 service depends on, such as its database",
+Self::IdleMemory => "only the memory target keeps the service above its minimum: if idle instances use this much memory, \
+                 raise x-skein.autoscale.targets.memory, or choose another target",
+})
     }
 }

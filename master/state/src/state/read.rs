@@ -222,6 +222,7 @@ impl ClusterState {
             interval: config.interval.unwrap_or(usual.interval),
             sampling: config.sampling.unwrap_or(usual.sampling),
             services: own.collect(),
+            autoscaled: self.services().filter(|one| one.is_autoscaled()).map(|one| one.id).collect(),
             logs: Some(self.settings.config.logs),
             agent_port: config.agent_port,
         }

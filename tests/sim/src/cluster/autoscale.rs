@@ -1,17 +1,18 @@
-//! Simulates the autoscaler: an external metric that rises and falls, and the invariants of scaling.
+//! Simulates the autoscaler: an external metric that rises and falls, refused requests, and the invariants of scaling.
 //!
 //! Invariant: the real autoscaler (`skein_master_autoscaler`) makes the decisions. Its memory belongs to the leader and
 //! is lost with it.
-//! Policies and forecasts are tested in `skein-master-autoscaler`. Metric sources and balancer load are not simulated.
+//! Policies and forecasts are tested in `skein-master-autoscaler`. Metric sources are not simulated.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::{
     Revision, ServiceId, Timestamp,
-    metric::load::LoadReport,
+    instance::Instance,
+    metric::load::{FrontLoad, InstanceLoad, LatencyHistogram, LoadReport, PortLoad, RequestCounts},
     service::{
-        AutoscaleMetric, AutoscaleMode, AutoscalePolicy, ContainerSpec, ExternalTargetType, ServiceMode,
-        ServiceSpec,
+        AutoscaleMetric, AutoscaleMode, AutoscalePolicy, ContainerSpec, ExternalTargetType, Protocol,
+        ServiceMode, ServiceSpec,
     },
 };
 use skein_master_leader::{LeaderSettings, inputs::Load};
@@ -25,6 +26,8 @@ const MIN: u32 = 1;
 const MAX: u32 = 6;
 /// Target value of the external metric for each instance.
 const EACH: u64 = 10;
+/// At this demand, the external metric is unavailable, so only the requests that a balancer refuses show it.
+const UNMEASURED: u64 = 4 * EACH;
 /// Time after which rates and windows no longer contain the previous demand.
 const STEADY: u64 = 60_000;
 
@@ -77,10 +80,16 @@ impl SimCluster {
     /// Sometimes the external metric cannot be read.
     pub(super) fn load(&self, leader: &SimLeader, now: Timestamp, dice: &mut SimRng) -> Load {
         let service = leader.state.service_by_name(NAME).filter(|_| self.calm || !dice.percent(15));
-        let metric = service.map(|service| ((service.id, QUEUE.to_owned()), self.scaling.demand * 1000));
+        let metric = service
+            .filter(|_| self.scaling.demand != UNMEASURED)
+            .map(|service| ((service.id, QUEUE.to_owned()), self.scaling.demand * 1000));
         let report =
             Arc::new(LoadReport { at: now, interval: LeaderSettings::AUTOSCALE_EVERY, ports: Vec::new() });
-        let reports = leader.sessions.keys().map(|node| (self.nodes[*node].id, report.clone())).collect();
+        let mut reports: Vec<_> =
+            leader.sessions.keys().map(|node| (self.nodes[*node].id, report.clone())).collect();
+        if let Some((_, first)) = reports.first_mut().filter(|_| self.scaling.demand == UNMEASURED) {
+            Arc::make_mut(first).ports.extend(overloaded_port(&leader.state));
+        }
         Load { reports, external: metric.into_iter().collect(), has_clock_jumped: false }
     }
 
@@ -124,9 +133,28 @@ impl SimCluster {
         let is = replicas(service);
         let floor =
             service.autoscale.as_ref().and_then(|state| state.floor).filter(|floor| floor.until > now);
-        (is != wanted || floor.is_some() || self.now < self.scaling.changed + STEADY)
+        // Unserved demand adds instances until it is served, or until one of them cannot start.
+        let never_started = |one: &Arc<Instance>| one.is_live() && !one.history.iter().any(|step| step.ready);
+        let is_blocked = self.raft.state.instances_of(service.id).any(never_started);
+        let fits = if self.scaling.demand == UNMEASURED { is >= wanted || is_blocked } else { is == wanted };
+        (!fits || floor.is_some() || self.now < self.scaling.changed + STEADY)
             .then(|| format!("{NAME} has {is} instances, {wanted} are asked for ({floor:?})"))
     }
+}
+
+/// Each serving instance answers [`EACH`] requests per second, and the rest is refused.
+fn overloaded_port(state: &ClusterState) -> Option<PortLoad> {
+    let (service, seconds) = (state.service_by_name(NAME)?.id, LeaderSettings::AUTOSCALE_EVERY.as_secs());
+    let mut refused = UNMEASURED * seconds;
+    let instances =
+        Vec::from_iter(state.instances_of(service).filter(|one| state.is_serving(one)).map(|one| {
+            let tries = refused.min(EACH * seconds);
+            refused -= tries;
+            let latencies = LatencyHistogram::from_counts([(0, tries)]);
+            InstanceLoad::new(one.id, RequestCounts { tries, latencies, ..RequestCounts::default() })
+        }));
+    let front = FrontLoad { refused, ..FrontLoad::default() };
+    Some(PortLoad { service, container_port: 80, protocol: Protocol::Tcp, published: None, front, instances })
 }
 
 fn replicas(service: &Service) -> u32 {

@@ -40,6 +40,15 @@ pub(crate) fn sample(id: &str) -> Option<ContainerSample> {
     sample_below(Path::new(ROOT), Path::new("/proc"), id)
 }
 
+/// Reads one file, whereas [`sample`] reads a dozen.
+pub(crate) fn cpu_time(id: &str) -> Option<Duration> {
+    groups(id)?.iter().find_map(|group| match read(Path::new(ROOT).join(group).join("cpu.stat")) {
+        Some(text) => fields(&text, ["usage_usec"])[0].map(Duration::from_micros),
+        None => number(&read(Path::new(ROOT).join("cpuacct").join(group).join("cpuacct.usage"))?)
+            .map(Duration::from_nanos),
+    })
+}
+
 /// The container's possible cgroups, for Docker's two cgroup drivers: cgroupfs and systemd.
 fn groups(id: &str) -> Option<[String; 3]> {
     let is_id = id.len() == CONTAINER_ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_hexdigit());

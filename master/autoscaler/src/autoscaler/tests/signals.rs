@@ -1,5 +1,7 @@
 //! Tests of what counts as load: the default target, departing nodes, outliers and busy replicas.
 
+use skein_common::InstanceId;
+
 use super::*;
 
 impl AutoscalerFixture {
@@ -130,7 +132,7 @@ fn a_server_that_waits_for_io_keeps_its_busy_replicas() {
     let by = |metric| AutoscalePolicy::new(9).with(metric, 2_000);
     for (policy, millis, expected) in [
         (AutoscalePolicy::new(9), 400, 3),
-        (AutoscalePolicy::new(9), 9_000, 3),
+        (AutoscalePolicy::new(9), 30_000, 3),
         (AutoscalePolicy::new(9), 5, 1),
         (by(AutoscaleMetric::LatencyP95), 400, 3),
         (by(AutoscaleMetric::LatencyP95).with(AutoscaleMetric::InFlight, 100), 400, 1),
@@ -165,39 +167,17 @@ fn a_value_above_its_target_removes_no_replica() {
 }
 
 impl AutoscalerFixture {
-    fn change(&mut self, change: impl FnOnce(&mut ServiceSpec)) {
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut ServiceSpec)) {
         let mut spec = ServiceSpec::clone(&self.cluster.state.service(self.service).unwrap().spec);
         change(&mut spec);
         self.cluster.update(self.service, spec);
         self.cluster.settle();
     }
 
-    fn at_newest_level(mut self) -> Self {
+    pub(super) fn at_newest_level(mut self) -> Self {
         let (id, level) = (skein_common::ClusterId::from_random(1), skein_master_state::FeatureLevel::NEWEST);
         self.cluster.accept(CommandKind::FormCluster { id, level, routed: false });
         self
-    }
-}
-
-#[test]
-fn the_default_target_grows_only_while_that_shortens_a_queue() {
-    // The responses per pass, in total and for each replica; the highest and the final replica count.
-    for (case, calm, busy, (shared, each), expected) in [
-        ("serial", 400, 3_000, (0, 12), (6, 6)),
-        ("slow database", 400, 3_000, (50, 0), (2, 1)),
-        ("concurrent", 100, 500, (50, 0), (1, 1)),
-        ("long polling", 30_000, 30_000, (50, 0), (1, 1)),
-    ] {
-        let (mut world, mut most) = (AutoscalerFixture::new(AutoscalePolicy::new(6), 1), 0);
-        for pass in 0..200 {
-            let mut report = world.report(PASS);
-            let (count, millis) =
-                if pass < 20 { (2, calm) } else { (shared + each * u64::from(world.number()), busy) };
-            respond(&mut report.ports[0], count, millis);
-            world.pass_with(vec![report, world.report(PASS)], 0);
-            most = most.max(world.number());
-        }
-        assert_eq!((most, world.number()), expected, "{case}");
     }
 }
 
@@ -225,10 +205,8 @@ fn long_requests_and_active_connections_keep_their_instances() {
         let mut report = world.report(PASS);
         let counts = RequestCounts { tries: u64::from(pass == 0), ..RequestCounts::default() };
         let export = |id| InstanceLoad {
-            instance: InstanceId::from_random(id),
             in_flight: 1,
-            out: None,
-            counts: counts.clone(),
+            ..InstanceLoad::new(InstanceId::from_random(id), counts.clone())
         };
         report.ports[0].instances = vec![export(1), export(2)];
         world.pass_with(vec![report, world.report(PASS)], 0);
@@ -289,6 +267,7 @@ fn a_memory_target_follows_a_raised_limit() {
         state,
         state.service(world.service).unwrap(),
         &busy,
+        false,
         world.cluster.now,
     );
     assert_eq!(samples[0].reserved.get(&AutoscaleMetric::Memory), Some(&(limit.bytes * 1_000)));

@@ -155,6 +155,7 @@ fn apply_decision(step: &mut ApplyContext<'_>, decision: &AutoscaleStep) {
         service.autoscale.as_ref().and_then(|state| state.last.as_ref()).is_some_and(|last| last.broken);
     let known = service.autoscale.as_deref().cloned();
     let mut state = known.unwrap_or_else(|| AutoscaleState::given(record.from));
+    let known_obstacle = state.last.as_ref().and_then(|last| last.obstacle);
     let at = step.state.time;
     state.step(at, record.from, record.replicas);
     state.record_decision(record);
@@ -170,6 +171,10 @@ fn apply_decision(step: &mut ApplyContext<'_>, decision: &AutoscaleStep) {
     if record.from != record.replicas {
         let message = format!("service {name} scaled {}", decision.text);
         step.service_event(EventSeverity::Info, "ServiceScaled", &updated, message);
+    }
+    if let Some(obstacle) = record.obstacle.filter(|_| record.obstacle != known_obstacle) {
+        let message = format!("service {name}: {obstacle}");
+        step.service_event(EventSeverity::Warning, "ScalingStalled", &updated, message);
     }
     if record.broken != was_broken {
         let (severity, reason) = if record.broken {
