@@ -528,6 +528,10 @@ impl LeasedEndpoint {
         &self.state.policy
     }
 
+    pub(crate) const fn phase(&self) -> Option<RequestPhase> {
+        self.phase.get()
+    }
+
     pub(crate) fn enter(&self, phase: Option<RequestPhase>) {
         self.load().change_phase(self.phase.replace(phase), phase);
     }

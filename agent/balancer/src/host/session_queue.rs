@@ -41,6 +41,9 @@ pub(crate) struct SessionState {
     pub(crate) endpoint: SocketAddr,
     /// The next byte does not start an HTTP/1.1 request.
     pub(crate) is_opaque: bool,
+    /// It carries a WebSocket or an unfinished response.
+    #[serde(default)]
+    pub(crate) is_stream: bool,
     /// The client may expect more from the instance.
     pub(crate) is_asking: bool,
     pub(crate) hides_requests: Option<bool>,

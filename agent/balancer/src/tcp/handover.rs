@@ -5,6 +5,7 @@
 
 use std::{net::SocketAddr, os::fd::AsFd as _, sync::Arc, time::Duration};
 
+use skein_agent_core::balance::RequestPhase;
 use tokio::net::TcpStream;
 
 use super::{RelayOutcome, TcpRelay, serve_from};
@@ -49,6 +50,7 @@ impl Drop for OpenSession<'_> {
             instance: self.relay.held.endpoint().instance,
             endpoint: self.relay.held.endpoint().address,
             is_opaque: !self.relay.is_idle(),
+            is_stream: self.relay.held.phase() == Some(RequestPhase::Streaming),
             is_asking: self.relay.is_waiting(),
             hides_requests: self.relay.hides_requests.get(),
             unsent: std::mem::take(&mut self.unsent),
@@ -90,6 +92,7 @@ impl<'a> TcpRelay<'a> {
         relay.hides_requests.set(state.hides_requests);
         if state.is_opaque {
             relay.requests.borrow_mut().mark_opaque();
+            relay.held.enter(state.is_stream.then_some(RequestPhase::Streaming));
         }
         relay
     }
