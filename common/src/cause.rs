@@ -5,5 +5,6 @@
 
 mod engine;
 pub mod recorded;
+mod registry;
 
-pub use self::engine::EngineCause;
+pub use self::{engine::EngineCause, registry::RegistryRefusal};

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use skein_common::{Timestamp, cause::EngineCause};
+use skein_common::{Timestamp, cause::RegistryRefusal};
 
 use crate::backoff::{self, BackoffState};
 
@@ -21,7 +21,7 @@ use crate::backoff::{self, BackoffState};
 const MAX_PULL_WAIT: Duration = Duration::from_secs(10);
 /// After this many failures, which take about a minute, the instance should be tried on another node.
 const GIVE_UP_AFTER: u32 = 7;
-/// The same if the registry has responded that it has no such image.
+/// The same if the registry has refused the image.
 const GIVE_UP_UNKNOWN_AFTER: u32 = 2;
 
 /// The state of the images in use. An image that is not listed has not been tried.
@@ -139,7 +139,7 @@ impl ImagePulls {
         known.retry.fail(backoff::PULL, now);
         known.reason = reason.to_owned();
         known.retry.failures
-            >= if EngineCause::UnknownImage.matches(reason) { GIVE_UP_UNKNOWN_AFTER } else { GIVE_UP_AFTER }
+            >= if RegistryRefusal::is_final(reason) { GIVE_UP_UNKNOWN_AFTER } else { GIVE_UP_AFTER }
     }
 
     /// Makes the next instance look for the image on the node again, because a user may have loaded it.

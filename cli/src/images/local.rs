@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
 use skein_common::{
-    cause::EngineCause,
+    cause::RegistryRefusal,
     image::{is_pushed, with_tag},
     service::{PullPolicy, ServiceSpec},
 };
@@ -55,8 +55,8 @@ impl Unresolved {
         let mut running = deployed.values().map(|spec| &spec.container.image);
         let was_available =
             running.any(|other| other.contains('@') && repository(other) == repository(image));
-        let is_unknown = EngineCause::UnknownImage.matches(&lookup.error);
-        let is_absent = is_unknown && !EngineCause::AccessDenied.matches(&lookup.error);
+        let is_unknown = RegistryRefusal::is_final(&lookup.error);
+        let is_absent = RegistryRefusal::of(&lookup.error) == Some(RegistryRefusal::NotFound);
         match (lookup.on_nodes, lookup.error.as_str()) {
             _ if is_pushed(image) => Some(Self::Pushed),
             _ if image.contains('@') => None,

@@ -1,5 +1,6 @@
-//! Recognizes the errors of Docker, containerd, runc and registries, which have no codes.
+//! Recognizes the errors of Docker, containerd and runc, which have no codes.
 
+use super::RegistryRefusal;
 use crate::instance::InstanceCause;
 
 /// What an error message of the container engine can mean. A message can match several causes, so the caller tests for
@@ -20,10 +21,6 @@ pub enum EngineCause {
     DiskFull,
     /// The object that a call did not find is the image.
     AboutImage,
-    /// The registry has no such image or does not reveal it, so a retry would not help.
-    UnknownImage,
-    /// The registry has denied access.
-    AccessDenied,
     /// The containerd store has loaded an image that it cannot use.
     UnpackFailed,
     NoSuchContainer,
@@ -74,10 +71,6 @@ impl EngineCause {
             Self::MissingPath => &["bind source path does not exist"],
             Self::DiskFull => &["no space left on device", "disk quota exceeded"],
             Self::AboutImage => &["image"],
-            Self::UnknownImage => {
-                &["manifest unknown", ": not found", "pull access denied", "access to the resource is denied"]
-            }
-            Self::AccessDenied => &["denied"],
             Self::UnpackFailed => &["error unpacking"],
             Self::NoSuchContainer => &["no such container"],
             Self::RemovalInProgress => &["already in progress"],
@@ -94,7 +87,7 @@ impl InstanceCause {
     pub fn of_rejection(message: &str) -> Self {
         if EngineCause::MissingPath.matches(message) {
             Self::MissingPath
-        } else if EngineCause::UnknownImage.matches(message) {
+        } else if RegistryRefusal::is_final(message) {
             Self::UnknownImage
         } else {
             Self::Other

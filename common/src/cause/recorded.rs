@@ -28,13 +28,24 @@ const AGENT_MESSAGES: [(&str, InstanceCause); 6] = [
     ("unhealthy since it started", InstanceCause::NeverHealthy),
 ];
 
+/// Parts of the engine's errors. Masters of all versions must derive the same events from them.
+const ENGINE_MESSAGES: [(&str, InstanceCause); 5] = [
+    ("bind source path does not exist", InstanceCause::MissingPath),
+    ("manifest unknown", InstanceCause::UnknownImage),
+    (": not found", InstanceCause::UnknownImage),
+    ("pull access denied", InstanceCause::UnknownImage),
+    ("access to the resource is denied", InstanceCause::UnknownImage),
+];
+
 /// Returns the reported cause, or else the one that the agent's message describes.
 #[must_use]
 pub fn instance_cause(reported: Option<InstanceCause>, message: &str) -> InstanceCause {
     reported.unwrap_or_else(|| {
         let message = message.strip_prefix("previous attempt: ").unwrap_or(message);
         let known = AGENT_MESSAGES.iter().find(|(start, _)| message.starts_with(start));
-        known.map_or_else(|| InstanceCause::of_rejection(message), |(_, cause)| *cause)
+        let lower = message.to_lowercase();
+        let known = known.or_else(|| ENGINE_MESSAGES.iter().find(|(part, _)| lower.contains(part)));
+        known.map_or(InstanceCause::Other, |(_, cause)| *cause)
     })
 }
 

@@ -7,7 +7,7 @@
 
 use bollard::errors::Error as BollardError;
 use serde::Deserialize;
-use skein_common::cause::EngineCause;
+use skein_common::cause::{EngineCause, RegistryRefusal};
 
 use super::super::RuntimeError;
 
@@ -68,9 +68,15 @@ impl CallError {
         match self {
             Self::NoAnswer(reason) => RuntimeError::Unavailable(reason),
             Self::Refused { status: 502..=504, message } => RuntimeError::Unavailable(message),
-            Self::Refused { message: reason, .. } | Self::Unreadable(reason) => {
-                RuntimeError::Image { image: image.to_owned(), reason }
-            }
+            other => RuntimeError::Image { image: image.to_owned(), reason: other.of_registry() },
+        }
+    }
+
+    /// Describes the error of a call that has asked a registry.
+    pub(super) fn of_registry(self) -> String {
+        match self {
+            Self::Refused { status, message } => RegistryRefusal::with_status(status, message),
+            Self::NoAnswer(reason) | Self::Unreadable(reason) => reason,
         }
     }
 

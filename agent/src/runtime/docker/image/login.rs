@@ -16,7 +16,10 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bollard::auth::DockerCredentials;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use skein_common::image::{HUB, HUB_HOST, login_secret, registry};
+use skein_common::{
+    cause::RegistryRefusal,
+    image::{HUB, HUB_HOST, login_secret, registry},
+};
 use tokio::{process::Command, task};
 
 use super::credential_helper;
@@ -27,18 +30,6 @@ const HUB_KEY: &str = "https://index.docker.io/v1/";
 const FILE: &str = "config.json";
 /// The home directory if `HOME` is unset, as it is for system services that run as root.
 const HOME_OF_ROOT: &str = "/root";
-
-/// Parts of the messages that registries send to clients without valid credentials.
-const REFUSALS: &[&str] = &[
-    "access denied",
-    "access to the resource is denied",
-    "authentication required",
-    "no basic auth credentials",
-    "unauthorized",
-    "forbidden",
-    "incorrect username or password",
-];
-const RATE_LIMITS: &[&str] = &["toomanyrequests", "too many requests"];
 
 /// The Docker configuration of the user that the agent runs as. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -151,18 +142,16 @@ impl PullCredentials {
 
     /// Returns the registry's message, with advice if it is about credentials.
     pub(super) fn explain(&self, reason: &str) -> String {
-        let lower = reason.to_lowercase();
+        let refusal = RegistryRefusal::of(reason);
         let secret = login_secret(&self.registry);
-        if RATE_LIMITS.iter().any(|limit| lower.contains(limit)) {
+        if refusal == Some(RegistryRefusal::RateLimited) {
             let advice = match self.credentials {
                 Some(_) => "configure a registry mirror".to_owned(),
                 None => format!("run skein secret set {secret} to log in"),
             };
-            return format!(
-                "{reason}; to stay within the rate limit, {advice}, or deploy with --resolve-image changed"
-            );
+            return format!("{reason}; to stay within the rate limit, {advice}");
         }
-        if !REFUSALS.iter().any(|refusal| lower.contains(refusal)) {
+        if refusal != Some(RegistryRefusal::Denied) {
             return reason.to_owned();
         }
         if self.is_of_cluster {

@@ -114,7 +114,7 @@ pub(crate) async fn resolve_tag(
     let lookup = connection.call(connection.limits.change, |docker| async move {
         docker.inspect_registry_image(image, login.credentials.clone()).await
     });
-    let found = lookup.await.map_err(|error| login.explain(&error.to_string()))?;
+    let found = lookup.await.map_err(|error| login.explain(&error.of_registry()))?;
     Ok(found.descriptor.digest.unwrap_or_default())
 }
 
