@@ -101,7 +101,5 @@ pub fn render_one<T: TableRow>(item: &T, format: OutputFormat) -> String {
 }
 
 pub fn pretty(value: &Value) -> String {
-    let mut text = serde_json::to_string_pretty(value).unwrap_or_default();
-    text.push('\n');
-    text
+    text::escape_controls(&serde_json::to_string_pretty(value).unwrap_or_default()) + "\n"
 }

@@ -129,6 +129,20 @@ pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\t' { ' ' } else { c }).collect()
 }
 
+/// Writes control characters as `\u009b`, except for line feeds and tabs. JSON keeps its meaning: its writers leave
+/// those above U+001F as they are, although terminals obey them.
+pub fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() && !matches!(c, '\n' | '\t') {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
 /// Truncates a string to `width` characters, and marks the truncation with an ellipsis.
 pub fn shorten(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
@@ -196,5 +210,13 @@ mod tests {
         assert_eq!((percent(1, 3), percent(1, 0)), ("33%".to_owned(), String::new()));
         assert_eq!(enum_word("PHASE_READY", "PHASE_"), "ready");
         assert_eq!(enum_word("PHASE_UNSPECIFIED", "PHASE_"), "");
+    }
+
+    #[test]
+    fn json_and_yaml_escape_all_control_characters() {
+        let value = "é\u{9b}\u{1b}\u{7f}".into();
+        for text in [crate::pretty(&value), crate::yaml::render(&value)] {
+            assert_eq!(text, "\"é\\u009b\\u001b\\u007f\"\n");
+        }
     }
 }

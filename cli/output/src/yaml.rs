@@ -77,7 +77,7 @@ fn scalar(text: &str) -> String {
     if is_plain || is_colon_safe && text.contains(':') {
         return text.to_owned();
     }
-    Value::from(text).to_string()
+    crate::text::escape_controls(&Value::from(text).to_string())
 }
 
 #[cfg(test)]

@@ -80,6 +80,15 @@ impl Sheet {
         let Some(first) = table.rows.iter().take(MAX_TITLE_ROWS + 1).position(has_time_and_number) else {
             return Err(format!("{file}:1: no row has a time and a number, such as 2018-02-14 00:28,12.5"));
         };
+        // A row with a time in the same column is data, even if its value is invalid.
+        let shape = |row: &StringRecord| (row.len(), time_column(row));
+        let expected = table.rows.get(first).map(shape);
+        if let Some(invalid) =
+            table.rows.iter().take(first).rev().take_while(|row| Some(shape(row)) == expected).last()
+        {
+            let cells = Vec::from_iter(invalid).join(" ");
+            return Err(format!("{file}:{}: the row {cells:?} has a time, but no number", line(invalid)));
+        }
         let width = table.rows.get(first).map_or(0, StringRecord::len);
         let above = first.checked_sub(1).and_then(|place| table.rows.get(place));
         // A row with fewer cells than the data is a title, not a header.
@@ -230,6 +239,13 @@ impl<'s> SheetRow<'s> {
     pub(super) fn text(&self, column: &str) -> &'s str {
         let place = self.sheet.columns.get(column);
         place.and_then(|place| self.record.get(*place)).unwrap_or_default().trim()
+    }
+
+    pub(super) fn name(&self, column: &str) -> Result<String, String> {
+        match self.text(column) {
+            "" => Err(self.cell_error(column, "a name")),
+            name => Ok(name.to_owned()),
+        }
     }
 
     pub(super) fn has(&self, column: &str) -> bool {

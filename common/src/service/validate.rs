@@ -334,11 +334,16 @@ pub(super) fn check_aliases(field: &str, aliases: &[String], found: &mut Violati
         found.add(field, format!("too many aliases: {} (the limit is {MAX_ALIASES})", aliases.len()));
     }
     let is_part = |part: &str| {
-        (1..=MAX_DOMAIN_PART).contains(&part.len())
-            && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     for (position, alias) in aliases.iter().enumerate() {
-        if alias.len() > MAX_DOMAIN || !alias.split('.').all(is_part) {
+        if alias.len() > MAX_DOMAIN || alias.split('.').any(|part| part.len() > MAX_DOMAIN_PART) {
+            let description = format!(
+                "{alias:?} is too long for a DNS name: use at most {MAX_DOMAIN_PART} characters between dots, and \
+                 {MAX_DOMAIN} in total"
+            );
+            found.add(format!("{field}[{position}]"), description);
+        } else if !alias.split('.').all(is_part) {
             let description =
                 format!("{alias:?} is not a valid DNS name: use letters, digits, -, _ and dots");
             found.add(format!("{field}[{position}]"), description);

@@ -90,3 +90,9 @@ fn replay_cost_depends_on_placed_instances_only() {
     let trace = self::trace(NODES, &nothing).unwrap();
     assert!(trace.count() > MAX_INSTANCES);
 }
+
+#[test]
+fn a_node_needs_a_name() {
+    let error = trace("sn,cpu_milli,memory_mib,gpu\n,1000,1024,0\n", INSTANCES).err().unwrap();
+    assert!(error.ends_with(":2: sn: \"\" is not a name"), "{error}");
+}

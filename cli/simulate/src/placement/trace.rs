@@ -111,7 +111,7 @@ fn read_nodes(table: &Sheet) -> Result<Vec<TraceNode>, String> {
 
 fn openb_node(row: SheetRow<'_>) -> Result<TraceNode, String> {
     Ok(TraceNode {
-        name: row.text("sn").to_owned(),
+        name: row.name("sn")?,
         capacity: Resources {
             cpu_millis: row.number("cpu_milli")?,
             memory_bytes: row.number::<u64>("memory_mib")?.saturating_mul(MIB),
@@ -122,7 +122,7 @@ fn openb_node(row: SheetRow<'_>) -> Result<TraceNode, String> {
 
 fn spot_node(row: SheetRow<'_>) -> Result<TraceNode, String> {
     Ok(TraceNode {
-        name: row.text("node_name").to_owned(),
+        name: row.name("node_name")?,
         capacity: Resources { cpu_millis: row.amount("cpu_num", 1_000.0)?, memory_bytes: UNLIMITED },
         generic: gpus(row.number("gpu_capacity_num")?, row.text("gpu_model")),
     })

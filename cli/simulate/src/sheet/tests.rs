@@ -63,6 +63,11 @@ fn ambiguous_input_is_rejected() {
             "t;v\n2026-03-01 10:00;1,5\n2026-03-01 10:05;2.5\n",
             "x.csv:2: 1,5 uses a different decimal separator",
         ),
+        (
+            "t,v\n2026-03-01 10:00,#DIV/0!\n2026-03-01 10:05,2\n",
+            "x.csv:2: the row \"2026-03-01 10:00 #DIV/0!\" has",
+        ),
+        ("2026-03-01 10:00,n/a\n2026-03-01 10:05,2\n", "x.csv:1: the row"),
         ("a,b\nx,2\n", "x.csv:1: no row has a time"),
         ("", "x.csv:1: no row has a time"),
     ] {

@@ -53,9 +53,6 @@ fn resolve(service: &mut Map<String, Json>, spec: &ServiceSpec, paths: &[Project
         !is_build && (key == "x-skein" || !key.starts_with("x-"))
     });
     service.insert("image".to_owned(), text(&spec.container.image));
-    if service.remove("env_file").is_some() && !service.contains_key("environment") {
-        service.insert("environment".to_owned(), texts(&spec.container.environment));
-    }
     let mut labels = spec.labels.clone();
     labels.remove(STACK_LABEL);
     if !labels.is_empty() {

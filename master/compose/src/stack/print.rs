@@ -48,8 +48,10 @@ pub fn document(root: &YamlNode, services: &[StackService]) -> Json {
     let written = document.get_mut("services").and_then(Json::as_object_mut);
     for (key, service) in written.into_iter().flatten() {
         // The precedence of variables from several files is already resolved, because one file cannot express it.
-        if let (Some(known), Some(environment)) = (known.get(key.as_str()), service.get_mut("environment")) {
-            *environment = variables(known);
+        if let (Some(known), Some(service)) = (known.get(key.as_str()), service.as_object_mut())
+            && (service.remove("env_file").is_some() || service.contains_key("environment"))
+        {
+            service.insert("environment".to_owned(), variables(known));
         }
     }
     document

@@ -56,6 +56,7 @@ pub fn run(app: &App, project: &Project, args: &ConfigArgs) -> Result<(), Failur
             _ => output::yaml::render(&document),
         }
     };
+    let text = output::text::escape_controls(&text);
     Ok(app.terminal.print(if app.terminal.quiet { "" } else { &text })?)
 }
 

@@ -164,7 +164,9 @@ dpkg --purge skein >/dev/null
 files | diff "$work/before" - || fail "a purge leaves files"
 if test -e /run/skein; then fail "a purge leaves /run/skein"; fi
 
-step "upgrade a cluster in plain text"
+step "upgrade a cluster in plain text, with its data on a mount point"
+mkdir /var/lib/skein
+mount --bind /var/lib/skein /var/lib/skein
 dpkg --install /mnt/plain.deb >/dev/null
 systemctl start skein-master skein-agent
 until_ok "the node joins" node_is_ready
@@ -174,6 +176,8 @@ until_ok "the node is back" node_is_ready
 [ "$(skein node ls -o json | jq -r '.[].id')" = "$node" ] || fail "the upgrade began another cluster"
 until_ok "the cluster can be secured" skein cluster secure --finish
 dpkg --purge skein >/dev/null
+umount /var/lib/skein
+rmdir /var/lib/skein || fail "a purge leaves files on a mount point"
 
 step "install and remove the tarball"
 sh -c 'tar -C /tmp -xzf /mnt/skein-*.tar.gz && /tmp/skein-*/install.sh' >/dev/null
