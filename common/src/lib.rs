@@ -24,6 +24,7 @@ pub mod monitoring;
 pub mod network;
 pub mod node;
 pub mod omit_defaults;
+mod pattern;
 pub mod placeholder;
 pub mod placement;
 pub mod pool;

@@ -29,6 +29,8 @@ const KNOWN: [&str; 13] = [
 ];
 const SERVICE_LABELS: &str = ".Service.Labels";
 const NODE_LABELS: &str = ".Node.Labels";
+/// How much placeholders may add to a spec, or to a config. A long label could otherwise be repeated without bound.
+pub const MAX_ADDED_BYTES: usize = 2 << 20;
 
 /// The names of one instance and of its node.
 #[derive(Debug, Clone, Copy)]
@@ -136,10 +138,25 @@ pub fn fill_volume_names(spec: &mut ServiceSpec, id: ServiceId) {
     }
 }
 
+/// How much the service's labels add to its container spec.
+#[must_use]
+pub fn added_by_labels(spec: &ServiceSpec) -> usize {
+    let container = &spec.container;
+    let of_steps = spec.pre_start.iter().flat_map(|step| step.process.environment.values());
+    let sources = container.mounts.iter().map(|mount| &mount.source);
+    let texts = container.environment.values().chain(of_steps).chain(sources).chain([&container.hostname]);
+    let labels =
+        texts.flat_map(|text| names(text)).filter_map(|name| spec.labels.get(label(name, SERVICE_LABELS)?));
+    labels.map(String::len).sum()
+}
+
+/// The placeholders beyond [`MAX_ADDED_BYTES`] stay as they are.
 fn replace(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some((before, name, after)) = next(rest) {
+    while let Some((before, name, after)) = next(rest)
+        && filled.len() <= text.len() + MAX_ADDED_BYTES
+    {
         filled.push_str(before);
         match value(name) {
             Some(value) => filled.push_str(&value),
@@ -157,15 +174,18 @@ pub fn unknown(text: &str) -> Option<&str> {
     unsupported_placeholders(text).find(|name| ours.iter().any(|ours| name.starts_with(ours)))
 }
 
-/// All placeholders that are not supported.
-pub fn unsupported_placeholders(text: &str) -> impl Iterator<Item = &str> {
+fn names(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = text;
-    let names = std::iter::from_fn(move || {
+    std::iter::from_fn(move || {
         let (_, name, after) = next(rest)?;
         rest = after;
         Some(name)
-    });
-    names.filter(|name| {
+    })
+}
+
+/// All placeholders that are not supported.
+pub fn unsupported_placeholders(text: &str) -> impl Iterator<Item = &str> {
+    names(text).filter(|name| {
         let is_label = [SERVICE_LABELS, NODE_LABELS].iter().any(|of| label(name, of).is_some());
         !is_label && !KNOWN.contains(name)
     })
@@ -317,5 +337,14 @@ mod tests {
         ] {
             assert_eq!((unknown(text), unsupported_placeholders(text).next()), (ours, any), "{text}");
         }
+    }
+
+    #[test]
+    fn a_repeated_label_is_measured_and_bounded() {
+        let mut spec = ServiceSpec::new("web".to_owned(), ContainerSpec::new("web"));
+        spec.labels.insert("a".to_owned(), "x".repeat(100_000));
+        spec.container.hostname = "{{.Service.Labels.a}}".repeat(100);
+        assert_eq!(added_by_labels(&spec), 10_000_000);
+        assert!(pattern(&spec, &spec.container.hostname).len() < 2 * MAX_ADDED_BYTES);
     }
 }

@@ -71,7 +71,7 @@ impl LabelMatcher {
                 return Err(format!("a pattern can have at most {MAX_PATTERN} characters"));
             }
             MatchOp::Matches | MatchOp::NotMatches => {
-                let whole = regex_lite::Regex::new(&format!("^(?:{value})$"));
+                let whole = crate::pattern::compile(&format!("^(?:{value})$"));
                 Some(Arc::new(whole.map_err(|error| format!("{value:?} is not a valid regex: {error}"))?))
             }
         };

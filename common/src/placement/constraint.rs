@@ -7,7 +7,12 @@ mod architecture;
 mod parse;
 mod version;
 
-use std::{collections::BTreeMap, fmt, hash, net::IpAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt, hash,
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
@@ -75,9 +80,20 @@ pub enum ComparisonOp {
     GreaterOrEqual,
 }
 
-/// A compiled regular expression. Two patterns are equal if their source strings are equal.
+/// A regular expression. Two patterns are equal if their source strings are equal.
 #[derive(Debug, Clone)]
-pub struct ConstraintPattern(Arc<regex_lite::Regex>);
+pub struct ConstraintPattern {
+    source: String,
+    /// Filled at the first use, because a request is parsed before its constraints are counted.
+    compiled: Arc<OnceLock<Option<regex_lite::Regex>>>,
+}
+
+impl ConstraintPattern {
+    fn is_match(&self, text: &str) -> bool {
+        let compiled = self.compiled.get_or_init(|| regex_lite::Regex::new(&self.source).ok());
+        compiled.as_ref().is_some_and(|regex| regex.is_match(text))
+    }
+}
 
 /// A decimal number as the user wrote it. Two numbers are equal if their strings are equal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -129,7 +145,7 @@ impl Constraint {
             ConstraintTest::NotIn(operands) => !operands.iter().any(is),
             ConstraintTest::Exists => actual.is_some(),
             ConstraintTest::NotExists => actual.is_none(),
-            ConstraintTest::Regex(pattern) => actual.is_some_and(|actual| pattern.0.is_match(actual)),
+            ConstraintTest::Regex(pattern) => actual.is_some_and(|actual| pattern.is_match(actual)),
             ConstraintTest::Compare(comparison, number) => {
                 actual.and_then(parse_number).is_some_and(|actual| comparison.holds(actual, number.value()))
             }
@@ -191,7 +207,7 @@ impl ComparisonOp {
 
 impl PartialEq for ConstraintPattern {
     fn eq(&self, other: &Self) -> bool {
-        self.0.as_str() == other.0.as_str()
+        self.source == other.source
     }
 }
 
@@ -199,7 +215,7 @@ impl Eq for ConstraintPattern {}
 
 impl hash::Hash for ConstraintPattern {
     fn hash<H: hash::Hasher>(&self, state: &mut H) {
-        self.0.as_str().hash(state);
+        self.source.hash(state);
     }
 }
 
@@ -251,7 +267,7 @@ impl fmt::Display for Constraint {
             ConstraintTest::NotIn(operands) => write!(f, "notin {}", list(operands)),
             ConstraintTest::Exists => f.write_str("exists"),
             ConstraintTest::NotExists => f.write_str("!exists"),
-            ConstraintTest::Regex(pattern) => write!(f, "regex {}", pattern.0.as_str()),
+            ConstraintTest::Regex(pattern) => write!(f, "regex {}", pattern.source),
             ConstraintTest::Compare(comparison, number) => write!(f, "{comparison} {}", number.0),
             ConstraintTest::Version(range) => write!(f, "version {range}"),
         }
@@ -266,7 +282,7 @@ impl Serialize for Constraint {
 
 impl<'de> Deserialize<'de> for Constraint {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+        Self::parse_stored(&String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 

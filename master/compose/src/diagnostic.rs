@@ -1,7 +1,7 @@
 //! Errors and warnings about Compose files, each with its source position.
 //!
 //! Invariant: if a file is valid YAML, reading never stops at the first error. All diagnostics are collected in one
-//! [`DiagnosticReport`], sorted by position.
+//! [`DiagnosticReport`], sorted by position. Only an exhausted budget replaces them with a single error.
 
 pub(crate) mod origin;
 pub mod suggest;
@@ -12,6 +12,7 @@ use std::{
 };
 
 use self::suggest::closest_word;
+use crate::budget::{self, Budget, VALUE_BYTES};
 
 /// Maximum number of misspelled names with a suggestion, because each is compared with all known names.
 const MAX_SUGGESTIONS: usize = 20;
@@ -92,6 +93,7 @@ pub struct DiagnosticReport {
     suggestions: usize,
     /// The index in `found` and the names of each grouped warning, by file and summary.
     groups: HashMap<(usize, &'static str), (usize, BTreeSet<String>)>,
+    pub(crate) budget: Budget,
 }
 
 /// A diagnostic and the index of its file, which determines the order.
@@ -137,6 +139,7 @@ impl DiagnosticReport {
         (name, summary): (&str, &'static str),
         message: String,
     ) {
+        let Some(name) = self.budget.copy(name) else { return };
         let (place, names) =
             self.groups.entry((at.file, summary)).or_insert((self.found.len(), BTreeSet::new()));
         names.insert(name.to_owned());
@@ -185,6 +188,9 @@ impl DiagnosticReport {
 
     /// Adds a diagnostic. Identical warnings about the same key are merged into one that lists all lines.
     pub fn add(&mut self, severity: Severity, at: SourcePosition, path: &str, message: String) {
+        if self.budget.is_exhausted() {
+            return;
+        }
         if severity == Severity::Warning {
             let key = (at.file, last_key(path).to_owned(), message.clone());
             let place = *self.warnings.entry(key).or_insert(self.found.len());
@@ -203,6 +209,13 @@ impl DiagnosticReport {
     }
 
     fn push(&mut self, file: usize, found: Diagnostic) {
+        if self
+            .budget
+            .charge(VALUE_BYTES + found.file.len() + found.path.len() + found.message.len())
+            .is_none()
+        {
+            return;
+        }
         self.errors += usize::from(found.severity == Severity::Error);
         self.found.push((file, found));
     }
@@ -220,12 +233,16 @@ impl DiagnosticReport {
         self.files.get(file).cloned().unwrap_or_default()
     }
 
-    pub const fn errors(&self) -> usize {
-        self.errors
+    pub fn errors(&self) -> usize {
+        self.errors + usize::from(self.budget.is_exhausted())
     }
 
     /// Returns all diagnostics, sorted by file and position.
     pub fn into_diagnostics(mut self) -> Vec<Diagnostic> {
+        if self.budget.is_exhausted() {
+            self = Self::new(self.files);
+            self.error_of_file(budget::exceeded());
+        }
         for ((_, summary), (place, names)) in &self.groups {
             let Some((_, found)) = self.found.get_mut(*place).filter(|_| names.len() > 1) else { continue };
             let listed: Vec<&str> = names.iter().take(MAX_NAMES).map(String::as_str).collect();

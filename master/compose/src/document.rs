@@ -21,7 +21,11 @@ use super::{
     field::Field,
     yaml::{self, Dialect, YamlNode, YamlValue},
 };
-use crate::input::{encoding, paths, substitute_variables, variable_values::VariableResolver};
+use crate::{
+    budget::{SERVICE_BYTES, VALUE_BYTES},
+    input::{encoding, paths, substitute_variables, variable_values::VariableResolver},
+    service::ports,
+};
 
 /// Sections in which variables are replaced. As in Docker, extensions are not among them.
 const SUBSTITUTED: [&str; 7] = ["name", "include", "services", "volumes", "networks", "secrets", "configs"];
@@ -30,8 +34,6 @@ const SUBSTITUTED: [&str; 7] = ["name", "include", "services", "volumes", "netwo
 const MAX_FILES: usize = 256;
 /// Maximum length of their paths, which are prepended to every relative path in a file.
 const MAX_PATH: usize = 255;
-/// Maximum memory for the values that they add.
-const MAX_ADDED_BYTES: usize = 64 << 20;
 /// Maximum length of a chain of `include` or `extends`. The limit bounds recursion.
 const MAX_CHAIN: usize = 32;
 
@@ -43,7 +45,6 @@ struct Loader<'a> {
     /// The files that are being included, outermost first.
     including: Vec<String>,
     files: usize,
-    added_bytes: usize,
 }
 
 /// What the values of a file are resolved against.
@@ -60,14 +61,13 @@ pub fn load(
     variables: &VariableResolver,
     report: &mut DiagnosticReport,
 ) -> Option<YamlNode> {
-    let mut loader =
-        Loader { input, report, warned: BTreeSet::new(), including: Vec::new(), files: 0, added_bytes: 0 };
+    let mut loader = Loader { input, report, warned: BTreeSet::new(), including: Vec::new(), files: 0 };
     let scope = Scope { base: Path::new(""), variables };
     let mut roots = Vec::with_capacity(input.files.len());
     for (file, source) in input.files.iter().enumerate() {
         roots.extend(loader.parse(&source.text, file, scope).and_then(|root| loader.expand(root, scope)));
     }
-    if roots.len() < input.files.len() {
+    if roots.len() < input.files.len() || loader.report.budget.is_exhausted() {
         return None;
     }
     merged(roots, variables)
@@ -86,6 +86,7 @@ impl Loader<'_> {
         root.field("").free_section(self.report)?;
         substitute_sections(&mut root, scope.variables, &mut self.warned, self.report);
         paths::rebase(&mut root, scope.base);
+        root.objects_mut("services").try_for_each(|service| self.charge_service(&service.value))?;
         Some(root)
     }
 
@@ -131,22 +132,16 @@ impl Loader<'_> {
         let text = self.text(field, path)?;
         let beside = Path::new(&self.input.files.first()?.name).with_file_name(path);
         let file = self.report.add_file(paths::normalize(&beside).display().to_string());
-        let root = self.parse(&text, file, scope)?;
-        self.charge(field, &root)?;
-        Some(root)
+        self.parse(&text, file, scope)
     }
 
-    /// Counts values toward [`MAX_ADDED_BYTES`].
-    fn charge(&mut self, field: &Field<'_>, added: &YamlNode) -> Option<()> {
-        self.added_bytes += added.weight();
-        if self.added_bytes > MAX_ADDED_BYTES {
-            field.error(
-                self.report,
-                format!("include and extends exceed the limit of {} MiB", MAX_ADDED_BYTES >> 20),
-            );
-            return None;
+    /// Charges what a service takes besides its values. Merging already expands its port ranges.
+    fn charge_service(&self, service: &YamlNode) -> Option<()> {
+        let lists = ["ports", "expose"].into_iter().filter_map(|key| service.get(key));
+        for item in lists.flat_map(|list| list.field("").one_or_more()) {
+            self.report.budget.charge(VALUE_BYTES * ports::port_identities(item.node).len())?;
         }
-        Some(())
+        self.report.budget.charge(SERVICE_BYTES)
     }
 }
 

@@ -6,6 +6,7 @@
 //! Keys that only `docker compose` supports, such as `include`, `extends` and `profiles`, follow its rules.
 
 pub mod alerts;
+mod budget;
 pub mod diagnostic;
 mod document;
 mod field;

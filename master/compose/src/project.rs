@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use crate::input::ProjectOptions;
 use crate::{
     ComposeInput, Diagnostic, Stack,
+    budget::Budget,
     diagnostic::DiagnosticReport,
     document,
     input::variable_values::VariableResolver,
@@ -90,7 +91,7 @@ pub fn read(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<Stack,
     let mut environment = input.environment.clone();
     environment.insert(NAME_VARIABLE.to_owned(), project.clone());
     let input = ComposeInput { stack: Some(&stack), environment: &environment, ..*input };
-    let mut stack = stack::read_as(&input, Some(options))?;
+    let mut stack = stack::read_as(&input, Some(options), &Budget::default())?;
     for service in stack.services.iter_mut().filter(|service| !service.spec.container.mounts.is_empty()) {
         service.spec.set_project_name(&project);
     }

@@ -17,7 +17,6 @@ mod scripts;
 pub mod stored_file;
 
 use std::{
-    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     io,
     path::Path,
@@ -33,6 +32,7 @@ use super::{
     yaml::YamlNode,
 };
 use crate::{
+    budget::{self, Budget},
     document::{local_files, profiles},
     input::variable_values::VariableResolver,
     service::{
@@ -44,8 +44,8 @@ use crate::{
     },
 };
 
-/// Maximum total size of the files that a stack refers to. A file counts each time it is read.
-const MAX_READ_BYTES: usize = 256 << 20;
+/// The longest name of a directory. The names of all objects repeat it.
+const MAX_NAME: usize = 255;
 
 /// The result of reading Compose files.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,25 +121,25 @@ impl Stack {
 /// # Errors
 /// All diagnostics, at least one of which is an error.
 pub fn read(input: &ComposeInput<'_>) -> Result<Stack, Vec<Diagnostic>> {
-    read_as(input, None)
+    read_as(input, None, &Budget::default())
 }
 
 pub(crate) fn read_as(
     input: &ComposeInput<'_>,
     project: Option<&ProjectOptions>,
+    budget: &Budget,
 ) -> Result<Stack, Vec<Diagnostic>> {
-    let total = Cell::new(0);
+    let charge = |bytes| budget.charge(bytes).ok_or_else(|| io::Error::other(budget::exceeded()));
     let read_file = |path: &Path| {
-        if total.get() > MAX_READ_BYTES {
-            return Err(io::Error::other(format!("the stack's files exceed {} MiB", MAX_READ_BYTES >> 20)));
-        }
-        (input.read_file)(path).inspect(|bytes| total.set(total.get() + bytes.len()))
+        let bytes = charge(path.as_os_str().len()).and_then(|()| (input.read_file)(path))?;
+        charge(bytes.len()).map(|()| bytes)
     };
-    let input = &ComposeInput { read_file: &read_file, ..*input };
+    let (uncharged, input) = (input, &ComposeInput { read_file: &read_file, ..*input });
     let mut report = DiagnosticReport::new(input.files.iter().map(|file| file.name.clone()).collect());
+    report.budget = budget.clone();
     let mut variables = match project {
         Some(options) => VariableResolver::of_project(input, &options.env_files, &mut report),
-        None => VariableResolver::read(input),
+        None => VariableResolver::read(input, budget),
     };
     let stack = document::load(input, &variables, &mut report).and_then(|mut document| {
         variables.is_project |= document.get(project_paths::EXPORTED).is_some();
@@ -154,29 +154,28 @@ pub(crate) fn read_as(
         Some(Stack { scripts, ..read_into(input, document, &inactive, &variables, &mut report)? })
     });
     variables.report(&mut report);
-    let failed = report.errors() > 0;
-    let files = report.files().to_vec();
-    let warnings = report.into_diagnostics();
-    match stack {
-        Some(mut stack) if !failed => {
-            stack.find_rival_builds();
-            if stack.is_project {
-                let whole = project.filter(|_| !stack.inactive.is_empty()).and_then(|options| {
-                    let services = options.services.iter().chain(&stack.inactive).cloned().collect();
-                    // The errors of a service are reported once it is active.
-                    read_as(input, Some(&ProjectOptions { services, ..options.clone() })).ok()
-                });
-                let all: Vec<_> =
-                    whole.as_ref().unwrap_or(&stack).services.iter().map(|one| one.spec.clone()).collect();
-                data_groups::label(&mut stack.services, &all);
-                relations::add_inactive_links(&mut stack.services, &all);
-                scripts::limit_restarts(&mut stack.services, &all);
-                stack.inactive_paths = whole.map(|whole| whole.paths).unwrap_or_default();
-                stack.inactive_paths.retain(|path| stack.paths.iter().all(|own| own.name != path.name));
-            }
-            Ok(Stack { warnings, from_dotenv: variables.into_used_from_dotenv(), files, ..stack })
+    let stack = stack.filter(|_| report.errors() == 0).and_then(|mut stack| {
+        stack.find_rival_builds();
+        if stack.is_project {
+            let whole = project.filter(|_| !stack.inactive.is_empty()).and_then(|options| {
+                let services = options.services.iter().chain(&stack.inactive).cloned().collect();
+                // The errors of a service are reported once it is active.
+                read_as(uncharged, Some(&ProjectOptions { services, ..options.clone() }), budget).ok()
+            });
+            let all: Vec<_> =
+                whole.as_ref().unwrap_or(&stack).services.iter().map(|one| one.spec.clone()).collect();
+            data_groups::label(&mut stack.services, &all, budget);
+            relations::add_inactive_links(&mut stack.services, &all, budget);
+            scripts::limit_restarts(&mut stack.services, &all);
+            stack.inactive_paths = whole.map(|whole| whole.paths).unwrap_or_default();
+            stack.inactive_paths.retain(|path| stack.paths.iter().all(|own| own.name != path.name));
         }
-        _ => Err(warnings),
+        (!budget.is_exhausted()).then_some(stack)
+    });
+    let (files, warnings) = (report.files().to_vec(), report.into_diagnostics());
+    match stack {
+        Some(stack) => Ok(Stack { warnings, from_dotenv: variables.into_used_from_dotenv(), files, ..stack }),
+        None => Err(warnings),
     }
 }
 
@@ -278,10 +277,14 @@ pub(crate) fn stack_name(
 ) -> Option<String> {
     let written = field.as_ref().and_then(|field| field.text(report));
     let valid = |name: &str| {
-        name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        name.len() <= MAX_NAME
+            && name.starts_with(|c: char| c.is_ascii_alphanumeric())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
     };
     let wrong = |name: &str| {
+        if name.len() > MAX_NAME {
+            return format!("the stack name is longer than {MAX_NAME} characters");
+        }
         format!(
             "{name:?} is not a valid stack name: use letters, digits, _ and -, and start with a letter or digit"
         )
@@ -315,7 +318,7 @@ pub fn name_of_folder(folder: &Path) -> Option<String> {
     let name = folder.file_name()?.to_string_lossy().to_lowercase();
     let name: String = name.chars().filter(|c| c.is_ascii_alphanumeric() || "_-".contains(*c)).collect();
     let name = name.trim_start_matches(['_', '-']).to_owned();
-    (!name.is_empty()).then_some(name)
+    (1..=MAX_NAME).contains(&name.len()).then_some(name)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod autoscale;
 mod compose_dialect;
 mod document;
 mod errors;
+mod expansion;
 mod images;
 mod multiple_files;
 mod networks;

@@ -1,7 +1,7 @@
 //! Parses YAML into a tree in which every node has its source position.
 //!
-//! Invariant: duplicate keys are rejected, and anchors and merge keys (`<<`) are resolved. The text size, the number of
-//! values and the tree depth are bounded for any input, which prevents "billion laughs" attacks.
+//! Invariant: duplicate keys are rejected, and anchors and merge keys (`<<`) are resolved. The tree's depth is
+//! bounded, and its size counts against the budget, which prevents "billion laughs" attacks.
 //!
 //! Keys are always strings. See `scalar` for how other scalars are typed.
 
@@ -10,16 +10,15 @@ pub(crate) mod scalar;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span, Tag};
+use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span, Tag};
 
-use super::diagnostic::{DiagnosticReport, Severity, SourcePosition, path_of_key};
+use super::{
+    budget::{self, Budget, VALUE_BYTES},
+    diagnostic::{DiagnosticReport, Severity, SourcePosition, path_of_key},
+};
 
 /// Larger than any hand-written file.
 pub const MAX_BYTES: usize = 16 << 20;
-/// Maximum size of all values with aliases expanded, plus everything that anchors refer to.
-pub const MAX_EXPANDED_BYTES: usize = 32 << 20;
-/// Maximum number of values, counted in the same way.
-const MAX_NODES: usize = 1_000_000;
 /// Compose needs a depth of 8. The limit bounds recursion.
 const MAX_DEPTH: usize = 64;
 
@@ -93,7 +92,7 @@ pub fn read(text: &str, file: usize, dialect: Dialect, report: &mut DiagnosticRe
         file,
         dialect,
         anchors: HashMap::new(),
-        kept: TreeSize::default(),
+        budget: report.budget.clone(),
         duplicates: Vec::new(),
         ignored: Vec::new(),
     };
@@ -136,42 +135,12 @@ impl TreePosition {
     }
 }
 
-/// A node and its size, which every alias to it adds again.
-#[derive(Clone)]
-struct SizedNode {
-    node: YamlNode,
-    size: TreeSize,
-}
-
-/// The size of a tree.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct TreeSize {
-    nodes: usize,
-    /// Total size of all strings.
-    bytes: usize,
-    depth: usize,
-}
-
-impl TreeSize {
-    const fn of(text: &str) -> Self {
-        Self { nodes: 1, bytes: text.len(), depth: 1 }
-    }
-
-    /// Adds the size of a subtree.
-    fn add_subtree(&mut self, inner: Self) {
-        self.nodes = self.nodes.saturating_add(inner.nodes);
-        self.bytes = self.bytes.saturating_add(inner.bytes);
-        self.depth = self.depth.max(inner.depth + 1);
-    }
-}
-
 struct YamlTreeBuilder<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> {
     events: P,
     file: usize,
     dialect: Dialect,
-    anchors: HashMap<usize, SizedNode>,
-    /// Size of everything that is kept: the tree, and a copy of what each anchor refers to.
-    kept: TreeSize,
+    anchors: HashMap<usize, YamlNode>,
+    budget: Budget,
     duplicates: Vec<YamlProblem>,
     ignored: Vec<YamlProblem>,
 }
@@ -189,7 +158,11 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> YamlTreeBuild
                         column: marker.col() + 1,
                     },
                     path: String::new(),
-                    message: format!("not valid YAML: {}", error.info()),
+                    message: match error.kind() {
+                        // The parser reads ahead, and can reach its own limit first.
+                        ErrorKind::RecursionLimitExceeded => too_deep(),
+                        _ => format!("not valid YAML: {}", error.info()),
+                    },
                 })
             }
             None => Ok((Event::StreamEnd, Span::default())),
@@ -212,49 +185,40 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> YamlTreeBuild
                     }
                 }
                 (event, span) => {
-                    root =
-                        Some(self.node(event, span, &TreePosition { path: String::new(), depth: 0 })?.node);
+                    root = Some(self.node(event, span, &TreePosition { path: String::new(), depth: 0 })?);
                 }
             }
         }
     }
 
-    fn node(&mut self, event: Event<'a>, span: Span, place: &TreePosition) -> Result<SizedNode, YamlProblem> {
+    fn node(&mut self, event: Event<'a>, span: Span, place: &TreePosition) -> Result<YamlNode, YamlProblem> {
         let at = position(self.file, span);
-        let (anchor, value, size, tag) = match event {
+        let (anchor, value, tag) = match event {
             Event::Alias(anchor) => {
-                let file = self.file;
-                let wrong = || problem(file, span, "this alias refers to a value that contains it");
-                let size = self.anchors.get(&anchor).map(|known| known.size).ok_or_else(wrong)?;
-                // The limit is checked before the copy is made.
-                self.keep(size, place.depth, span)?;
-                return self.anchors.get(&anchor).cloned().ok_or_else(wrong);
+                let wrong = || problem(self.file, span, "this alias refers to a value that contains it");
+                return self.copy(self.anchors.get(&anchor).ok_or_else(wrong)?, place, span);
             }
             Event::Scalar(text, style, anchor, tag) => {
-                let size = TreeSize::of(&text);
-                self.keep(size, place.depth, span)?;
+                self.keep(text.len(), 1, place, span)?;
                 let (tag, is_text) = self.tag(tag.as_deref(), span, place);
                 let plain = style == ScalarStyle::Plain && !is_text;
-                (anchor, YamlValue::Scalar(Scalar { text: text.into_owned(), plain }), size, tag)
+                (anchor, YamlValue::Scalar(Scalar { text: text.into_owned(), plain }), tag)
             }
             Event::SequenceStart(_, anchor, tag) => {
-                self.keep(TreeSize::of(""), place.depth, span)?;
+                self.keep(0, 1, place, span)?;
                 let (tag, _) = self.tag(tag.as_deref(), span, place);
-                let (items, size) = self.list(place)?;
-                (anchor, YamlValue::List(items), size, tag)
+                (anchor, YamlValue::List(self.list(place)?), tag)
             }
             Event::MappingStart(_, anchor, tag) => {
-                self.keep(TreeSize::of(""), place.depth, span)?;
+                self.keep(0, 1, place, span)?;
                 let (tag, _) = self.tag(tag.as_deref(), span, place);
-                let (entries, size) = self.map(place)?;
-                (anchor, YamlValue::Map(entries), size, tag)
+                (anchor, YamlValue::Map(self.map(place)?), tag)
             }
             other => return Err(problem(self.file, span, &format!("not valid YAML: unexpected {other:?}"))),
         };
-        let built = SizedNode { node: YamlNode { at, value, tag }, size };
+        let built = YamlNode { at, value, tag };
         if anchor != 0 {
-            self.keep(size, place.depth, span)?;
-            self.anchors.insert(anchor, built.clone());
+            self.anchors.insert(anchor, self.copy(&built, place, span)?);
         }
         Ok(built)
     }
@@ -270,6 +234,8 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> YamlTreeBuild
             (_, "!reset", Dialect::Compose) => (Some(MergeTag::Reset), true),
             (_, "!override", Dialect::Compose) => (Some(MergeTag::Override), false),
             _ => {
+                // A `%TAG` directive can make every name long.
+                let name = self.budget.copy(name.as_str()).unwrap_or_default();
                 let message = format!("the tag {name} is ignored: it has no meaning here");
                 self.ignored
                     .push(YamlProblem { path: place.path.clone(), ..problem(self.file, span, &message) });
@@ -278,64 +244,55 @@ impl<'a, P: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> YamlTreeBuild
         }
     }
 
-    fn keep(&mut self, size: TreeSize, depth: usize, span: Span) -> Result<(), YamlProblem> {
-        self.kept.nodes = self.kept.nodes.saturating_add(size.nodes);
-        self.kept.bytes = self.kept.bytes.saturating_add(size.bytes);
-        let message = if self.kept.nodes > MAX_NODES {
-            format!("the file exceeds the limit of {MAX_NODES} values when its aliases are expanded")
-        } else if self.kept.bytes > MAX_EXPANDED_BYTES {
-            let limit = MAX_EXPANDED_BYTES >> 20;
-            format!("the file exceeds the limit of {limit} MiB of text when its aliases are expanded")
-        } else if depth + size.depth > MAX_DEPTH {
-            format!("values exceed the nesting limit of {MAX_DEPTH} levels")
-        } else {
-            return Ok(());
-        };
-        Err(problem(self.file, span, &message))
+    /// Admits a subtree of this size and depth. Fields and diagnostics repeat its path.
+    fn keep(&self, bytes: usize, depth: usize, place: &TreePosition, span: Span) -> Result<(), YamlProblem> {
+        if place.depth + depth > MAX_DEPTH {
+            return Err(problem(self.file, span, &too_deep()));
+        }
+        let charged = self.budget.charge(VALUE_BYTES + place.path.len() + bytes);
+        charged.ok_or_else(|| problem(self.file, span, &budget::exceeded()))
     }
 
-    fn list(&mut self, place: &TreePosition) -> Result<(Vec<YamlNode>, TreeSize), YamlProblem> {
-        let (mut items, mut size) = (Vec::new(), TreeSize::of(""));
+    fn copy(&self, node: &YamlNode, place: &TreePosition, span: Span) -> Result<YamlNode, YamlProblem> {
+        self.keep(node.weight(place.path.len()), node.depth(), place, span).map(|()| node.clone())
+    }
+
+    fn list(&mut self, place: &TreePosition) -> Result<Vec<YamlNode>, YamlProblem> {
+        let mut items = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok((items, size)),
-                (event, span) => {
-                    let item = self.node(event, span, &place.item(items.len()))?;
-                    size.add_subtree(item.size);
-                    items.push(item.node);
-                }
+                (Event::SequenceEnd, _) => return Ok(items),
+                (event, span) => items.push(self.node(event, span, &place.item(items.len()))?),
             }
         }
     }
 
-    fn map(&mut self, place: &TreePosition) -> Result<(Vec<YamlEntry>, TreeSize), YamlProblem> {
-        let (mut entries, mut merges, mut size) = (Vec::<YamlEntry>::new(), Vec::new(), TreeSize::of(""));
+    fn map(&mut self, place: &TreePosition) -> Result<Vec<YamlEntry>, YamlProblem> {
+        let (mut entries, mut merges) = (Vec::new(), Vec::new());
         let mut seen = BTreeMap::<String, SourcePosition>::new();
         loop {
             let (event, span) = self.next()?;
             if matches!(event, Event::MappingEnd) {
                 merge(&mut entries, merges, self.file, span)?;
-                return Ok((entries, size));
+                return Ok(entries);
             }
             let key = self.node(event, span, &place.key("?"))?;
-            let YamlValue::Scalar(Scalar { text, plain }) = key.node.value else {
+            let YamlValue::Scalar(Scalar { text, plain }) = key.value else {
                 return Err(problem(self.file, span, "a key must be a string, not a list or a map"));
             };
             let (event, span) = self.next()?;
             let value = self.node(event, span, &place.key(&text))?;
-            size.add_subtree(key.size);
-            size.add_subtree(value.size);
             if plain && text == "<<" {
-                merges.push(value.node);
+                merges.push(value);
             } else if let Some(first) = seen.get(&text) {
                 self.duplicates.push(YamlProblem {
-                    at: key.node.at,
+                    at: key.at,
                     path: place.key(&text).path,
                     message: format!("duplicate key; first defined on line {}", first.line),
                 });
             } else {
-                seen.insert(text.clone(), key.node.at);
-                entries.push(YamlEntry { key: text, key_at: key.node.at, value: value.node });
+                seen.insert(text.clone(), key.at);
+                entries.push(YamlEntry { key: text, key_at: key.at, value });
             }
         }
     }
@@ -363,6 +320,10 @@ fn merge(
         }
     }
     Ok(())
+}
+
+fn too_deep() -> String {
+    format!("values exceed the nesting limit of {MAX_DEPTH} levels")
 }
 
 fn position(file: usize, span: Span) -> SourcePosition {

@@ -43,6 +43,19 @@ impl FromStr for Constraint {
     type Err = ParseConstraintError;
 
     fn from_str(text: &str) -> Result<Self, ParseConstraintError> {
+        let constraint = Self::parse_stored(text)?;
+        if let ConstraintTest::Regex(ConstraintPattern { source, .. }) = &constraint.test
+            && let Err(error) = crate::pattern::compile(source)
+        {
+            return Err(ParseConstraintError::Regex { text: source.clone(), reason: error.to_string() });
+        }
+        Ok(constraint)
+    }
+}
+
+impl Constraint {
+    /// Does not compile a pattern, for which earlier releases had a higher limit.
+    pub(super) fn parse_stored(text: &str) -> Result<Self, ParseConstraintError> {
         let shape = || ParseConstraintError::Shape(text.to_owned());
         let trimmed = text.trim();
         let end = trimmed.find(|c: char| c.is_whitespace() || "=!<>".contains(c)).ok_or_else(shape)?;
@@ -164,7 +177,5 @@ fn parse_pattern(text: &str) -> Result<ConstraintPattern, ParseConstraintError> 
     if text.len() > MAX_PATTERN {
         return Err(refused(format!("longer than {MAX_PATTERN} characters")));
     }
-    regex_lite::Regex::new(text)
-        .map(|regex| ConstraintPattern(Arc::new(regex)))
-        .map_err(|e| refused(e.to_string()))
+    Ok(ConstraintPattern { source: text.to_owned(), compiled: Arc::default() })
 }

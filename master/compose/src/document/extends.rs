@@ -38,6 +38,7 @@ impl Loader<'_> {
         known: &mut ServicesByFile,
         scope: Scope<'_>,
     ) -> Option<YamlNode> {
+        let key_length = name.len();
         let (mut file, mut name) = (None::<PathBuf>, name.to_owned());
         let (mut chain, mut layers) = (vec![name.clone()], vec![service]);
         while let Some(reference) = layers.last_mut()?.take("extends") {
@@ -60,7 +61,8 @@ impl Loader<'_> {
                 target.error(self.report, format!("the service {name} is not defined{place}{hint}"));
                 return None;
             };
-            self.charge(&field, base)?;
+            self.report.budget.charge(base.weight(key_length))?;
+            self.charge_service(base)?;
             layers.push(base.clone());
         }
         layers.into_iter().rev().reduce(|base, over| merge::services(base, over, scope.variables.is_project))

@@ -1,6 +1,7 @@
 //! Reads and edits a YAML tree before its values are validated. A node of another type counts as empty.
 
 use crate::{
+    budget::{VALUE_BYTES, text_weight},
     diagnostic::SourcePosition,
     field::Field,
     yaml::{Scalar, YamlEntry, YamlNode, YamlValue},
@@ -77,14 +78,24 @@ impl YamlNode {
         }
     }
 
-    /// The approximate memory use in bytes.
-    pub fn weight(&self) -> usize {
-        size_of::<YamlEntry>()
+    pub fn depth(&self) -> usize {
+        let below = match &self.value {
+            YamlValue::Scalar(_) => None,
+            YamlValue::List(items) => items.iter().map(Self::depth).max(),
+            YamlValue::Map(entries) => entries.iter().map(|entry| entry.value.depth()).max(),
+        };
+        1 + below.unwrap_or_default()
+    }
+
+    /// The approximate memory use of a copy whose key path has this length.
+    pub fn weight(&self, path: usize) -> usize {
+        VALUE_BYTES
+            + path
             + match &self.value {
-                YamlValue::Scalar(scalar) => scalar.text.len(),
-                YamlValue::List(items) => items.iter().map(Self::weight).sum(),
+                YamlValue::Scalar(scalar) => text_weight(&scalar.text),
+                YamlValue::List(items) => items.iter().map(|item| item.weight(path)).sum(),
                 YamlValue::Map(entries) => {
-                    entries.iter().map(|entry| entry.key.len() + entry.value.weight()).sum()
+                    entries.iter().map(|entry| entry.value.weight(path + entry.key.len())).sum()
                 }
             }
     }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::substitute_variables;
+use crate::budget::{Budget, VALUE_BYTES};
 
 /// A bare carriage return also ends a line, except in a quoted value.
 const LINE_ENDS: [char; 2] = ['\n', '\r'];
@@ -26,11 +27,13 @@ pub struct Dotenv {
 }
 
 /// Parses a `.env` file as `docker compose` does. Variables in `outer`, the environment of the process, take precedence
-/// in substitutions.
-pub fn parse_dotenv(text: &str, outer: &BTreeMap<String, String>) -> Dotenv {
+/// in substitutions. The result is incomplete if the budget runs out.
+pub fn parse_dotenv<'v>(text: &str, outer: &dyn Fn(&str) -> Option<&'v String>, budget: &Budget) -> Dotenv {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut found = Dotenv::default();
     let mut rest = text;
+    // The last invalid line, and the text from its start.
+    let (mut line, mut counted) = (1, text);
     loop {
         rest = rest.trim_start();
         if rest.is_empty() {
@@ -40,13 +43,20 @@ pub fn parse_dotenv(text: &str, outer: &BTreeMap<String, String>) -> Dotenv {
             rest = after_line(rest);
             continue;
         }
-        match statement(rest, outer, &found.variables) {
+        if budget.charge(VALUE_BYTES).is_none() {
+            return found;
+        }
+        let inherited = |name: &str| budget.copy(outer(name)?).cloned();
+        let lookup =
+            |name: &str| inherited(name).or_else(|| budget.copy(found.variables.get(name)?).cloned());
+        match statement(rest, &inherited, &lookup) {
             Ok(DotenvStatement { name, value, rest: left }) => {
                 found.variables.extend(value.map(|value| (name, value)));
                 rest = left;
             }
             Err(message) => {
-                let line = lines(&text[..text.len() - rest.len()]).count();
+                line += lines(&counted[..counted.len() - rest.len()]).count() - 1;
+                counted = rest;
                 found.bad_lines.push(BadLine { line, message });
                 rest = after_line(rest);
             }
@@ -71,8 +81,8 @@ fn after_line(text: &str) -> &str {
 
 fn statement<'t>(
     text: &'t str,
-    outer: &BTreeMap<String, String>,
-    known: &BTreeMap<String, String>,
+    inherited: &dyn Fn(&str) -> Option<String>,
+    lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<DotenvStatement<'t>, String> {
     let exported = text.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']));
     let text = exported.map_or(text, str::trim_start);
@@ -80,12 +90,11 @@ fn statement<'t>(
     let name = checked_name(&text[..end])?;
     let Some(value) = text[end..].strip_prefix(['=', ':']) else {
         // A name without a value takes its value from the environment.
-        return Ok(DotenvStatement { value: outer.get(&name).cloned(), name, rest: &text[end..] });
+        return Ok(DotenvStatement { value: inherited(&name), name, rest: &text[end..] });
     };
     let value = value.trim_start_matches(|c: char| c.is_whitespace() && !LINE_ENDS.contains(&c));
     let substitute = |template: &str| {
-        let lookup = |name: &str| outer.get(name).or_else(|| known.get(name)).cloned();
-        substitute_variables::substitute(template, true, &lookup)
+        substitute_variables::substitute(template, true, lookup)
             .map(|done| done.text)
             .map_err(|error| error.to_string())
     };
@@ -200,6 +209,10 @@ pub fn parse_env_file(text: &str) -> Result<Vec<(String, Option<String>)>, BadLi
 mod tests {
     use super::*;
 
+    fn parse_dotenv(text: &str, outer: &BTreeMap<String, String>) -> Dotenv {
+        super::parse_dotenv(text, &|name| outer.get(name), &Budget::default())
+    }
+
     fn value(text: &str, name: &str) -> Option<String> {
         let outer = BTreeMap::from([("HOME".to_owned(), "/users/ann".to_owned())]);
         let Dotenv { variables, bad_lines } = parse_dotenv(text, &outer);
@@ -283,7 +296,7 @@ mod tests {
     #[test]
     fn all_line_endings_mean_the_same() {
         let (text, outer) = ("# note\nA=1\nB=\nC\n\nD=4\n", &BTreeMap::new());
-        for text in [text.to_owned(), format!("{text}bad name=5\nE=6")] {
+        for text in [text.to_owned(), format!("{text}bad name=5\nE=6\n\n(F)=7")] {
             for other in ["\r", "\r\n"].map(|end| text.replace('\n', end)) {
                 assert_eq!(parse_dotenv(&other, outer), parse_dotenv(&text, outer));
                 assert_eq!(parse_env_file(&other), parse_env_file(&text));

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     ComposeInput,
+    budget::Budget,
     diagnostic::{DiagnosticReport, Severity, SourcePosition},
 };
 
@@ -25,6 +26,7 @@ use crate::{
 pub struct VariableResolver {
     /// The files have the meaning that `docker compose` gives them.
     pub is_project: bool,
+    pub budget: Budget,
     process: BTreeMap<String, String>,
     dotenv: BTreeMap<String, String>,
     path: PathBuf,
@@ -52,8 +54,9 @@ fn assigned_name(line: &str) -> Option<String> {
 }
 
 impl VariableResolver {
-    pub fn read(input: &ComposeInput<'_>) -> Self {
-        Self::of_file(input, input.folder.join(".env"), input.environment.clone())
+    pub fn read(input: &ComposeInput<'_>, budget: &Budget) -> Self {
+        let read = Self::of_file(input, input.folder.join(".env"), input.environment.clone(), budget);
+        Self { budget: budget.clone(), ..read }
     }
 
     /// `env_files` replace `.env`.
@@ -63,7 +66,7 @@ impl VariableResolver {
         report: &mut DiagnosticReport,
     ) -> Self {
         if env_files.is_empty() {
-            return Self { is_project: true, ..Self::read(input) };
+            return Self { is_project: true, ..Self::read(input, &report.budget) };
         }
         let process = input.environment.clone();
         Self { is_project: true, process, ..Self::default() }.with_defaults(input, env_files, report)
@@ -82,7 +85,11 @@ impl VariableResolver {
     ) -> Self {
         let mut process = self.all();
         for file in files {
-            let read = Self::of_file(input, paths::normalize(&input.folder.join(file)), process);
+            if report.budget.charge_map(&process).is_none() {
+                break;
+            }
+            let read =
+                Self::of_file(input, paths::normalize(&input.folder.join(file)), process, &report.budget);
             // The lookups come later, so every variable counts.
             let is_incomplete = Cell::new(read.is_incomplete.get() || !read.unread.is_empty());
             let read =
@@ -90,10 +97,15 @@ impl VariableResolver {
             read.report(report);
             process = read.process.into_iter().chain(read.dotenv).chain(self.all()).collect();
         }
-        Self { is_project: self.is_project, process, ..Self::default() }
+        Self { is_project: self.is_project, process, budget: report.budget.clone(), ..Self::default() }
     }
 
-    fn of_file(input: &ComposeInput<'_>, path: PathBuf, process: BTreeMap<String, String>) -> Self {
+    fn of_file(
+        input: &ComposeInput<'_>,
+        path: PathBuf,
+        process: BTreeMap<String, String>,
+        budget: &Budget,
+    ) -> Self {
         let bytes = match (input.read_file)(&path) {
             Ok(bytes) => bytes,
             // A directory with this name is often a Python virtual environment.
@@ -108,7 +120,8 @@ impl VariableResolver {
         let approximate = String::from_utf8_lossy(&bytes).replace('\0', "");
         let (read, is_referenced) = match encoding::decode(bytes) {
             Ok(text) => {
-                let dotenv::Dotenv { variables, bad_lines } = dotenv::parse_dotenv(&text, &process);
+                let dotenv::Dotenv { variables, bad_lines } =
+                    dotenv::parse_dotenv(&text, &|name| process.get(name), budget);
                 let lines: Vec<_> = dotenv::lines(&text).collect();
                 let skipped = bad_lines.iter().filter_map(|bad| lines.get(bad.line.checked_sub(1)?));
                 let unread: BTreeSet<_> = skipped.filter_map(|line| assigned_name(line)).collect();
@@ -130,15 +143,20 @@ impl VariableResolver {
         read
     }
 
-    /// Returns the value, and records it as used if it came from `.env`.
+    pub fn get(&self, name: &str) -> Option<&String> {
+        self.process.get(name).or_else(|| self.dotenv.get(name))
+    }
+
+    /// Returns the value, charges a copy of it, and records it as used if it came from `.env`.
     pub fn lookup_and_record(&self, name: &str) -> Option<&String> {
-        self.process.get(name).or_else(|| {
+        let value = self.process.get(name).or_else(|| {
             self.is_needed.set(true);
             self.is_incomplete.set(self.is_incomplete.get() || self.unread.contains(name));
             let value = self.dotenv.get(name)?;
             self.taken.borrow_mut().insert(name.to_owned());
             Some(value)
-        })
+        });
+        self.budget.copy(value?)
     }
 
     /// Records that a value is incomplete because a variable is not set.

@@ -359,7 +359,7 @@ fn mount(
         return None;
     };
     Some(ConfigMount {
-        config: declared.name.clone(),
+        config: report.budget.copy(&declared.name)?.clone(),
         id: None,
         target: kind.path(source),
         uid: 0,

@@ -10,6 +10,7 @@ use std::{
 };
 
 use crate::{
+    budget::VALUE_BYTES,
     diagnostic::{DiagnosticReport, Severity},
     field::{Field, Section},
     input::{dotenv, encoding, paths, variable_values::VariableResolver},
@@ -37,7 +38,8 @@ impl FileContext<'_> {
             }
             _ => path.to_owned(),
         };
-        paths::normalize(&self.folder.join(path))
+        let charged = self.variables.budget.charge(self.folder.as_os_str().len());
+        charged.map(|()| paths::normalize(&self.folder.join(path))).unwrap_or_default()
     }
 }
 
@@ -104,8 +106,13 @@ fn of_project(
             file.add_literally(field, files, &mut found, report);
             continue;
         }
-        let known = found.iter().chain(&own).filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
-        let parsed = dotenv::parse_dotenv(&file.text, &known.chain(files.variables.all()).collect());
+        let known = |name: &str| {
+            files
+                .variables
+                .get(name)
+                .or_else(|| [&own, &found].into_iter().find_map(|layer| layer.get(name)?.as_ref()))
+        };
+        let parsed = dotenv::parse_dotenv(&file.text, &known, &report.budget);
         for bad in parsed.bad_lines {
             report.add_in(Severity::Error, &file.path, Some(bad.line), bad.message);
         }
@@ -215,7 +222,10 @@ impl EnvFile {
             Ok(pairs) => pairs,
             Err(bad) => return report.add_in(Severity::Error, &self.path, Some(bad.line), bad.message),
         };
-        let of_compose = dotenv::parse_dotenv(&self.text, &BTreeMap::new()).variables;
+        if report.budget.charge(VALUE_BYTES * pairs.len()).is_none() {
+            return;
+        }
+        let of_compose = dotenv::parse_dotenv(&self.text, &|_| None, &report.budget).variables;
         let literal: BTreeMap<_, _> = pairs.iter().cloned().collect();
         for (name, value) in literal.iter().filter(|_| !self.is_raw) {
             if value.as_ref().zip(of_compose.get(name)).is_some_and(|(value, other)| value != other) {

@@ -93,6 +93,7 @@ pub fn read(
     if networks.is_empty() {
         networks.push(default.clone());
     }
+    networks.retain(|network| report.budget.copy(&network.name).is_some());
     networks.iter_mut().for_each(|network| network.aliases.retain(|alias| alias != key));
     let aliases: BTreeSet<_> = networks.iter().flat_map(|network| &network.aliases).collect();
     spec.aliases = aliases.into_iter().cloned().collect();

@@ -76,6 +76,9 @@ pub fn read(
             // The same port is often listed for 0.0.0.0 and for ::.
             ports.retain(|port| found.iter().all(|(known, ..)| known != port));
         }
+        if !may_grow(found.len(), &item, ports.len(), report) {
+            break;
+        }
         found.extend(ports.into_iter().map(|port| (port, item.path.clone(), item.node.at)));
     }
     for (path, at, is_loopback, numbers) in elsewhere {
@@ -87,7 +90,11 @@ pub fn read(
         }
     }
     for item in expose.and_then(|field| field.items(report)).unwrap_or_default() {
-        for port in exposed(&item, report) {
+        let ports = exposed(&item, report);
+        if !may_grow(found.len(), &item, ports.len(), report) {
+            break;
+        }
+        for port in ports {
             let is_same = |known: &PortSpec| {
                 (known.container_port, known.protocol) == (port.container_port, port.protocol)
             };
@@ -104,6 +111,11 @@ pub fn read(
         origins.add(format!("spec.ports[{position}]"), path, *at);
     }
     ServicePorts { ports: found.into_iter().map(|(port, _, _)| port).collect(), loopback, private }
+}
+
+/// Validation rejects a service that already has too many ports. Each port repeats the path of its item.
+fn may_grow(known: usize, item: &Field<'_>, added: usize, report: &DiagnosticReport) -> bool {
+    known <= usize::from(MAX_RANGE) && report.budget.charge(item.path.len() * added).is_some()
 }
 
 /// Includes 100.64.0.0/10, which VPNs such as Tailscale use.

@@ -152,7 +152,7 @@ fn config(
     report: &mut DiagnosticReport,
 ) -> Option<ConfigRef> {
     let name = field.text(report)?;
-    let found = configs.certificate(&name).map(ConfigRef::named);
+    let found = configs.certificate(&name).and_then(|name| report.budget.copy(name)).map(ConfigRef::named);
     if found.is_none() {
         let hint = report.suggest(&name, configs.names());
         field.error(report, format!("{name} is not declared under the top-level secrets or configs{hint}"));

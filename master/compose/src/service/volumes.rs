@@ -12,6 +12,7 @@ use skein_common::{
 
 use super::environment::FileContext;
 use crate::{
+    budget::Budget,
     diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins},
     field::{Field, Section},
     keys, names,
@@ -112,6 +113,9 @@ pub fn mounts(
             YamlValue::Map(_) => long(&item, volumes, files, report),
             _ => short(&item, volumes, files, report),
         };
+        if mount.as_ref().is_some_and(|mount| charge(mount, &report.budget).is_none()) {
+            break;
+        }
         let mount = mount.map(|mount| resolve_source(mount, sends, files));
         found.extend(mount.map(|mount| (mount, item.path.clone(), item.node.at)));
     }
@@ -125,6 +129,13 @@ pub fn mounts(
         origins.add(format!("spec.container.mounts[{position}]"), path, *at);
     }
     found.into_iter().map(|(mount, _, _)| mount).collect()
+}
+
+/// Each mount repeats the declaration of its volume.
+pub fn charge(Mount { source, target, options, .. }: &Mount, budget: &Budget) -> Option<()> {
+    budget.charge(size_of::<Mount>() + source.len() + target.len() + options.driver.len())?;
+    budget.charge_map(&options.driver_options)?;
+    budget.charge_map(&options.labels)
 }
 
 /// `/path`, or `/path:size=64m,mode=1777`. A project can also set options such as `exec`.

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use skein_common::service::{DATA_GROUP_LABEL, MountKind, ServiceSpec, is_system_path, sources_overlap};
 
-use crate::StackService;
+use crate::{StackService, budget::Budget};
 
 /// `all` includes the services of inactive profiles.
-pub fn label(services: &mut [StackService], all: &[ServiceSpec]) {
+pub fn label(services: &mut [StackService], all: &[ServiceSpec], budget: &Budget) {
     let all: Vec<_> = all.iter().filter(|spec| !spec.mode.is_per_node()).collect();
     let written = all.iter().flat_map(|spec| spec.data_mounts().chain(spec.device_volumes()));
     let written: BTreeSet<_> = written.map(|mount| mount.source.as_str()).collect();
@@ -29,6 +29,9 @@ pub fn label(services: &mut [StackService], all: &[ServiceSpec]) {
     }
     for (sources, members) in groups {
         let list = Vec::from_iter(sources).join(",");
+        if budget.charge(list.len() * members.len()).is_none() {
+            return;
+        }
         for service in services.iter_mut().filter(|service| members.contains(service.spec.name.as_str())) {
             service.spec.labels.insert(DATA_GROUP_LABEL.to_owned(), list.clone());
         }

@@ -85,8 +85,12 @@ const CONTAINER_LABELS: LabelPlace = LabelPlace {
 
 /// Warns about labels that their tool cannot read from Skein.
 pub fn check(services: &[StackService], report: &mut DiagnosticReport) {
+    /// A suggestion can repeat the labels for each route.
+    const MAX_BYTES: usize = 64 << 10;
+    let size = |labels: &Labels| labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
     for place in [SERVICE_LABELS, CONTAINER_LABELS] {
-        let all: Vec<_> = services.iter().map(|service| (place.labels)(&service.spec)).collect();
+        let services = services.iter().filter(|service| size((place.labels)(&service.spec)) <= MAX_BYTES);
+        let all: Vec<_> = services.clone().map(|service| (place.labels)(&service.spec)).collect();
         for service in services {
             let Some(labels) = service.origins.find(place.field) else { continue };
             for warning in warnings(&service.key, &service.spec, &place, &all) {

@@ -13,11 +13,12 @@ use skein_common::{
 use super::{Stack, image_pins::DeployedSpecs};
 use crate::{
     StackDependency, StackService, StartCondition,
+    budget::{Budget, VALUE_BYTES},
     diagnostic::{Diagnostic, DiagnosticReport},
     field::{Field, Section},
     keys::USE_COMPOSE,
     names::{self, service_name},
-    service::{depends_on, extension::ServiceNameResolver},
+    service::{depends_on, extension::ServiceNameResolver, volumes},
 };
 
 const MAX_ALIAS: usize = 63;
@@ -121,7 +122,7 @@ impl<'a> Relations<'a> {
                 spec.name.strip_prefix(self.stack).and_then(|rest| rest.get(1..)) == Some(alias)
             };
             let own = aliases.iter().filter(|(alias, owner)| *owner == key && !is_known(alias));
-            add_aliases(spec, &own.map(|(alias, _)| alias.clone()).collect::<Vec<_>>());
+            add_aliases(spec, &own.map(|(alias, _)| alias.clone()).collect::<Vec<_>>(), &report.budget);
         }
     }
 
@@ -235,6 +236,9 @@ impl<'a> Relations<'a> {
                     if mount.source.is_empty() {
                         mount.source = shared_volume_name(name, &mount.target);
                     }
+                    if volumes::charge(mount, &report.budget).is_none() {
+                        return;
+                    }
                     let own = &mut service.spec.container.mounts;
                     if own.iter().all(|own| own.target != mount.target) {
                         let read_only = mount.read_only || mode.as_deref() == Some("ro");
@@ -313,22 +317,24 @@ impl Stack {
 }
 
 /// Adds the names that the `links` of inactive services define, so that a run of such a service can resolve them.
-pub fn add_inactive_links(services: &mut [StackService], all: &[ServiceSpec]) {
+pub fn add_inactive_links(services: &mut [StackService], all: &[ServiceSpec], budget: &Budget) {
     for StackService { spec, .. } in services {
         let aliases = all.iter().filter(|one| one.name == spec.name).flat_map(|one| &one.aliases);
         let missing: Vec<_> = aliases.filter(|alias| !spec.aliases.contains(alias)).cloned().collect();
-        add_aliases(spec, &missing);
+        add_aliases(spec, &missing, budget);
     }
 }
 
-fn add_aliases(spec: &mut ServiceSpec, names: &[String]) {
+fn add_aliases(spec: &mut ServiceSpec, names: &[String], budget: &Budget) {
     let options = spec.container.options();
     if names.is_empty() || options.no_network || !options.network_of.is_empty() {
         return;
     }
     let lists = spec.networking.networks.iter_mut().map(|network| &mut network.aliases);
     for aliases in lists.chain([&mut spec.aliases]) {
-        aliases.extend_from_slice(names);
+        aliases.extend(
+            names.iter().map_while(|name| budget.charge(VALUE_BYTES + name.len()).map(|()| name.clone())),
+        );
         aliases.sort_unstable();
         aliases.dedup();
     }

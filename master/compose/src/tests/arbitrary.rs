@@ -3,7 +3,10 @@
 use proptest::prelude::{Strategy as Generator, prop, prop_assert, prop_assert_eq, proptest};
 
 use super::*;
-use crate::input::{dotenv, encoding, substitute_variables};
+use crate::{
+    budget::Budget,
+    input::{dotenv, encoding, substitute_variables},
+};
 
 #[test]
 fn no_billion_laughs() {
@@ -12,13 +15,13 @@ fn no_billion_laughs() {
         let items = format!("*a{}, ", level - 1).repeat(10);
         text.push_str(&format!("a{level}: &a{level} [{items}]\n"));
     }
-    assert!(findings(&text).contains("exceeds the limit of 1000000 values"));
+    assert!(findings(&text).contains("expand to more than 64 MiB"));
     let mut deep = "a0: &a0 [x]\n".to_owned();
     for level in 1..200 {
         deep.push_str(&format!("a{level}: &a{level} [*a{}]\n", level - 1));
     }
     assert!(findings(&deep).contains("exceed the nesting limit of 64 levels"));
-    assert!(!findings(&"[".repeat(5000)).is_empty());
+    assert!(findings(&"[".repeat(5000)).contains("exceed the nesting limit of 64 levels"));
     assert!(findings(&"#".repeat(yaml::MAX_BYTES + 1)).contains("the limit is 16 MiB"));
 }
 
@@ -31,7 +34,7 @@ fn alias_expansion_of_long_strings_is_bounded() {
     };
     assert_eq!(findings(&file(100)), "");
     let found = findings(&file(10_000));
-    assert!(found.contains("exceeds the limit of 32 MiB of text"), "{found}");
+    assert!(found.contains("expand to more than 64 MiB"), "{found}");
     // Each nested anchor is stored once; without that, the size would double with every level.
     let nested = (0..30).map(|level| format!("&n{level} [")).collect::<String>() + &"]".repeat(30);
     assert_eq!(findings(&format!("x-a: {nested}\nservices: {{ a: {{ image: x }} }}\n")), "");
@@ -130,7 +133,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_and_variables_never_panic(bytes in prop::collection::vec(0u8.., 0..80), text in "[A-Z=:'\"\\\\$#{}\\- \n0-9]{0,60}") {
         let _ = encoding::decode(bytes);
-        let _ = dotenv::parse_dotenv(&text, &BTreeMap::new());
+        let _ = dotenv::parse_dotenv(&text, &|_| None, &Budget::default());
         let _ = dotenv::parse_env_file(&text);
         let _ = substitute_variables::substitute(&text, text.len() % 2 == 0, &|name| (name == "A").then(|| "a".to_owned()));
     }
@@ -138,7 +141,7 @@ proptest! {
     #[test]
     fn quoted_dotenv_values_round_trip(value in "[^\u{0}\r]{0,40}") {
         let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$");
-        let found = dotenv::parse_dotenv(&format!("A=1\nX=\"{escaped}\" # comment\nB=2\n"), &BTreeMap::new());
+        let found = dotenv::parse_dotenv(&format!("A=1\nX=\"{escaped}\" # comment\nB=2\n"), &|_| None, &Budget::default());
         prop_assert_eq!(found.bad_lines.len(), 0);
         prop_assert_eq!(found.variables.get("X"), Some(&value));
         prop_assert_eq!(found.variables.len(), 3);

@@ -86,7 +86,7 @@ fn expansion_is_bounded() {
         (1..700).map(|n| format!("  s{n}: {{ extends: s{} }}\n", base(n))).collect::<String>()
     };
     let large = format!("services:\n  s0: {{ user: {} }}\n", "x".repeat(100_000));
-    assert!(findings(&(large.clone() + &services(|_| 0))).contains("limit of 64 MiB"));
+    assert!(findings(&(large.clone() + &services(|_| 0))).contains("more than 64 MiB"));
     assert!(findings(&(large + &services(|n| n - 1))).contains("limit of 32 levels"));
 }
 

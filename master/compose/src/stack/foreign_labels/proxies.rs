@@ -11,6 +11,9 @@ use skein_common::{access::htpasswd, service::host_error};
 use super::traefik_rule::RequestMatch;
 use crate::service::routes::rules::forward_address;
 
+/// The cluster has the same limit for a service.
+pub(super) const MAX_ROUTES: usize = 64;
+
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct LabelRoute {
     pub request: RequestMatch,
@@ -70,6 +73,8 @@ pub(super) struct LabelRoutes {
     pub routes: Vec<LabelRoute>,
     /// The labels configure the proxy itself, which needs no route.
     pub is_proxy: bool,
+    /// How often a middleware was looked up.
+    pub middleware_uses: usize,
     /// The content of each htpasswd file; `None` = the labels only have its path.
     pub secrets: BTreeMap<String, Option<String>>,
     /// Labels without an equivalent that may restrict access.
@@ -86,8 +91,7 @@ impl LabelRoutes {
         if let Some(known) = self.routes.iter().find(|known| known.request == route.request) {
             return (*known == route).then_some(());
         }
-        self.routes.push(route);
-        Some(())
+        (self.routes.len() < MAX_ROUTES).then(|| self.routes.push(route))
     }
 
     /// Returns the value of `auth` for these lines of `user:hash`, if nodes can verify them.

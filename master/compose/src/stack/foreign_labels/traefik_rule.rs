@@ -2,7 +2,11 @@
 //!
 //! Invariant: a rule is understood completely or not at all, because omitting a condition would admit more requests.
 
+use super::proxies::MAX_ROUTES;
+
 const MAX_DEPTH: usize = 8;
+/// Hosts and paths multiply each other, so their size and their combinations are limited.
+const MAX_LENGTH: usize = 8 << 10;
 
 /// The requests for a host and a path prefix; `None` = any.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,7 +17,7 @@ pub(super) struct RequestMatch {
 
 /// Returns the alternatives that the rule accepts.
 pub(super) fn parse(rule: &str) -> Option<Vec<RequestMatch>> {
-    let mut parser = RuleParser(rule);
+    let mut parser = RuleParser(Some(rule).filter(|rule| rule.len() <= MAX_LENGTH)?);
     parser.any_of(0).filter(|_| parser.0.trim().is_empty())
 }
 
@@ -36,7 +40,7 @@ impl RuleParser<'_> {
     fn all_of(&mut self, depth: usize) -> Option<Vec<RequestMatch>> {
         let mut found = self.matcher(depth)?;
         while self.take("&&") {
-            let next = self.matcher(depth)?;
+            let next = self.matcher(depth).filter(|next| found.len() * next.len() <= MAX_ROUTES)?;
             found = found.iter().flat_map(|a| next.iter().map(move |b| both(a, b))).collect::<Option<_>>()?;
         }
         Some(found)

@@ -8,6 +8,8 @@ use skein_common::network::cidr::{Cidr, InvalidCidr};
 use super::{LabelRoute, LabelRoutes, LabelValue, TraefikOptions, is_true, list, local_name};
 
 const MAX_CHAIN_DEPTH: usize = 4;
+/// Per service. Chains that refer to chains multiply.
+const MAX_USES: usize = 1_024;
 /// Options of `headers` whose value is that of a response header.
 const VALUE_HEADERS: [(&str, &str); 5] = [
     ("contentsecuritypolicy", "Content-Security-Policy"),
@@ -27,6 +29,10 @@ pub(super) fn apply_all(
 ) -> Option<()> {
     let mut are_defined = true;
     for name in list(names).map(local_name) {
+        found.middleware_uses += 1;
+        if found.middleware_uses > MAX_USES {
+            return None;
+        }
         let mut candidates = definitions.iter().map(|all| all.under(&name)).filter(|one| !one.0.is_empty());
         let is_same = |a: &TraefikOptions, b: &TraefikOptions| {
             a.0.keys().chain(b.0.keys()).all(|key| a.get(key) == b.get(key))
