@@ -23,6 +23,7 @@ mod rank;
 mod rebalance_moves;
 mod refusal_counts;
 mod score;
+mod successors;
 mod topology;
 mod usage;
 mod work;
@@ -227,7 +228,16 @@ impl<'a> Scheduler<'a> {
             decision
         };
         let items = group.items.iter().zip(bound);
-        items.map(|(item, bound)| bound.unwrap_or_else(|| decide(item))).collect()
+        let mut decisions: Vec<_> =
+            items.map(|(item, bound)| bound.unwrap_or_else(|| decide(item))).collect();
+        for (item, decision) in group.items.iter().zip(&mut decisions) {
+            if matches!(decision, PlacementDecision::Unplaced { .. })
+                && let Some(position) = self.node_for_successor(&work, group.spec, item)
+            {
+                *decision = self.take(&mut work, item.instance, position).0;
+            }
+        }
+        decisions
     }
 
     fn place_move(&mut self, work: &mut GroupContext<'a>, item: &PlacementItem) -> Option<PlacementDecision> {

@@ -59,7 +59,7 @@ pub(super) fn replace_when_pulled<'a>(
     let nodes = predict_nodes(draft, slots, candidates);
     let mut failure = None;
     for candidate in candidates {
-        match may_stop(draft, slots, candidate, nodes.get(&candidate.slot).copied()) {
+        match may_stop(draft, slots, candidate.slot, nodes.get(&candidate.slot).copied()) {
             Ok(true) => slots.supersede(draft, candidate.slot, &candidate.reason),
             Err(reason) if slots.generation(candidate.slot) == slots.service.generation => {
                 failure = Some(reason);
@@ -70,13 +70,14 @@ pub(super) fn replace_when_pulled<'a>(
     failure
 }
 
-fn may_stop(
+/// Whether the predicted node has the image, or why it cannot get it.
+pub(super) fn may_stop(
     draft: &mut PlanDraft<'_>,
     slots: &ServiceSlots<'_>,
-    candidate: &ReplacementCandidate,
+    slot: Slot,
     predicted: Option<NodeId>,
 ) -> Result<bool, String> {
-    let (state, service, slot) = (draft.state, slots.service, candidate.slot);
+    let (state, service) = (draft.state, slots.service);
     let (Some(pulls), Some(old)) = (&mut draft.pulls, slots.hold(slot).instance()) else { return Ok(true) };
     let old_node = old.node.map(|node| node.id);
     // A successor that has to preempt has no predicted node. Any node can show that the image exists.

@@ -17,6 +17,8 @@
 //!
 //! See `rollout_outcome` for how a verdict is reached and `apply` for its effect.
 
+mod fallback;
+
 use skein_common::{
     instance::Slot,
     node::{Availability, Liveness},
@@ -55,7 +57,7 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
     let policy = policy(slots.service);
     finish_successions(draft, slots);
     if !starts_first(&slots.service.spec, &policy) {
-        make_room_for_successors(draft, slots);
+        fallback::of_moves(draft, slots);
     }
     let mut survey = survey(draft, slots);
     let service = slots.service;
@@ -74,7 +76,8 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
     survey.candidates.sort_by_key(|candidate| (candidate.ready, !candidate.misplaced, candidate.slot));
     pulls::prefetch(draft, slots, &policy, &survey);
     let to_stop = replace(draft, slots, &policy, survey, updates);
-    if let Some(reason) = pulls::replace_when_pulled(draft, slots, &to_stop).filter(|_| !decided) {
+    let failure = pulls::replace_when_pulled(draft, slots, &to_stop);
+    if !decided && let Some(reason) = failure.or_else(|| fallback::of_update(draft, slots)) {
         rollout_outcome::fail(draft, slots, &policy, reason);
     }
 }
@@ -160,26 +163,6 @@ fn is_chosen_move(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, instance: &In
 /// `None` = Skein does not drain the instance's node.
 fn drain_ruling(draft: &PlanDraft<'_>, instance: &InstanceWithNode<'_>) -> Option<Ruling> {
     Some(Purpose::of_drain(draft.state, instance.node?)?.assess(draft.state, draft.now).ruling(instance))
-}
-
-/// Falls back to stop-first when the successor of a chosen move does not fit, for example because of an anti-affinity.
-/// Another replica must be serving, and the disruption budget applies.
-fn make_room_for_successors<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) {
-    let spec = &slots.service.spec;
-    let wanted = spec.replicas().unwrap_or_default();
-    let least = wanted.saturating_sub(spec.max_unavailable(wanted)).max(1);
-    for (slot, holder, successor) in slots.successions() {
-        if successor.node.is_some() || successor.failures > 0 || !is_chosen_move(draft, slots, &holder) {
-            continue;
-        }
-        let others = slots.live().filter(|other| other.slot != slot && draft.state.is_serving(other)).count();
-        let due = successor.created_at + stranded::PLACEMENT_TIMEOUT;
-        if due > draft.now {
-            draft.wake(due);
-        } else if others >= usize::try_from(least).unwrap_or(usize::MAX) {
-            slots.hand_over(draft, slot, "its node is drained, and its successor does not fit alongside it");
-        }
-    }
 }
 
 /// Stops the old instance once the new one is Ready, and stops the new one if it is no longer wanted.

@@ -527,6 +527,22 @@ impl<'a> PlanDraft<'a> {
         PlacementItem { bound: bound.or_else(|| self.node_with_earlier_files(&successor, &item)), ..item }
     }
 
+    /// Where a new instance of this generation would run once this one is gone.
+    pub(in crate::orchestrator) fn node_after(
+        &self,
+        instance: &Instance,
+        generation: Generation,
+    ) -> Option<NodeId> {
+        let (others, spec) =
+            (self.state.without(instance.id), self.state.spec(instance.service, generation)?);
+        let items = vec![self.successor_item(instance, generation)];
+        let group = PlacementGroup { service: instance.service, items, spec };
+        match Scheduler::new(&others).with_measured(self.measured).place(&group).pop()? {
+            PlacementDecision::Placed(placed) => Some(placed.node),
+            PlacementDecision::Unplaced { .. } => None,
+        }
+    }
+
     fn assign(&mut self, waiting: &QueuedInstance, placed: NodeAllocation) {
         let NodeAllocation { node, ports, devices } = placed;
         match waiting.source {

@@ -38,7 +38,7 @@ pub struct SlotChange {
     pub from: Option<NodeId>,
     /// `None` = nowhere: it was removed, or is pending.
     pub to: Option<NodeId>,
-    /// Why it is pending or was preempted.
+    /// Why it is pending, was preempted, or cannot start first.
     pub reason: String,
 }
 
@@ -117,8 +117,8 @@ fn follow(
     planned: &[ServiceId],
     is_awaited: &dyn Fn() -> bool,
 ) -> Vec<SlotChange> {
-    let victims = run_to_completion(&mut dry_run, planned, is_awaited);
-    victims.map_or_else(Vec::new, |victims| compare(before, &dry_run.state, planned, &victims))
+    let detours = run_to_completion(&mut dry_run, planned, is_awaited);
+    detours.map_or_else(Vec::new, |detours| compare(before, &dry_run.state, planned, &detours))
 }
 
 /// The spec with a pace that needs few passes and no waiting. The pace changes when instances are replaced, not which.
@@ -145,31 +145,40 @@ fn free_id(state: &ClusterState, number: usize) -> ServiceId {
     ids.into_iter().find(|id| state.service(*id).is_none()).unwrap_or(ServiceId::from_random(1))
 }
 
-/// Runs until nothing changes and no planned rollout continues. Returns the preempted instances, with the reasons.
-/// `None` = the caller has stopped waiting.
+/// What the final state does not show, with the reasons.
+#[derive(Default)]
+struct Detours {
+    preempted: BTreeMap<InstanceId, String>,
+    /// The instances alongside which a successor did not fit.
+    crowded: BTreeMap<InstanceId, String>,
+}
+
+/// Runs until nothing changes and no planned rollout continues. `None` = the caller has stopped waiting.
 fn run_to_completion(
     dry_run: &mut DryRun,
     planned: &[ServiceId],
     is_awaited: &dyn Fn() -> bool,
-) -> Option<BTreeMap<InstanceId, String>> {
-    let mut victims = BTreeMap::new();
+) -> Option<Detours> {
+    let mut detours = Detours::default();
     let end = dry_run.state.time() + HORIZON;
     for _ in 0..MAX_PASSES {
         if !is_awaited() {
             return None;
         }
         let pass = dry_run.pass();
-        victims.extend(preempted_instances(&pass.plan));
+        detours.preempted.extend(preempted_instances(&pass.plan));
         if dry_run.run_agents() || !pass.plan.is_empty() {
             continue;
         }
+        let waiting = dry_run.state.pending().filter(|one| planned.contains(&one.service));
+        detours.crowded.extend(waiting.filter_map(|one| Some((one.beside?, one.explanation.clone()))));
         let rolls = planned.iter().filter_map(|id| dry_run.state.service(*id)).any(|service| rolls(service));
         match pass.wake_at.filter(|at| rolls && *at < end) {
             Some(at) => dry_run.pass_time(at),
             None => break,
         }
     }
-    Some(victims)
+    Some(detours)
 }
 
 fn rolls(service: &Service) -> bool {
@@ -198,7 +207,7 @@ fn compare(
     before: &ClusterState,
     after: &ClusterState,
     planned: &[ServiceId],
-    victims: &BTreeMap<InstanceId, String>,
+    detours: &Detours,
 ) -> Vec<SlotChange> {
     let (was, is) = (holders(before), holders(after));
     let mut fates = Vec::new();
@@ -206,7 +215,14 @@ fn compare(
         let earlier = was.get(key).copied();
         let same = earlier.is_some_and(|earlier| earlier.id == now.id);
         let from = earlier.and_then(|earlier| earlier.node);
-        let gave_way = earlier.and_then(|earlier| victims.get(&earlier.id));
+        let gave_way = earlier.and_then(|earlier| detours.preempted.get(&earlier.id));
+        let crowded = earlier.and_then(|earlier| detours.crowded.get(&earlier.id));
+        if let Some(why) = crowded.filter(|_| same) {
+            let reason =
+                format!("the old instance keeps running, because its successor cannot start first ({why})");
+            fates.push(slot_change(after, now, SlotChangeKind::Pending, from, None, reason));
+            continue;
+        }
         // An instance that was pending before is reported for the planned services only.
         let what = match now.node {
             None if gave_way.is_some() => SlotChangeKind::Preempted,
@@ -221,6 +237,9 @@ fn compare(
             (Some(way), None) => format!("{way}; {}", now.explanation),
             (Some(way), Some(_)) => way.clone(),
             (None, None) => now.explanation.clone(),
+            (None, Some(_)) if let (Some(why), None) = (crowded, now.beside) => {
+                format!("stops first, because its successor does not fit alongside it ({why})")
+            }
             (None, Some(_)) => String::new(),
         };
         fates.push(slot_change(after, now, what, from, now.node, reason));

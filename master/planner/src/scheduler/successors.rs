@@ -1,0 +1,36 @@
+//! Finds a node for an instance that the placement rules reject only because they count its predecessor.
+//!
+//! Invariant: resources and host ports count both instances, because both run for a while.
+
+use std::iter;
+
+use skein_common::service::ServiceSpec;
+
+use super::{PlacementItem, Scheduler, work::GroupContext};
+
+impl Scheduler<'_> {
+    /// Prefers the predecessor's node, which keeps the replicas distributed as they are.
+    pub(super) fn node_for_successor(
+        &self,
+        work: &GroupContext<'_>,
+        spec: &ServiceSpec,
+        item: &PlacementItem,
+    ) -> Option<usize> {
+        let is_move = item.bound.is_some_and(|target| target.from.is_some());
+        let old = self.state.instance(item.replaces?).filter(|old| old.is_live() && !is_move)?;
+        let from = self.fleet.position(old.node?)?;
+        // The rule may be all that keeps two processes from one directory or port.
+        let needs_own_node = spec.networking.uses_host() || spec.data_mounts().next().is_some();
+        let others = work.eligible.positions.iter().map(|position| *position as usize);
+        iter::once(from).chain(others).find(|&to| {
+            let node = self.fleet.rooms[to].node.id;
+            let same = self.fleet.same[to].saturating_sub(u32::from(to == from));
+            !(needs_own_node && to == from)
+                && item.pinned.is_none_or(|pinned| pinned == node)
+                && !item.former_copies.contains(&node)
+                && work.eligible.contains(to)
+                && self.has_room(work, to)
+                && work.topology.admits_move(Some(from), to, same)
+        })
+    }
+}
