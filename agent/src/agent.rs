@@ -201,6 +201,10 @@ fn spawn_engine_monitor(
             .filter_map(|one| Some((one.container.clone(), one.assignment.clone()?)))
             .collect()
     };
+    let own = checks.clone();
+    let report = move |is_hung| own.set_starts_hang(is_hung);
+    let starts = engine_health::monitor_starts(Arc::clone(&runtime), worker.verdict.clone(), report);
+    tracker.spawn(stop.clone().run_until_cancelled_owned(starts).boxed());
     let report = move |serves| checks.set_serving_without_engine(serves);
     let following = engine_health::monitor_engine(runtime, answers, running, report);
     tracker.spawn(stop.clone().run_until_cancelled_owned(following).instrument(span.clone()).boxed());

@@ -26,7 +26,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use skein_agent_balancer::PortWarnings;
-use skein_agent_core::{AgentCheckpoint, EarlyResult, NodeState, ProbeResult, UpdateOutcome};
+use skein_agent_core::{
+    AgentCheckpoint, ContainerCheck, EarlyResult, EngineVerdict, NodeState, ProbeResult, StartupCheck,
+    UpdateOutcome,
+};
 use skein_common::ClusterId;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -82,6 +85,7 @@ pub(crate) struct Worker {
     archive: Arc<LogArchive>,
     /// The config directories that assignments refer to; `None` = no assignments are known yet.
     kept: Option<BTreeSet<String>>,
+    verdict: watch::Sender<EngineVerdict>,
     term: watch::Sender<u64>,
     cluster: watch::Sender<Option<ClusterId>>,
 }
@@ -107,6 +111,7 @@ enum WorkerEvent {
     Step(CompletedStep),
     Probed(ProbeResult),
     CheckedEarly(EarlyResult),
+    CheckedStartup(StartupCheck, Option<ContainerCheck>),
     Sight(EngineObservation),
     /// `None`: all handles are gone, so there will be no further request.
     Request(Option<WorkerRequest>),
@@ -173,6 +178,7 @@ impl Worker {
             puller,
             archive,
             kept: None,
+            verdict: watch::Sender::default(),
             term: watch::Sender::new(state.assignments().term()),
             cluster: watch::Sender::new(identity.cluster),
             runtime,
@@ -190,6 +196,7 @@ impl Worker {
             holdings: worker.publisher.holdings(),
             running: worker.publisher.running(),
             addresses: worker.publisher.addresses(),
+            verdict: worker.verdict.subscribe(),
             term: worker.term.subscribe(),
             cluster: worker.cluster.subscribe(),
             host_ports: worker.publisher.host_ports(),
@@ -243,6 +250,9 @@ impl Worker {
             WorkerEvent::Sight(sight) => self.apply_observation(sight),
             WorkerEvent::Probed(result) => self.state.probed(result, self.clock.now()),
             WorkerEvent::CheckedEarly(result) => self.state.checked_early(result, self.clock.now()),
+            WorkerEvent::CheckedStartup(check, result) => {
+                self.state.checked_startup(&check, result, self.clock.now())
+            }
             WorkerEvent::Request(Some(request)) => self.handle_request(request),
             // `reconcile_and_publish` handles these.
             WorkerEvent::Request(None) | WorkerEvent::Written => {}
@@ -400,10 +410,18 @@ impl Worker {
             for run in plan.probes {
                 tests.push(prober.clone().run(run).map(WorkerEvent::Probed).boxed());
             }
+            for check in plan.startup_checks {
+                let executor = executor.clone();
+                tests.push(Box::pin(async move {
+                    let result = executor.inspect(check.instance, &check.container).await;
+                    WorkerEvent::CheckedStartup(check, result.ok())
+                }));
+            }
             for check in plan.early_checks {
                 tests.push(prober.clone().check_early(check).map(WorkerEvent::CheckedEarly).boxed());
             }
         }
+        self.verdict.send_replace(self.state.engine_verdict());
         self.wake_at = plan.wake_at.map(|at| self.clock.instant(at));
         if !plan.changed.is_empty() {
             self.checkpoints.mark_dirty();

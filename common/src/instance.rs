@@ -6,7 +6,7 @@
 pub mod assignment;
 mod history;
 
-use std::{fmt, net::Ipv4Addr};
+use std::{fmt, net::Ipv4Addr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -141,10 +141,17 @@ pub struct ObservedState {
     /// may scale to zero. `None` = not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listened: Option<Vec<u16>>,
+    /// Whether the agent has seen the process outlast [`STARTUP_PERIOD`]. `None` = it does not watch for that, or the
+    /// agent or a master is older than version 0.6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stayed_up: Option<bool>,
     /// The container's named volumes, and the anonymous ones that it has written to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<ObservedVolume>,
 }
+
+/// How long a process without a check must run to show that it does not crash at startup.
+pub const STARTUP_PERIOD: Duration = Duration::from_secs(1);
 
 /// The number of ports that [`ObservedState::listened`] keeps.
 pub const MAX_LISTENED_PORTS: usize = 16;
@@ -163,6 +170,8 @@ pub enum InstanceCause {
     MissingPath,
     /// The container fails its health check, has never passed it, and is left running.
     NeverHealthy,
+    /// The engine has not created, started or stopped the container within the deadline. It may still do so.
+    Stalled,
 }
 
 impl InstanceCause {
@@ -232,8 +241,8 @@ pub struct Instance {
     pub devices: Vec<DeviceShare>,
     pub desired: DesiredState,
     pub observed: ObservedState,
-    /// The masters marked the instance as lost while its node was down. It may still be running there. While `desired`
-    /// is `Run`, nothing has replaced it, and it continues if the node returns.
+    /// The masters marked the instance as lost while its node was down or its start hung. It may be running there.
+    /// While `desired` is `Run`, nothing has replaced it, and it continues if the node returns.
     pub lost: bool,
     /// Why no node was found, or why the instance was replaced; empty when there is no reason to report.
     pub explanation: String,
@@ -369,6 +378,7 @@ impl ObservedState {
             warns: false,
             has_closed_route: false,
             listened: None,
+            stayed_up: None,
             volumes: Vec::new(),
         }
     }
@@ -377,6 +387,12 @@ impl ObservedState {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.progress.phase == InstancePhase::Ready && self.readiness.is_serving()
+    }
+
+    /// See [`InstanceCause::Stalled`].
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.reported_cause == Some(InstanceCause::Stalled)
     }
 
     /// Failed attempts before the current one. An interrupted attempt is not a failure.
@@ -425,6 +441,12 @@ impl Instance {
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.desired == DesiredState::Run && !self.observed.progress.phase.is_terminal() && !self.lost
+    }
+
+    /// Whether it should run, and its engine has missed the deadline for starting it.
+    #[must_use]
+    pub fn has_stalled_start(&self) -> bool {
+        self.is_live() && self.observed.is_stalled() && !self.observed.progress.phase.is_running()
     }
 
     /// Whether it terminated although it should be running.

@@ -16,7 +16,7 @@ mod tests {
         de::value::{Error, StrDeserializer},
     };
 
-    use crate::{metric::selector::SeriesSelector, placement::constraint::Constraint};
+    use crate::{metric::SeriesSelector, placement::constraint::Constraint};
 
     #[test]
     fn a_pattern_that_multiplies_is_rejected_unless_it_is_stored() {

@@ -5,7 +5,7 @@
 //! `{{index .Service.Labels "com.example.tier"}}`.
 
 use crate::{
-    InstanceId, ServiceId,
+    InstanceId, ServiceId, Violations,
     instance::Slot,
     node::Node,
     service::{ContainerSpec, MountKind, ServiceSpec},
@@ -30,7 +30,7 @@ const KNOWN: [&str; 13] = [
 const SERVICE_LABELS: &str = ".Service.Labels";
 const NODE_LABELS: &str = ".Node.Labels";
 /// How much placeholders may add to a spec, or to a config. A long label could otherwise be repeated without bound.
-pub const MAX_ADDED_BYTES: usize = 2 << 20;
+const MAX_ADDED_BYTES: usize = 2 << 20;
 
 /// The names of one instance and of its node.
 #[derive(Debug, Clone, Copy)]
@@ -138,16 +138,20 @@ pub fn fill_volume_names(spec: &mut ServiceSpec, id: ServiceId) {
     }
 }
 
-/// How much the service's labels add to its container spec.
-#[must_use]
-pub fn added_by_labels(spec: &ServiceSpec) -> usize {
+/// Checks how much the service's labels add to its containers. Stored specs are exempt.
+pub fn check_growth(spec: &ServiceSpec, found: &mut Violations) {
     let container = &spec.container;
     let of_steps = spec.pre_start.iter().flat_map(|step| step.process.environment.values());
     let sources = container.mounts.iter().map(|mount| &mount.source);
     let texts = container.environment.values().chain(of_steps).chain(sources).chain([&container.hostname]);
     let labels =
         texts.flat_map(|text| names(text)).filter_map(|name| spec.labels.get(label(name, SERVICE_LABELS)?));
-    labels.map(String::len).sum()
+    if labels.map(String::len).sum::<usize>() > MAX_ADDED_BYTES {
+        found.add(
+            "spec.labels",
+            format!("placeholders add more than {MAX_ADDED_BYTES} bytes: use shorter labels"),
+        );
+    }
 }
 
 /// The placeholders beyond [`MAX_ADDED_BYTES`] stay as they are.
@@ -340,11 +344,13 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_label_is_measured_and_bounded() {
+    fn a_repeated_label_is_rejected_and_bounded() {
         let mut spec = ServiceSpec::new("web".to_owned(), ContainerSpec::new("web"));
         spec.labels.insert("a".to_owned(), "x".repeat(100_000));
         spec.container.hostname = "{{.Service.Labels.a}}".repeat(100);
-        assert_eq!(added_by_labels(&spec), 10_000_000);
+        let mut found = Violations::default();
+        check_growth(&spec, &mut found);
+        assert_eq!(found.0.len(), 1);
         assert!(pattern(&spec, &spec.container.hostname).len() < 2 * MAX_ADDED_BYTES);
     }
 }

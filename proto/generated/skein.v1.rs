@@ -10843,6 +10843,10 @@ pub struct Observed {
     /// scale to zero. Unset if that is not known.
     #[prost(message, optional, tag = "22")]
     pub listened: ::core::option::Option<ListeningPorts>,
+    /// Whether the agent has seen the container still running a second after its start. Set only for a running container
+    /// of a Compose project that has no health check or probe.
+    #[prost(bool, optional, tag = "30")]
+    pub stayed_up: ::core::option::Option<bool>,
 }
 /// The TCP ports on which a container accepts connections from other containers.
 #[derive(Debug)]
@@ -11565,6 +11569,8 @@ pub enum InstanceCause {
     MissingPath = 5,
     /// The container fails its health check, has never passed it, and is left running.
     NeverHealthy = 6,
+    /// The container engine has not created, started or stopped the container within the deadline.
+    Stalled = 10,
 }
 impl InstanceCause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -11580,6 +11586,7 @@ impl InstanceCause {
             Self::UnknownImage => "INSTANCE_CAUSE_UNKNOWN_IMAGE",
             Self::MissingPath => "INSTANCE_CAUSE_MISSING_PATH",
             Self::NeverHealthy => "INSTANCE_CAUSE_NEVER_HEALTHY",
+            Self::Stalled => "INSTANCE_CAUSE_STALLED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -11592,6 +11599,7 @@ impl InstanceCause {
             "INSTANCE_CAUSE_UNKNOWN_IMAGE" => Some(Self::UnknownImage),
             "INSTANCE_CAUSE_MISSING_PATH" => Some(Self::MissingPath),
             "INSTANCE_CAUSE_NEVER_HEALTHY" => Some(Self::NeverHealthy),
+            "INSTANCE_CAUSE_STALLED" => Some(Self::Stalled),
             _ => None,
         }
     }

@@ -602,6 +602,7 @@ fn observed_state_round_trips() {
         readiness: ReadinessCounter(7),
         has_closed_route: true,
         listened: Some(vec![80]),
+        stayed_up: Some(false),
         reported_cause: Some(skein_common::instance::InstanceCause::NodeOutOfMemory),
         restarts: restarts(2),
         exposed: vec![PortBinding {

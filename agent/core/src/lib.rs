@@ -43,3 +43,4 @@ pub use held_instances::HeldInstances;
 pub use interruption::Interruption;
 pub use probe::{ProbeOutcome, ProbeResult, ProbeRun};
 pub use reconcile::{AgentCheckpoint, NodeState, ReconcilePlan};
+pub use record::{stall::EngineVerdict, startup::StartupCheck};

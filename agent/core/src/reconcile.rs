@@ -7,6 +7,8 @@
 //!
 //! See the `agent` crate for timeouts, concurrency and persistence.
 
+mod evidence;
+
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use serde::{Deserialize, Serialize};
@@ -28,7 +30,7 @@ use crate::{
     listening,
     memory_shortage::MemoryKill,
     probe::{ProbeResult, ProbeRun},
-    record::{AttemptTermination, InstanceRecord},
+    record::{AttemptTermination, InstanceRecord, stall, startup::StartupCheck},
     shutdown::{DrainNews, Shutdown},
     storage::leftovers::Leftover,
 };
@@ -88,6 +90,7 @@ pub struct ReconcilePlan {
     pub probes: Vec<ProbeRun>,
     /// Health checks to run. The result of each must be passed to [`NodeState::checked_early`].
     pub early_checks: Vec<EarlyCheck>,
+    pub startup_checks: Vec<StartupCheck>,
     /// Reconcile again at this time, unless something happens before.
     pub wake_at: Option<Timestamp>,
     /// Instances whose `status_report` changed since the last pass.
@@ -276,6 +279,7 @@ impl NodeState {
         };
         self.busy.remove(&instance);
         self.seen.touch(at, instance);
+        stall::note(&mut self.records, &self.assignments, &action, outcome.as_ref().err(), now);
         match outcome {
             Ok(success) => self.succeed(&action, at, success),
             Err(error) => self.fail(&action, at, &error, now),
@@ -457,6 +461,7 @@ impl NodeState {
             for instance in instances {
                 self.decide(instance, &leftovers, now, &mut plan);
             }
+            self.follow_starts(now, &mut plan);
             let assignments = self.assignments.iter();
             self.images.keep(&assignments.map(|each| each.container.image.as_str()).collect());
         }

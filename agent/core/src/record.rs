@@ -7,6 +7,8 @@
 
 mod report;
 mod restarts;
+pub(crate) mod stall;
+pub(crate) mod startup;
 
 use std::time::Duration;
 
@@ -103,6 +105,10 @@ pub struct InstanceRecord {
     /// The backoff while this node cannot run the instance and no master can choose another node.
     #[serde(skip)]
     refusals: BackoffState,
+    #[serde(skip)]
+    stall: Option<stall::Stall>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    startup: Option<startup::StartupWatch>,
     /// Whether anything changed since the last `take_changed`.
     #[serde(skip)]
     changed: bool,
@@ -171,6 +177,8 @@ impl InstanceRecord {
             probing: ContainerProbeState::default(),
             retry: BackoffState::default(),
             refusals: BackoffState::default(),
+            stall: None,
+            startup: None,
             changed: true,
         }
     }

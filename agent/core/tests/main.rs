@@ -3,6 +3,7 @@
 #![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used)] // clippy allows these only in `#[test]` functions
 
 mod assignments;
+mod deadlines;
 mod early_health;
 mod leftovers;
 mod lifecycle;

@@ -49,6 +49,7 @@ pub(crate) struct NodeChecks {
     network: Option<NetworkHandle>,
     disk_fault: Arc<Mutex<Option<HostFault>>>,
     serves_without_engine: Arc<Mutex<bool>>,
+    starts_hang: Arc<Mutex<bool>>,
     leader_heard: Arc<Mutex<Option<Instant>>>,
     unsent: Arc<Mutex<v1::NodeChecks>>,
     requested: watch::Sender<Vec<PeerProbe>>,
@@ -91,6 +92,25 @@ impl NodeChecks {
         *self.serves_without_engine.lock()
     }
 
+    pub(crate) fn set_starts_hang(&self, is_hung: bool) {
+        *self.starts_hang.lock() = is_hung;
+    }
+
+    fn engine_fault(&self) -> Option<HostFault> {
+        if self.serves_without_engine() {
+            return Some(HostFault::new(
+                "the container engine is not responding, but its containers still run",
+                "check journalctl -u docker on the node, then run systemctl restart docker",
+            ));
+        }
+        self.starts_hang.lock().then(|| {
+            HostFault::new(
+                "the container engine does not start containers",
+                "check journalctl -u containerd -u docker on the node, then restart both",
+            )
+        })
+    }
+
     /// Returns the content of the next heartbeat. Each probe result is returned once.
     pub(crate) fn report(&self) -> v1::NodeChecks {
         let mut unsent = self.unsent.lock();
@@ -101,13 +121,8 @@ impl NodeChecks {
             from_service_id: from.to_string(),
             to_service_id: to.to_string(),
         });
-        let is_engine = self.serves_without_engine();
-        let engine_fault = is_engine.then(|| {
-            HostFault::new(
-                "the container engine is not responding, but its containers still run",
-                "check journalctl -u docker on the node, then run systemctl restart docker",
-            )
-        });
+        let engine_fault = self.engine_fault();
+        let is_engine = engine_fault.is_some();
         let faults = [(false, self.network_fault()), (true, engine_fault.or(self.disk_fault.lock().clone()))];
         let faults = faults.into_iter().filter_map(|(is_disk, fault)| {
             let is_engine = is_disk && is_engine;

@@ -1,4 +1,4 @@
-//! Detects an unresponsive container engine.
+//! Detects a container engine that is unresponsive, or that responds but starts nothing.
 //!
 //! Invariant: an engine that responds again within [`SILENT_AFTER`] is never reported as unavailable, so that a Docker
 //! upgrade does not move instances. The masters decide how to react, as they do for a lost node.
@@ -10,6 +10,7 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
+use skein_agent_core::EngineVerdict;
 use skein_common::{
     instance::assignment::Assignment,
     service::{Mount, RestartCondition},
@@ -62,6 +63,26 @@ pub(crate) async fn monitor_engine(
             tracing::error!(seconds, keeps_serving = serves, "the container engine is not responding");
         }
         sleep(if is_answered { ASK_EVERY } else { ASK_AGAIN }).await;
+    }
+}
+
+/// Reports forever whether the engine cannot start containers. Docker lists containers from memory, but asks containerd
+/// for its version. That call also runs two programs, so it is made only on suspicion, and until the fault has ended.
+pub(crate) async fn monitor_starts(
+    runtime: Arc<dyn ContainerRuntime>,
+    verdict: watch::Receiver<EngineVerdict>,
+    report: impl Fn(bool),
+) {
+    let mut is_hung = false;
+    loop {
+        sleep(ASK_EVERY).await;
+        let verdict = *verdict.borrow();
+        is_hung = match verdict {
+            EngineVerdict::Hung => true,
+            EngineVerdict::Working if !is_hung => false,
+            _ => !matches!(timeout(ANSWER_WITHIN, runtime.version()).await, Ok(Ok(_))),
+        };
+        report(is_hung);
     }
 }
 
@@ -153,5 +174,28 @@ mod tests {
         engine.set_faults(|faults| faults.hang = false);
         assert!(*answers.wait_for(|answers| *answers).await.unwrap());
         following.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_suspicion_needs_a_failed_probe_and_a_fault_outlasts_its_instances() {
+        use EngineVerdict::{Hung, Suspect, Working};
+        let (engine, verdict, (report, is_hung)) =
+            (FakeRuntime::new(), watch::Sender::default(), watch::channel(false));
+        let report = move |is_hung| _ = report.send_replace(is_hung);
+        tokio::spawn(monitor_starts(Arc::new(engine.clone()), verdict.subscribe(), report));
+        for step @ (found, hangs, expected) in [
+            (Suspect, false, false),
+            (Suspect, true, true),
+            (Working, true, true),
+            (Working, false, false),
+            (Hung, false, true),
+        ] {
+            verdict.send_replace(found);
+            engine.set_faults(|faults| faults.hang = hangs);
+            let mut reports = is_hung.clone();
+            reports.mark_unchanged();
+            reports.changed().await.unwrap();
+            assert_eq!(*reports.borrow(), expected, "{step:?}");
+        }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
-use skein_agent_core::{HeldInstances, UpdateOutcome, memory_shortage::MemoryKill, shutdown::DrainNews};
+use skein_agent_core::{
+    EngineVerdict, HeldInstances, UpdateOutcome, memory_shortage::MemoryKill, shutdown::DrainNews,
+};
 use skein_agent_network::HostPorts;
 use skein_common::{
     ClusterId, InstanceId,
@@ -74,6 +76,7 @@ pub struct WorkerHandle {
     pub(super) holdings: watch::Receiver<HeldInstances>,
     pub(super) running: watch::Receiver<Arc<[RunningContainer]>>,
     pub(super) addresses: watch::Receiver<Arc<LocalContainers>>,
+    pub(crate) verdict: watch::Receiver<EngineVerdict>,
     pub(super) term: watch::Receiver<u64>,
     pub(super) cluster: watch::Receiver<Option<ClusterId>>,
     pub(crate) host_ports: watch::Receiver<HostPorts>,

@@ -49,6 +49,7 @@ impl ReportQueue {
     pub fn confirms(&self, state: &ClusterState, instance: &Instance, at: Timestamp) -> bool {
         let id = instance.id;
         instance.node.and_then(|node| self.reported_until.get(&node)).is_some_and(|until| *until >= at)
+            && instance.observed.stayed_up != Some(false)
             && !self.waiting.contains_key(&id)
             && self.committing.binary_search(&id).is_err()
             && state.instance(id).is_some_and(|stored| stored.observed == instance.observed)

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the plan is a pure function of its arguments. A slot has at most one live instance, except while a
 //! successor starts alongside the instance that it replaces. Any other instance is placed only when no earlier instance
-//! of its slot can still be running elsewhere, unless that instance's node is down.
+//! of its slot can still be running elsewhere, unless that instance is lost.
 //!
 //! See `scheduler` for node selection and `liveness` for failure detection.
 
@@ -29,6 +29,7 @@ mod rollout_survey;
 mod scheduled_jobs;
 mod scope;
 mod slots;
+mod stalled;
 mod stopped;
 mod stranded;
 
@@ -137,6 +138,7 @@ fn plan_service<'a>(draft: &mut PlanDraft<'a>, service: &'a Service) {
         // Until the release is applied, new instances would still get the previous generation.
         return;
     }
+    stalled::give_up(draft, service);
     let mut slots = ServiceSlots::of(draft, service);
     if service.spec.mode.is_job() {
         job::advance(draft, &mut slots);

@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     Revision,
-    instance::DesiredState,
+    instance::{DesiredState, STARTUP_PERIOD},
     service::{Protocol, ServiceSpec, UpdatePolicy, rollout::RolloutPhase},
 };
 
@@ -20,8 +20,6 @@ use crate::{
     state::{Service, completions::may_be_one_shot},
 };
 
-/// How long a process without a check must run to show that it does not crash at startup.
-pub const STARTUP_PERIOD: Duration = Duration::from_secs(1);
 /// Bounds the work for each new instance of a large service.
 const MAX_INSPECTED: usize = 1024;
 
@@ -67,7 +65,11 @@ pub(crate) fn is_only_monitored(state: &ClusterState, service: &Service) -> bool
     let period = if spec.container.has_readiness_check() { Duration::ZERO } else { STARTUP_PERIOD };
     live().all(|one| state.is_current(one) && one.is_ready())
         && live().count() >= spec.replicas().unwrap_or_default() as usize
-        && live().filter_map(|one| one.ready_since).any(|since| since + period <= state.time())
+        && live().any(|one| {
+            one.observed
+                .stayed_up
+                .unwrap_or(one.ready_since.is_some_and(|since| since + period <= state.time()))
+        })
         && reachable().all(|one| !state.is_current(one) || one.failed_revision <= rollout.since)
 }
 

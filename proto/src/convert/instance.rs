@@ -22,7 +22,7 @@ mirror_enum!(InstancePhase <=> v1::Phase {
 });
 mirror_enum!(DesiredState <=> v1::Desired { Run, Stop, Remove });
 mirror_enum!(InstanceCause <=> v1::InstanceCause {
-    Other, OutOfMemory, NodeOutOfMemory, UnknownImage, MissingPath, NeverHealthy,
+    Other, OutOfMemory, NodeOutOfMemory, UnknownImage, MissingPath, NeverHealthy, Stalled,
 });
 mirror!(ObservedVolume <=> v1::ObservedVolume { name, target, anonymous, origin, conflicts });
 mirror_checked!(PortBinding <=> v1::PortBinding { container_port, host_port, protocol, public });
@@ -51,6 +51,7 @@ impl TryFrom<v1::Desired> for DesiredState {
 mirror_checked! {
     ObservedState <=> v1::Observed {
         at, container_id, exit_code, message, readiness, restarts, exposed, warns, has_closed_route, volumes,
+        stayed_up,
     }
     to_wire(observed) {
         attempt: observed.progress.attempt,

@@ -71,7 +71,7 @@ pub enum Excuse {
     GivenUp,
     /// The service waits for a dependency, a migration or the receiver of its traffic, which is judged on its own.
     Dependency,
-    /// An engine refuses to stop or remove a container of the service.
+    /// An engine refuses to start, stop or remove a container of the service.
     BrokenEngine,
     /// Three machines have been lost within an hour, so the pool takes it for a common cause.
     RepairLimit,

@@ -47,6 +47,8 @@ pub enum Promise {
     HealthyServicesAreReachable,
     /// An instance gets a node if one has room, even while others are drained or dead and no operator helps.
     InstancesArePlaced,
+    /// An instance that a hung engine does not start is reported in time, and replaced if it is interchangeable.
+    StartsHaveDeadlines,
     /// Nothing that Skein chooses to do stops the last container of a service.
     NoChosenOutage,
     /// A machine without data or a master that hangs, or that the provider has reclaimed, leaves the cluster without an operator.

@@ -25,6 +25,7 @@ impl InstanceRecord {
         };
         let warns = runs && self.obstacle.is_empty() && !warning.is_empty();
         let (message, reported_cause) = match (self.obstacle.as_str(), self.cause.as_str()) {
+            _ if let Some(error) = self.stall_error() => (error.clone(), Some(InstanceCause::Stalled)),
             _ if warns => (warning.clone(), Some(warning_kind)),
             ("", "") => (String::new(), None),
             ("", cause) if runs => (format!("previous attempt: {cause}"), self.cause_kind),
@@ -44,6 +45,7 @@ impl InstanceRecord {
             exposed: self.exposed.clone(),
             volumes: self.volumes.clone(),
             warns,
+            stayed_up: self.stayed_up(),
             has_closed_route: closed_route.is_some(),
             listened: self.listened.clone().filter(|_| runs || self.progress.phase == InstancePhase::Stopped),
             ..ObservedState::of(self.progress, self.at)

@@ -179,6 +179,9 @@ fn of_declared(
             done.because(ProgressState::Failed, "InstancesFailed", message)
         };
     }
+    if let Some(message) = overdue_stop(state, deployment, service, now) {
+        return done.because(ProgressState::Failed, "InstancesFailed", message);
+    }
     let startup_period = readiness::startup_period(state, service, &readiness);
     let done = ServiceProgress { startup_period, ..done };
     match readiness.obstacle {
@@ -352,7 +355,7 @@ fn has_missed_deadline(
         && now.since(changes.fold(deployment.created_at, Ord::max)) >= deadline
 }
 
-/// Describes a container that still runs a progress deadline after its grace period has ended.
+/// Describes a container that its agent cannot stop, or that still runs a progress deadline after its grace period.
 fn overdue_stop(
     state: &ClusterState,
     deployment: &Deployment,
@@ -362,11 +365,17 @@ fn overdue_stop(
     let deadline = Some(service.spec.update.progress_deadline).filter(|deadline| !deadline.is_zero())?;
     let unwanted = state.instances_of(service.id).filter(|one| one.desired > DesiredState::Run);
     unwanted.filter(|one| one.occupies().is_some() && !state.is_out_of_reach(one)).find_map(|one| {
+        let (name, node) = (state.instance_name(one), state.node_name(one.node?));
+        if one.observed.is_stalled() && one.observed.progress.phase == InstancePhase::Stopping {
+            return Some(format!(
+                "{name} cannot be stopped: {}; check Docker on {node}",
+                one.observed.message
+            ));
+        }
         let mut steps = one.history.iter().filter(|step| step.desired > DesiredState::Run);
         let since = steps.find(|step| step.progress.phase == InstancePhase::Stopping)?.at;
         let limit = deadline
             .saturating_add(state.stop_timeout(one).unwrap_or(state.spec_of(one)?.container.stop_grace));
-        let (name, node) = (state.instance_name(one), state.node_name(one.node?));
         (now.since(since.max(deployment.created_at)) >= limit)
             .then(|| format!("{name} has not stopped for {} s: check Docker on {node}", limit.as_secs()))
     })
@@ -382,8 +391,6 @@ fn of_ready(
     let period = monitor(deployment, service);
     let (progress, cause) = if state.is_held_for_handover(service.id) {
         (ProgressState::Waiting, "HandingOver")
-    } else if let Some(message) = overdue_stop(state, deployment, service, now) {
-        return done.because(ProgressState::Failed, "InstancesFailed", message);
     } else if summary::stopping(state, service) > 0 {
         (ProgressState::Converging, "InstancesStopping")
     } else if readiness::ready_since(state, service).is_some_and(|since| now.since(since) < period) {

@@ -42,7 +42,7 @@ pub(super) struct PlanDraft<'a> {
     pub(super) omitted: usize,
     /// Instances that this plan stops or removes.
     changed: BTreeSet<InstanceId>,
-    /// The subset that is abandoned because its node is down.
+    /// The subset that is abandoned because its node is down or its start hangs.
     lost: BTreeSet<InstanceId>,
     planned: PlannedNodes,
     wake_at: Option<Timestamp>,
@@ -200,6 +200,16 @@ impl<'a> PlanDraft<'a> {
             self.changed.insert(instance.id);
             let (instance, desired) = (instance.id, DesiredState::Stop);
             self.plan.desire.push(DesiredChange { instance, desired, lost: false, only_live: true, reason });
+        }
+    }
+
+    /// Frees the slot of an instance whose start has stalled, unless it has started by the time the plan is applied.
+    pub(super) fn write_off(&mut self, instance: &Instance, reason: String) {
+        if !self.is_full(self.plan.desire.len()) {
+            self.changed.insert(instance.id);
+            self.lost.insert(instance.id);
+            let (instance, desired) = (instance.id, DesiredState::Remove);
+            self.plan.desire.push(DesiredChange { instance, desired, lost: true, only_live: true, reason });
         }
     }
 

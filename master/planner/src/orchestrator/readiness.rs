@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use skein_common::{
     Timestamp,
-    instance::{DesiredState, Instance, Slot},
+    instance::{DesiredState, Instance, STARTUP_PERIOD, Slot},
     service::{
         JobPhase, JobRun, ServiceMode,
         rollout::{Rollout, RolloutPhase},
@@ -21,7 +21,6 @@ use skein_common::{
 };
 
 use skein_master_state::{
-    rollout_readiness::STARTUP_PERIOD,
     state::{ClusterState, Service},
     status::{RunState, ServiceStatus},
 };
@@ -176,6 +175,7 @@ fn assess(state: &ClusterState, service: &Service, required: RequiredReplicas) -
             .or_else(|| dependencies(state, service))
             .or_else(|| exited(state, service))
             .or_else(|| instances(state, service, required))
+            .or_else(|| unproven_start(state, service))
             .or_else(|| monitoring_obstacle(service))
     };
     ServiceReadiness { obstacle }
@@ -213,7 +213,8 @@ pub fn startup_period(
     if !is_only_monitored || !reachable().all(|one| is_settled(one)) {
         return None;
     }
-    if service.spec.container.has_readiness_check() {
+    let is_proven = reachable().filter(|one| one.is_live()).all(|one| one.observed.stayed_up == Some(true));
+    if is_proven || service.spec.container.has_readiness_check() {
         return Some(Duration::ZERO);
     }
     // An earlier batch may have run for long enough.
@@ -366,6 +367,16 @@ fn because(state: &ClusterState, instance: &Instance) -> String {
     }
     let texts = [&instance.explanation, &instance.observed.message];
     texts.into_iter().find(|text| !text.is_empty()).map(|text| format!(": {text}")).unwrap_or_default()
+}
+
+/// An instance is ready, but its agent has not yet seen it keep running. That no crash has been committed is no evidence,
+/// because reports can be delayed for any time.
+fn unproven_start(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> {
+    let mut serving = state.instances_of(service.id).filter(|one| state.is_serving(one));
+    let new =
+        serving.find(|one| one.observed.stayed_up == Some(false) && !service.spec.update.unmonitored)?;
+    let cause = active_rollout(service).map_or(ObstacleCause::InstancesNotReady, cause_of);
+    obstacle(cause, format!("{} has just started", state.instance_name(new)))
 }
 
 /// All instances are running, but the rollout is still monitoring them for failures.

@@ -132,12 +132,14 @@ impl PlanScope {
 }
 
 /// Whether the planner has to react to this instance's phase. It ignores intermediate startup and shutdown phases
-/// unless the instance was restarted, because a restart may fail a rollout.
+/// unless the instance was restarted, because a restart may fail a rollout, or its start has stalled.
 fn matters(instance: &Instance) -> bool {
     use InstancePhase::{Assigned, Creating, Draining, Failed, Pending, Pulling, Ready, Rejected};
     use InstancePhase::{Running, Starting, Stopped, Stopping};
     match instance.observed.progress.phase {
-        Pulling | Creating | Starting | Draining | Stopping => instance.observed.progress.attempt > 1,
+        Pulling | Creating | Starting | Draining | Stopping => {
+            instance.observed.progress.attempt > 1 || instance.has_stalled_start()
+        }
         // Other services may wait until it has started.
         Pending | Assigned | Running | Ready | Stopped | Failed | Rejected => true,
     }

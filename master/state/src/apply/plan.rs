@@ -74,7 +74,8 @@ pub(super) fn desire(step: &mut ApplyContext<'_>, change: &DesiredChange) {
     let Some(before) = step.state.instances.get(&change.instance).cloned() else { return };
     let down =
         before.node.and_then(|node| step.state.node(node)).is_some_and(|n| n.liveness == Liveness::Down);
-    if (change.lost && !down) || (change.only_live && !before.is_live()) {
+    let is_given_up = change.only_live && before.has_stalled_start();
+    if (change.lost && !down && !is_given_up) || (change.only_live && !before.is_live()) {
         return;
     }
     let mut instance = Instance::clone(&before);

@@ -293,6 +293,9 @@ fn has_new_target(policy: &AutoscalePolicy) -> bool {
 
 fn level_of_report(news: &ReportedStatus) -> FeatureLevel {
     match news {
+        ReportedStatus::Observed(observed) if observed.stayed_up.is_some() || observed.is_stalled() => {
+            FeatureLevel::SIXTH
+        }
         ReportedStatus::Observed(observed)
             if observed.has_closed_route
                 || observed.reported_cause.is_some()

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use skein_common::instance::{ObservedState, ReportedStatus};
+use skein_common::instance::{InstanceCause, ObservedState, ReportedStatus};
 
 use crate::{
     access::AccessCommand,
@@ -18,6 +18,10 @@ impl Command {
     pub fn for_level(mut self, level: FeatureLevel) -> Self {
         let strip = |observed: &mut ObservedState| {
             // The report still has the message.
+            if level < FeatureLevel::SIXTH {
+                observed.stayed_up = None;
+                observed.reported_cause.take_if(|cause| *cause == InstanceCause::Stalled);
+            }
             if level < FeatureLevel::FIFTH {
                 (observed.has_closed_route, observed.reported_cause, observed.listened) = (false, None, None);
             }

@@ -20,6 +20,7 @@ use skein_common::{
     service::{ContainerSpec, Mount, MountKind, Protocol},
 };
 
+use super::machines::hangs::HungCalls;
 use crate::{
     rng::SimRng,
     story::{CRASHING_IMAGE, NETWORK_SHARE, PORT, SEED_COMMAND, VOLUME_IMAGE},
@@ -79,6 +80,7 @@ pub struct SimEngine {
     created: u64,
     pub unavailable: bool,
     pub is_full: bool,
+    pub hung: HungCalls,
     /// Percentage of steps that fail.
     pub failing: u64,
     /// Whether every pull fails.
@@ -238,6 +240,7 @@ impl SimEngine {
 
     /// Kills every process on the machine.
     pub fn power_cut(&mut self, now: Timestamp) {
+        self.hung = HungCalls::default();
         let all: Vec<String> = self.containers.keys().cloned().collect();
         all.iter().for_each(|id| self.end(id, 255, Some(Interruption::Shutdown), now));
     }

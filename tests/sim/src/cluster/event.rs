@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_agent_core::{
     ActionOutput, ContainerCheck, ContainerList, EarlyResult, EngineAction, FinishedAction, ProbeResult,
-    RuntimeError,
+    RuntimeError, StartupCheck,
 };
 use skein_common::InstanceId;
 use skein_master_leader::effect::Effect;
@@ -24,6 +24,7 @@ pub enum SimEvent {
     Wake { node: usize, life: u64 },
     Probed { node: usize, life: u64, result: ProbeResult },
     CheckedEarly { node: usize, life: u64, result: EarlyResult },
+    CheckStartup { node: usize, life: u64, check: StartupCheck },
     Store { node: usize, life: u64 },
     Effect { node: usize, life: u64, action: EngineAction },
     Answer { node: usize, life: u64, action: EngineAction, outcome: Result<ActionOutput, RuntimeError> },
@@ -82,10 +83,14 @@ impl SimCluster {
                 self.agent_receives(stream, message);
             }
             SimEvent::Dial { node, life } => self.dial(node, life),
-            SimEvent::Beat { node, life } => self.beat(node, life),
+            SimEvent::Beat { node, life } => {
+                self.follow_hung_calls(node);
+                self.beat(node, life);
+            }
             SimEvent::Wake { node, life } => self.wake(node, life),
             SimEvent::Probed { node, life, result } => self.probed(node, life, result),
             SimEvent::CheckedEarly { node, life, result } => self.checked_early(node, life, result),
+            SimEvent::CheckStartup { node, life, check } => self.check_startup(node, life, &check),
             SimEvent::Store { node, life } => self.store(node, life),
             SimEvent::Effect { node, life, action } => self.take_effect(node, life, action),
             SimEvent::Answer { node, life, action, outcome } => self.answered(node, life, action, outcome),

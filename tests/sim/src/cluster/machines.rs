@@ -2,6 +2,7 @@
 
 pub(super) mod balancers;
 pub(super) mod containers;
+pub(super) mod hangs;
 pub(super) mod hardship;
 pub(super) mod node;
 pub(super) mod pool;

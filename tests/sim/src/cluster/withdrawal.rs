@@ -1,4 +1,4 @@
-//! Simulates the withdrawal of nodes whose disks are full.
+//! Simulates the withdrawal of nodes whose disks are full or whose engines hang.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,13 @@ use super::{SimCluster, SimLeader};
 
 impl SimCluster {
     pub(super) fn node_checks(&self, leader: &SimLeader) -> BTreeMap<NodeId, NodeChecks> {
-        let fault = NodeChecks { disk_fault: Some(HostFault::new("full", "")), ..NodeChecks::default() };
-        let connected = leader.sessions.keys().map(|node| &self.nodes[*node]);
-        connected.filter(|node| node.engine.is_full).map(|node| (node.id, fault.clone())).collect()
+        let fault =
+            NodeChecks { disk_fault: Some(HostFault::new("starts nothing", "")), ..NodeChecks::default() };
+        let faulty = leader
+            .sessions
+            .keys()
+            .filter(|node| self.nodes[**node].engine.is_full || self.reports_hang(**node));
+        faulty.map(|node| (self.nodes[*node].id, fault.clone())).collect()
     }
 }
 

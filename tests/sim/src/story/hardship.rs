@@ -37,6 +37,10 @@ pub enum Fault {
     EngineErrors,
     /// The engine does not respond, but its containers keep running.
     SilentEngine,
+    /// The engine lists its containers, but all other calls hang.
+    HungContainerd,
+    /// Only starts hang.
+    HungRunc,
     FullDisk,
     LostCheckpoint,
     DeadMaster,
@@ -73,6 +77,8 @@ impl fmt::Display for Fault {
         f.write_str(match self {
             Self::EngineErrors => "has engine errors",
             Self::SilentEngine => "has an engine that does not respond",
+            Self::HungContainerd => "has a containerd that hangs",
+            Self::HungRunc => "has a runc that hangs",
             Self::FullDisk => "has a full disk",
             Self::LostCheckpoint => "loses its checkpoint",
             Self::DeadMaster => "is dead",
@@ -118,6 +124,10 @@ pub(super) fn add_to(story: &mut Story) {
     ];
     for _ in 0..rng.weighted(&[(5, 0), (4, 1), (1, 2)]).unwrap_or_default() {
         insert_fault(story, &faults, None, &mut rng);
+    }
+    if story.seed % 8 == 7 {
+        let seconds = Some(rng.range(100..300));
+        insert_fault(story, &[(1, Fault::HungContainerd), (1, Fault::HungRunc)], seconds, &mut rng);
     }
 }
 

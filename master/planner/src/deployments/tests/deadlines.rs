@@ -1,6 +1,9 @@
 //! What counts as a lack of progress.
 
-use skein_common::service::FailureAction;
+use skein_common::{
+    instance::{InstanceCause, InstancePhase},
+    service::FailureAction,
+};
 
 use super::{jobs::job, *};
 use crate::testing::{GIB, reserving};
@@ -59,4 +62,20 @@ fn a_job_may_wait_for_its_turn_beyond_the_progress_deadline() {
     let web = large(ServiceSpec { mode: ServiceMode::Replicated { replicas: 2 }, ..service("web", "v1") });
     let mut test = Test::deployed(stack([web.clone()]));
     assert_eq!(test.finish(stack([web, large(impatient(job("v1")))])), InProgress);
+}
+
+#[test]
+fn a_predecessor_that_cannot_be_stopped_fails_the_deployment() {
+    let mut test = Test::deployed(stack([service("web", "v1")]));
+    let old = test.cluster.live(test.service("web").id)[0].id;
+    test.deploy(stack([service("web", "v2")])).unwrap();
+    test.cluster.plan_out();
+    let [patient, failed] = [InstanceCause::Other, InstanceCause::Stalled].map(|cause| {
+        test.cluster.report_change(old, |observed| {
+            (observed.progress.phase, observed.reported_cause) = (InstancePhase::Stopping, Some(cause));
+        });
+        test.judge.pass(&test.cluster.state, test.cluster.now, 0).pop().map(|draft| draft.verdict.result)
+    });
+    assert_eq!(patient, None);
+    assert!(failed.is_some_and(|one| one.outcome == Failed && one.reason.contains("cannot be stopped")));
 }

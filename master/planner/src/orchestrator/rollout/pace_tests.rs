@@ -210,3 +210,15 @@ fn a_generation_that_was_reported_as_ready_is_not_skipped_by_a_rollback() {
         assert_eq!([service.rolls_out_from(), service.last_good_generation()], [Some(Generation(from)); 2]);
     }
 }
+
+#[test]
+fn only_the_agent_can_end_the_startup_period_that_it_watches() {
+    let mut test = Test::new(replicated("web", 1), FeatureLevel::NEWEST, None);
+    test.advance();
+    let new = test.cluster.live(test.id)[0].id;
+    test.cluster.pass(Duration::from_mins(1));
+    for (stayed_up, period) in [(false, None), (true, Some(Duration::ZERO))] {
+        test.cluster.report_change(new, |observed| observed.stayed_up = Some(stayed_up));
+        assert_eq!(test.startup_period(), period);
+    }
+}

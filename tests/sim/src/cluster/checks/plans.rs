@@ -6,7 +6,7 @@ use skein_common::{
     Revision, Timestamp,
     instance::{DesiredState, Instance, Slot},
     node::{Availability, Liveness},
-    service::{JobPhase, RestartCondition, ServiceMode},
+    service::{JobPhase, RestartCondition, ServiceMode, UpdateOrder},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
@@ -61,6 +61,18 @@ impl SimCluster {
             return Some(Excuse::NodeOutage);
         };
         let Some(service) = state.service(instance.service) else { return Some(Excuse::Requested) };
+        if node.withdrawn.is_some()
+            && instance.has_stalled_start()
+            && self.host_of(instance).is_some_and(|host| self.is_disturbed(host))
+        {
+            let spec = &service.spec;
+            let may_run_twice = spec.replicas() > Some(1)
+                || spec.autoscale.is_some()
+                || spec.update.order == UpdateOrder::StartFirst;
+            if !change.lost || may_run_twice {
+                return Some(Excuse::BrokenEngine);
+            }
+        }
         if node.availability == Availability::Drained {
             return self.reason_to_drain(self.host_of(instance)?);
         }

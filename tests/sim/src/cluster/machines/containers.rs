@@ -2,7 +2,7 @@
 
 use skein_agent_core::{
     ActionOutput, ContainerCheck, ContainerHealth, ContainerList, ContainerStatus, EngineAction,
-    FinishedAction, ProbeOutcome, ProbeResult, ProbeRun, RuntimeError,
+    FinishedAction, ProbeOutcome, ProbeResult, ProbeRun, RuntimeError, StartupCheck,
 };
 use skein_common::{InstanceId, service::ProbeKind};
 
@@ -54,7 +54,7 @@ impl SimCluster {
 
     /// Lets an action take effect in the engine, whether or not the agent that requested it is still alive.
     pub(in crate::cluster) fn take_effect(&mut self, node: usize, life: u64, action: EngineAction) {
-        if !self.nodes[node].powered {
+        if !self.nodes[node].powered || self.hangs(node, life, &action) {
             return;
         }
         self.check_action(node, &action);
@@ -178,6 +178,14 @@ impl SimCluster {
         let engine = &self.nodes[node].engine;
         let (container, found) = (container.to_owned(), engine.containers.get(container).cloned());
         (!engine.unavailable).then_some(ContainerCheck { at, instance, container, found })
+    }
+
+    pub(in crate::cluster) fn check_startup(&mut self, node: usize, life: u64, check: &StartupCheck) {
+        let (now, result) =
+            (self.node_time(node), self.inspect_sim_container(node, life, check.instance, &check.container));
+        let Some(agent) = self.agent(node, life) else { return };
+        agent.core.checked_startup(check, result, now);
+        self.turn(node, life);
     }
 
     pub(in crate::cluster) fn look_at(

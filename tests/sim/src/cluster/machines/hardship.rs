@@ -3,6 +3,7 @@
 //! Invariant: a machine has one such fault at a time. The permanent ones spare a majority of the masters, and at least
 //! one machine outside the pool.
 
+use super::hangs::CALL_TIMEOUT;
 use crate::{
     cluster::{SimCluster, SimEvent, outages::FOREVER, user::UserCommand},
     story::{Fault, Hardship},
@@ -78,7 +79,12 @@ impl SimCluster {
         }
         self.nodes[node].fault = Some(fault);
         let end = if kind == Fault::LostCheckpoint { self.now + 1_000 } else { end };
-        self.disturb_until(node, if kind == Fault::FullDisk { end + PROBATION } else { end });
+        let aftermath = match kind {
+            Fault::FullDisk => PROBATION,
+            Fault::HungContainerd | Fault::HungRunc => CALL_TIMEOUT + PROBATION,
+            _ => 0,
+        };
+        self.disturb_until(node, end + aftermath);
         self.at(end, SimEvent::HardshipEnds { node });
         let engine = &mut self.nodes[node].engine;
         match kind {
@@ -89,7 +95,7 @@ impl SimCluster {
             Fault::PowerLoss => self.power_off(node, end),
             Fault::LostDisk => self.destroy(node),
             Fault::Partition => self.unplug(node, end),
-            Fault::DeadMaster => {}
+            Fault::DeadMaster | Fault::HungContainerd | Fault::HungRunc => {}
         }
         Some(self.nodes[node].name.clone())
     }
@@ -97,6 +103,7 @@ impl SimCluster {
     pub(in crate::cluster) fn end_hardship(&mut self, node: usize) {
         self.nodes[node].fault = None;
         self.heal_engine(node);
+        self.complete_hung_calls(node);
         self.start_agent(node);
     }
 

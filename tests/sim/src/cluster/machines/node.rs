@@ -266,6 +266,9 @@ impl SimCluster {
         for run in plan.probes {
             self.probe(node, life, run);
         }
+        for check in plan.startup_checks {
+            self.at(self.now + 1, SimEvent::CheckStartup { node, life, check });
+        }
         for check in plan.early_checks {
             self.check_early(node, life, check);
         }
