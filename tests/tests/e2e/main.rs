@@ -222,6 +222,7 @@ fn slow_tests() -> Vec<MachineTest> {
         network::routed::ufw_and_firewalld_need_no_rules_for_instances_or_the_tunnel,
         network::routed::health::a_broken_node_is_withdrawn_unless_all_are,
         network::routed::health::a_narrow_path_is_reported_until_the_mtu_is_set,
+        network::routed::health::replicas_leave_a_node_whose_runc_hangs,
         network::routed::health::instances_avoid_a_node_with_a_full_disk,
         network::routed::health::a_node_that_is_short_of_cpu_is_not_withdrawn,
         network::routed::nat::nodes_behind_nat_survive_a_key_rotation_and_the_loss_of_their_relay,

@@ -76,7 +76,7 @@ fn can_spare(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot) -> boo
 mod tests {
     use skein_common::{
         placement::{Affinity, AffinityKind, TopologyKey},
-        service::{DisruptionBudget, ServiceSpec, UpdateOrder},
+        service::{DisruptionBudget, Mount, MountKind, MountOptions, ServiceSpec, UpdateOrder},
     };
 
     use super::*;
@@ -129,8 +129,18 @@ mod tests {
 
     #[test]
     fn a_predecessor_stops_first_if_both_cannot_share_its_node() {
-        let in_host_network = |spec: &mut ServiceSpec| spec.networking.host = true;
-        for (updated, fewest, plan) in [update(3, large, |_| {}), update(3, one_per_node, in_host_network)] {
+        let with_data = |spec: &mut ServiceSpec| {
+            let (source, target, options) =
+                ("/srv/data".to_owned(), "/data".to_owned(), MountOptions::default());
+            spec.container.mounts.push(Mount {
+                kind: MountKind::Bind,
+                source,
+                target,
+                read_only: false,
+                options,
+            });
+        };
+        for (updated, fewest, plan) in [update(3, large, |_| {}), update(3, one_per_node, with_data)] {
             assert_eq!((updated, fewest), (3, 2), "{plan}");
             assert!(plan.starts_with("Replaced stops first, because its successor does not fit"), "{plan}");
         }
@@ -140,7 +150,7 @@ mod tests {
     fn a_predecessor_stays_if_it_is_needed_or_would_stop_in_vain() {
         for (serving, (updated, fewest, plan)) in [
             (1, update(1, large, |_| {})),
-            (2, update(2, large, |spec| spec.disruption = Some(DisruptionBudget::MaxUnavailable(0)))),
+            (2, update(2, large, |spec| spec.disruption = Some(DisruptionBudget::MinAvailable(2)))),
             (2, update(2, large, |spec| spec.resources.reservation.memory_bytes = 50 * GIB)),
         ] {
             assert_eq!((updated, fewest), (0, serving), "{plan}");

@@ -117,6 +117,29 @@ pub async fn instances_avoid_a_node_with_a_full_disk() -> Result<()> {
     Ok(())
 }
 
+pub async fn replicas_leave_a_node_whose_runc_hangs() -> Result<()> {
+    let cluster = start(2).await?;
+    let (one, two) = (cluster.node("n1")?, cluster.node("n2")?);
+    two.run(
+        r#"cp "$(command -v runc)" /root/real-runc
+        printf '#!/bin/sh\ncase " $* " in *" create "*) flock /run/gate true;; esac\nexec /root/real-runc "$@"\n' >/root/runc
+        chmod +x /root/runc; mount --bind /root/runc "$(command -v runc)"
+        systemd-run --unit gate flock /run/gate tail -f /dev/null"#,
+    )
+    .await?;
+    succeeds(two, "! flock --nonblock /run/gate true").await?;
+    one.run(&format!("skein stack deploy --detach -c - more <<'END'\n{REPLICAS}\nEND")).await?;
+    cluster.ready("more_web", 3, Duration::from_mins(4)).await?;
+    listed(&cluster, "n2", "does not start containers.* no new instances").await?;
+    succeeds(one, "skein alert ls -o json | grep 'does not start containers'").await?;
+
+    two.run("systemctl stop gate").await?;
+    succeeds(two, "test -z \"$(docker ps --all --quiet)\"").await?;
+    listed(&cluster, "n2", "ready ").await?;
+    cluster.machines.passed();
+    Ok(())
+}
+
 pub async fn a_node_that_is_short_of_cpu_is_not_withdrawn() -> Result<()> {
     let setup = DeploymentSetup { master: "node-down-after = '5m'", ..DeploymentSetup::default() };
     let cluster = Deployment::start(1, 3, &setup).await?;
