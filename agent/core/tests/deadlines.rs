@@ -24,15 +24,9 @@ fn after(node: &mut TestNode, seconds: u64) -> (bool, EngineVerdict) {
 #[test]
 fn only_starts_that_depend_on_the_engine_alone_prove_that_it_hangs() {
     let (timeout, mut remote) = (RuntimeError::Unavailable("timeout".to_owned()), wanted(1));
-    let (source, target) = ("share".to_owned(), "/share".to_owned());
-    let options = MountOptions { driver: "nfs".to_owned(), ..MountOptions::default() };
-    remote.container.mounts.push(Mount {
-        kind: MountKind::Volume,
-        source,
-        target,
-        read_only: false,
-        options,
-    });
+    let (source, target) = ("/mnt/nas".to_owned(), "/share".to_owned());
+    let options = MountOptions::default();
+    remote.container.mounts.push(Mount { kind: MountKind::Bind, source, target, read_only: false, options });
     for (assignment, fault, verdict) in [
         (wanted(1), EngineFault::Start(timeout.clone()), EngineVerdict::Hung),
         (wanted(1), EngineFault::Create(timeout.clone()), EngineVerdict::Suspect),

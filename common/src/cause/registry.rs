@@ -55,6 +55,14 @@ impl RegistryRefusal {
         matches!(Self::of(message), Some(Self::Denied | Self::NotFound))
     }
 
+    /// Whether the error is the usual one for a name that was never published, rather than a sign of an expired login.
+    #[must_use]
+    pub fn suggests_absence(message: &str) -> bool {
+        let of_docker_hub = ["pull access denied", "access to the resource is denied"];
+        Self::of(message) == Some(Self::NotFound)
+            || of_docker_hub.iter().any(|phrase| message.contains(phrase))
+    }
+
     const fn codes(self) -> &'static [&'static str] {
         match self {
             Self::Denied => &["denied", "unauthorized", "forbidden"],
@@ -107,5 +115,15 @@ mod tests {
             assert_eq!(RegistryRefusal::of(&message), expected, "{message}");
             assert_eq!(RegistryRefusal::of(&format!("failed: {message}; advice")), expected, "{message}");
         }
+    }
+
+    #[test]
+    fn a_rejected_login_does_not_suggest_that_the_image_is_absent() {
+        let errors = [
+            "manifest unknown",
+            "pull access denied for web",
+            "unauthorized: incorrect username or password",
+        ];
+        assert_eq!(errors.map(RegistryRefusal::suggests_absence), [true, true, false]);
     }
 }

@@ -7,12 +7,7 @@ mod architecture;
 mod parse;
 mod version;
 
-use std::{
-    collections::BTreeMap,
-    fmt, hash,
-    net::IpAddr,
-    sync::{Arc, OnceLock},
-};
+use std::{collections::BTreeMap, fmt, net::IpAddr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
@@ -80,20 +75,9 @@ pub enum ComparisonOp {
     GreaterOrEqual,
 }
 
-/// A regular expression. Two patterns are equal if their source strings are equal.
-#[derive(Debug, Clone)]
-pub struct ConstraintPattern {
-    source: String,
-    /// Filled at the first use, because a request is parsed before its constraints are counted.
-    compiled: Arc<OnceLock<Option<regex_lite::Regex>>>,
-}
-
-impl ConstraintPattern {
-    fn is_match(&self, text: &str) -> bool {
-        let compiled = self.compiled.get_or_init(|| regex_lite::Regex::new(&self.source).ok());
-        compiled.as_ref().is_some_and(|regex| regex.is_match(text))
-    }
-}
+/// A regular expression.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ConstraintPattern(String);
 
 /// A decimal number as the user wrote it. Two numbers are equal if their strings are equal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -145,7 +129,9 @@ impl Constraint {
             ConstraintTest::NotIn(operands) => !operands.iter().any(is),
             ConstraintTest::Exists => actual.is_some(),
             ConstraintTest::NotExists => actual.is_none(),
-            ConstraintTest::Regex(pattern) => actual.is_some_and(|actual| pattern.is_match(actual)),
+            ConstraintTest::Regex(pattern) => {
+                actual.is_some_and(|actual| crate::pattern::is_match(&pattern.0, actual))
+            }
             ConstraintTest::Compare(comparison, number) => {
                 actual.and_then(parse_number).is_some_and(|actual| comparison.holds(actual, number.value()))
             }
@@ -205,20 +191,6 @@ impl ComparisonOp {
     }
 }
 
-impl PartialEq for ConstraintPattern {
-    fn eq(&self, other: &Self) -> bool {
-        self.source == other.source
-    }
-}
-
-impl Eq for ConstraintPattern {}
-
-impl hash::Hash for ConstraintPattern {
-    fn hash<H: hash::Hasher>(&self, state: &mut H) {
-        self.source.hash(state);
-    }
-}
-
 impl fmt::Display for ConstraintKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -267,7 +239,7 @@ impl fmt::Display for Constraint {
             ConstraintTest::NotIn(operands) => write!(f, "notin {}", list(operands)),
             ConstraintTest::Exists => f.write_str("exists"),
             ConstraintTest::NotExists => f.write_str("!exists"),
-            ConstraintTest::Regex(pattern) => write!(f, "regex {}", pattern.source),
+            ConstraintTest::Regex(pattern) => write!(f, "regex {}", pattern.0),
             ConstraintTest::Compare(comparison, number) => write!(f, "{comparison} {}", number.0),
             ConstraintTest::Version(range) => write!(f, "version {range}"),
         }

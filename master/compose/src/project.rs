@@ -76,7 +76,7 @@ pub fn name(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<(Strin
     }
     let root = stack.is_none().then(|| document::load(input, &variables, &mut report)).flatten();
     // Without the files, the name could be that of another project.
-    let is_known = stack.is_some() || root.is_some();
+    let is_known = (stack.is_some() || root.is_some()) && !report.budget.is_exhausted();
     let field = root.as_ref().and_then(|root| Some(root.get("name")?.field("name")));
     let field = field.filter(|field| field.node.as_str().is_some_and(|name| !name.is_empty()));
     let name = is_known.then(|| stack_name(&ComposeInput { stack, ..*input }, field, &mut report)).flatten();

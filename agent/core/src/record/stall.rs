@@ -75,7 +75,9 @@ pub(crate) fn note(
     let stall =
         record.stall.get_or_insert(Stall { since: now, latest: now, start_hangs_since: None, overdue: None });
     stall.latest = now;
-    if is_start && assignments.get(instance).is_some_and(|own| !own.container.mounts.iter().any(has_driver)) {
+    if is_start
+        && assignments.get(instance).is_some_and(|own| !own.container.mounts.iter().any(may_be_remote))
+    {
         stall.start_hangs_since.get_or_insert(now);
     }
     if stall.overdue.is_none() && (is_hung || stall.since + DEADLINE <= now) {
@@ -84,9 +86,9 @@ pub(crate) fn note(
     }
 }
 
-/// A file server that is down would otherwise discredit one node after the other.
-fn has_driver(mount: &Mount) -> bool {
-    !mount.options.driver.is_empty() || !mount.options.driver_options.is_empty()
+/// Any host path or existing volume can be on a file server, whose outage must not discredit one node after the other.
+fn may_be_remote(mount: &Mount) -> bool {
+    !mount.source.is_empty() || !mount.options.driver.is_empty() || !mount.options.driver_options.is_empty()
 }
 
 impl InstanceRecord {

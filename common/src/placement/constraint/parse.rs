@@ -1,6 +1,6 @@
 //! Parses a `Constraint`. Every error describes the valid input.
 
-use std::{net::IpAddr, str::FromStr, sync::Arc};
+use std::{net::IpAddr, str::FromStr};
 
 use super::{
     ComparisonOp, Constraint, ConstraintKey, ConstraintOperand, ConstraintPattern, ConstraintTest, MANAGER,
@@ -44,7 +44,7 @@ impl FromStr for Constraint {
 
     fn from_str(text: &str) -> Result<Self, ParseConstraintError> {
         let constraint = Self::parse_stored(text)?;
-        if let ConstraintTest::Regex(ConstraintPattern { source, .. }) = &constraint.test
+        if let ConstraintTest::Regex(ConstraintPattern(source)) = &constraint.test
             && let Err(error) = crate::pattern::compile(source)
         {
             return Err(ParseConstraintError::Regex { text: source.clone(), reason: error.to_string() });
@@ -177,5 +177,5 @@ fn parse_pattern(text: &str) -> Result<ConstraintPattern, ParseConstraintError> 
     if text.len() > MAX_PATTERN {
         return Err(refused(format!("longer than {MAX_PATTERN} characters")));
     }
-    Ok(ConstraintPattern { source: text.to_owned(), compiled: Arc::default() })
+    Ok(ConstraintPattern(text.to_owned()))
 }

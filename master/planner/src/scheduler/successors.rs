@@ -4,7 +4,7 @@
 
 use std::iter;
 
-use skein_common::service::ServiceSpec;
+use skein_common::service::{Mount, ServiceSpec};
 
 use super::{PlacementItem, Scheduler, work::GroupContext};
 
@@ -19,8 +19,7 @@ impl Scheduler<'_> {
         let is_move = item.bound.is_some_and(|target| target.from.is_some());
         let old = self.state.instance(item.replaces?).filter(|old| old.is_live() && !is_move)?;
         let from = self.fleet.position(old.node?)?;
-        // The rule may be all that keeps two processes from one directory or port.
-        let needs_own_node = spec.networking.uses_host() || spec.data_mounts().next().is_some();
+        let needs_own_node = needs_own_node(spec);
         let others = work.eligible.positions.iter().map(|position| *position as usize);
         iter::once(from).chain(others).find(|&to| {
             let node = self.fleet.rooms[to].node.id;
@@ -33,4 +32,19 @@ impl Scheduler<'_> {
                 && work.topology.admits_move(Some(from), to, same)
         })
     }
+}
+
+/// Whether a rule may be all that keeps two processes from one port, directory or device.
+fn needs_own_node(spec: &ServiceSpec) -> bool {
+    let is_shared =
+        |mount: &Mount| spec.data.as_ref().is_some_and(|data| data.shared.contains(&mount.target));
+    let mut local =
+        spec.container.mounts.iter().filter(|mount| mount.is_node_local() || mount.is_device_volume());
+    spec.networking.uses_host()
+        || !local.all(is_shared)
+        || spec
+            .container
+            .host_access
+            .as_ref()
+            .is_some_and(|access| access.privileged || !access.devices.is_empty())
 }

@@ -126,7 +126,7 @@ fn outcome(response: &ResolveImageResponse) -> Result<&str, &str> {
         Some((_, digest)) if response.remembered == response.reference => Ok(digest),
         Some(_) => Err("the masters are older than 0.5; use skein compose up -d --pull always"),
         None if is_pushed(&response.reference)
-            && (response.error.is_empty() || RegistryRefusal::is_final(&response.error)) =>
+            && (response.error.is_empty() || RegistryRefusal::suggests_absence(&response.error)) =>
         {
             Ok("skipped, because it was pushed to the cluster")
         }
@@ -168,7 +168,7 @@ pub async fn pull_over_pushed(
     for (image, ResolveImageResponse { reference, error, .. }) in resolve(app, requests).await? {
         if reference.contains('@') {
             digests.insert(image, reference);
-        } else if !error.is_empty() && !RegistryRefusal::is_final(&error) {
+        } else if !error.is_empty() && !RegistryRefusal::suggests_absence(&error) {
             app.terminal.print_stderr(&printable(&format!("warning: cannot pull {image}: {error}")));
         }
     }
