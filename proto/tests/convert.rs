@@ -610,6 +610,7 @@ fn observed_state_round_trips() {
             is_last_resort: false,
         }),
         listened: Some(vec![80]),
+        stayed_up: Some(false),
         reported_cause: Some(skein_common::instance::InstanceCause::NodeOutOfMemory),
         restarts: restarts(2),
         exposed: vec![PortBinding {

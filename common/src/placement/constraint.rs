@@ -7,7 +7,7 @@ mod architecture;
 mod parse;
 mod version;
 
-use std::{collections::BTreeMap, fmt, hash, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, fmt, net::IpAddr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
@@ -75,9 +75,9 @@ pub enum ComparisonOp {
     GreaterOrEqual,
 }
 
-/// A compiled regular expression. Two patterns are equal if their source strings are equal.
-#[derive(Debug, Clone)]
-pub struct ConstraintPattern(Arc<regex_lite::Regex>);
+/// A regular expression.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ConstraintPattern(String);
 
 /// A decimal number as the user wrote it. Two numbers are equal if their strings are equal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -129,7 +129,9 @@ impl Constraint {
             ConstraintTest::NotIn(operands) => !operands.iter().any(is),
             ConstraintTest::Exists => actual.is_some(),
             ConstraintTest::NotExists => actual.is_none(),
-            ConstraintTest::Regex(pattern) => actual.is_some_and(|actual| pattern.0.is_match(actual)),
+            ConstraintTest::Regex(pattern) => {
+                actual.is_some_and(|actual| crate::pattern::is_match(&pattern.0, actual))
+            }
             ConstraintTest::Compare(comparison, number) => {
                 actual.and_then(parse_number).is_some_and(|actual| comparison.holds(actual, number.value()))
             }
@@ -189,20 +191,6 @@ impl ComparisonOp {
     }
 }
 
-impl PartialEq for ConstraintPattern {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.as_str() == other.0.as_str()
-    }
-}
-
-impl Eq for ConstraintPattern {}
-
-impl hash::Hash for ConstraintPattern {
-    fn hash<H: hash::Hasher>(&self, state: &mut H) {
-        self.0.as_str().hash(state);
-    }
-}
-
 impl fmt::Display for ConstraintKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -251,7 +239,7 @@ impl fmt::Display for Constraint {
             ConstraintTest::NotIn(operands) => write!(f, "notin {}", list(operands)),
             ConstraintTest::Exists => f.write_str("exists"),
             ConstraintTest::NotExists => f.write_str("!exists"),
-            ConstraintTest::Regex(pattern) => write!(f, "regex {}", pattern.0.as_str()),
+            ConstraintTest::Regex(pattern) => write!(f, "regex {}", pattern.0),
             ConstraintTest::Compare(comparison, number) => write!(f, "{comparison} {}", number.0),
             ConstraintTest::Version(range) => write!(f, "version {range}"),
         }
@@ -266,7 +254,7 @@ impl Serialize for Constraint {
 
 impl<'de> Deserialize<'de> for Constraint {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+        Self::parse_stored(&String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use crate::input::ProjectOptions;
 use crate::{
     ComposeInput, Diagnostic, Stack,
+    budget::Budget,
     diagnostic::DiagnosticReport,
     document,
     input::variable_values::VariableResolver,
@@ -75,7 +76,7 @@ pub fn name(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<(Strin
     }
     let root = stack.is_none().then(|| document::load(input, &variables, &mut report)).flatten();
     // Without the files, the name could be that of another project.
-    let is_known = stack.is_some() || root.is_some();
+    let is_known = (stack.is_some() || root.is_some()) && !report.budget.is_exhausted();
     let field = root.as_ref().and_then(|root| Some(root.get("name")?.field("name")));
     let field = field.filter(|field| field.node.as_str().is_some_and(|name| !name.is_empty()));
     let name = is_known.then(|| stack_name(&ComposeInput { stack, ..*input }, field, &mut report)).flatten();
@@ -90,7 +91,7 @@ pub fn read(input: &ComposeInput<'_>, options: &ProjectOptions) -> Result<Stack,
     let mut environment = input.environment.clone();
     environment.insert(NAME_VARIABLE.to_owned(), project.clone());
     let input = ComposeInput { stack: Some(&stack), environment: &environment, ..*input };
-    let mut stack = stack::read_as(&input, Some(options))?;
+    let mut stack = stack::read_as(&input, Some(options), &Budget::default())?;
     for service in stack.services.iter_mut().filter(|service| !service.spec.container.mounts.is_empty()) {
         service.spec.set_project_name(&project);
     }

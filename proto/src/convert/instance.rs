@@ -23,7 +23,7 @@ mirror_enum!(InstancePhase <=> v1::Phase {
 });
 mirror_enum!(DesiredState <=> v1::Desired { Run, Stop, Remove });
 mirror_enum!(InstanceCause <=> v1::InstanceCause {
-    Other, OutOfMemory, NodeOutOfMemory, UnknownImage, MissingPath, NeverHealthy,
+    Other, OutOfMemory, NodeOutOfMemory, UnknownImage, MissingPath, NeverHealthy, Stalled,
 });
 mirror!(ObservedVolume <=> v1::ObservedVolume { name, target, anonymous, origin, conflicts });
 mirror_checked!(ObservedProcess <=> v1::ObservedProcess { started_at, is_checked, is_last_resort });
@@ -54,6 +54,7 @@ mirror_checked! {
     ObservedState <=> v1::Observed {
         at, container_id, exit_code, message, readiness, restarts, exposed, warns, has_closed_route, volumes,
         process, has_served,
+        stayed_up,
     }
     to_wire(observed) {
         attempt: observed.progress.attempt,

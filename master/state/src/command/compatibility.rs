@@ -311,7 +311,7 @@ fn has_new_target(policy: &AutoscalePolicy) -> bool {
 
 fn level_of_report(news: &ReportedStatus) -> FeatureLevel {
     match news {
-        ReportedStatus::Observed(observed) if observed.process.is_some() || observed.has_served => {
+        ReportedStatus::Observed(observed) if observed.process.is_some() || observed.has_served || observed.stayed_up.is_some() || observed.is_stalled() => {
             FeatureLevel::SIXTH
         }
         ReportedStatus::Observed(observed)

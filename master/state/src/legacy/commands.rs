@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use skein_common::instance::{ObservedState, ReportedStatus};
+use skein_common::instance::{InstanceCause, ObservedState, ReportedStatus};
 
 use crate::{
     access::AccessCommand,
@@ -22,6 +22,10 @@ impl Command {
                 (observed.process, observed.has_served) = (None, false);
             }
             // The report still has the message.
+            if level < FeatureLevel::SIXTH {
+                observed.stayed_up = None;
+                observed.reported_cause.take_if(|cause| *cause == InstanceCause::Stalled);
+            }
             if level < FeatureLevel::FIFTH {
                 (observed.has_closed_route, observed.reported_cause, observed.listened) = (false, None, None);
             }
