@@ -13,6 +13,7 @@
 #   tests/setup.sh servers      the image skein-servers:v1 for test machines: Debian's Redis, etcd, RabbitMQ and Galera
 #   tests/setup.sh wordpress    the image skein-wordpress:v1 for test machines: Debian's WordPress and MariaDB
 #   tests/setup.sh django       the image skein-django:v1 for test machines: Debian's Django, Celery, PostgreSQL and Redis
+#   tests/setup.sh gitea        Gitea from conda-forge, and the image skein-gitea:v1 with Debian's Git, PostgreSQL and nginx
 #   tests/setup.sh failover     the image of examples/postgres-ha, and the packages of HAProxy and keepalived, for test machines
 #   tests/setup.sh current-docker  Docker and containerd of Debian unstable for test machines, unpacked under
 #                               $CARGO_TARGET_DIR/tools
@@ -483,6 +484,15 @@ ensure_django() {
     ensure_debian_image django python3-django,python3-celery,python3-psycopg2,python3-redis,gunicorn,postgresql,redis-server,tzdata
 }
 
+ensure_gitea() {
+    local folder
+    folder="$(target_folder)/tools/gitea"
+    ensure_debian_image gitea git,postgresql,nginx-light,curl
+    [ ! -x "$folder/bin/gitea" ] || return 0
+    have micromamba || die "please install micromamba, or put Gitea at $folder/bin/gitea"
+    install_from_conda "$folder" gitea=1.25
+}
+
 # ensure_debian_image NAME PACKAGES: the image skein-NAME:v1.
 ensure_debian_image() {
     local name="skein-$1:v1" packages="$2" digest mirror
@@ -825,6 +835,7 @@ case "${1:-all}" in
     servers) ensure_servers ;;
     wordpress) ensure_wordpress ;;
     django) ensure_django ;;
+    gitea) ensure_gitea ;;
     failover) ensure_failover ;;
     current-docker) ensure_current_docker ;;
     firewalls) ensure_firewalls ;;
@@ -836,5 +847,5 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|wordpress|django|failover|current-docker|firewalls|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|wordpress|django|gitea|failover|current-docker|firewalls|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
 esac

@@ -9,6 +9,7 @@ mod backup;
 mod container_command;
 mod copy;
 mod directories;
+mod home_volumes;
 mod journal;
 mod load;
 mod on_drop;
@@ -102,18 +103,20 @@ impl TaskFailure {
     }
 }
 
-/// The state that all volume tasks share.
+/// The state that all volume tasks share, and the homes that came with one task.
+#[derive(Clone)]
 struct VolumeTaskContext {
+    homes: Vec<v1::HomeVolume>,
     runtime: Arc<dyn ContainerRuntime>,
     worker: WorkerHandle,
     id: NodeId,
     name: String,
     program: PathBuf,
     data_dir: Option<PathBuf>,
-    queues: TaskQueues,
-    paused: PausedContainers,
+    queues: Arc<TaskQueues>,
+    paused: Arc<PausedContainers>,
     /// Set once the incomplete copies and restores of a previous agent run have been removed.
-    has_recovered_copies: OnceCell<()>,
+    has_recovered_copies: Arc<OnceCell<()>>,
     tracker: TaskTracker,
 }
 
@@ -128,7 +131,7 @@ impl VolumeTaskServer {
         let NodeSettings { id, name, program, data_dir } = settings;
         let paused = PausedContainers::load(data_dir.clone(), stop.clone());
         paused.recover(&runtime, &tracker);
-        let (has_recovered_copies, tasks) = (OnceCell::new(), tracker.clone());
+        let (has_recovered_copies, tasks) = (Arc::default(), tracker.clone());
         let node = VolumeTaskContext {
             runtime,
             worker,
@@ -136,8 +139,9 @@ impl VolumeTaskServer {
             name,
             program,
             data_dir,
-            queues: TaskQueues::new(),
-            paused,
+            homes: Vec::new(),
+            queues: Arc::new(TaskQueues::new()),
+            paused: Arc::new(paused),
             has_recovered_copies,
             tracker: tasks,
         };
@@ -233,7 +237,8 @@ async fn perform(
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
     const UNKNOWN: &str = "the master requested a task that this agent does not support: upgrade the agent";
-    let v1::VolumeTask { repository, task } = task;
+    let v1::VolumeTask { repository, task, homes } = task;
+    let node = &Arc::new(VolumeTaskContext { homes, ..VolumeTaskContext::clone(node) });
     let task = task.ok_or_else(|| UNKNOWN.to_owned())?;
     let repository = match repository {
         Some(repository) => process::repository(repository)?,
@@ -263,6 +268,11 @@ async fn perform(
         }
         Task::SaveCopy(task) => {
             return Ok(result_with_backups(copy::save(node, repository, task, progress).await?));
+        }
+        Task::RestoreCopy(task) if node.home(&task.volume).is_some() => {
+            let task = home_volumes::return_home(node, task)?;
+            Box::pin(restore::restore(node, repository, task, permit, progress)).await?;
+            return Ok(v1::VolumeTaskResult::default());
         }
         Task::RestoreCopy(task) => {
             copy::restore(node, repository, task, progress).await?;
@@ -321,6 +331,11 @@ fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {
 }
 
 impl VolumeTaskContext {
+    /// The path of a project that takes the place of this volume.
+    fn home(&self, volume: &str) -> Option<&v1::HomeVolume> {
+        self.homes.iter().find(|home| home.name == volume)
+    }
+
     /// Returns the owner that identifies our containers and volumes.
     fn owner(&self) -> Result<Owner, String> {
         let cluster = self.worker.cluster().ok_or("this node has not joined a cluster yet")?;

@@ -15,6 +15,7 @@ mod engine_watch;
 mod executor;
 mod handle;
 mod held_instances;
+mod home_guard;
 mod hooks;
 mod instance_log;
 pub(crate) mod memory_guard;

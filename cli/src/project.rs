@@ -62,6 +62,8 @@ pub struct Project {
     is_selected_by_name: bool,
     /// Without symbolic links.
     pub folder: PathBuf,
+    /// The user has reached it through one.
+    is_behind_link: bool,
     environment: BTreeMap<String, String>,
     env_files: Vec<PathBuf>,
 }
@@ -125,6 +127,7 @@ impl Project {
             earlier: None,
             sources,
             is_selected_by_name: false,
+            is_behind_link: false,
             folder,
             environment,
             env_files,
@@ -171,6 +174,7 @@ impl Project {
         }
         project.earlier = earlier.filter(|earlier| *earlier != names);
         (project.name, project.stack) = names;
+        project.is_behind_link = *folder != project.folder;
         Ok(project)
     }
 
@@ -200,7 +204,10 @@ impl Project {
         if self.sources.is_empty() {
             return Err(no_file());
         }
-        project::read(&self.input(Some(&self.name)), &self.options(keys)).map_err(Failure::File)
+        let mut stack =
+            project::read(&self.input(Some(&self.name)), &self.options(keys)).map_err(Failure::File)?;
+        stack.home.is_behind_link = self.is_behind_link;
+        Ok(stack)
     }
 
     /// Adds a Compose file that overrides the others.

@@ -1,5 +1,6 @@
 //! Gives the cluster what a project has only on this computer: its images, files and directories.
 
+mod home;
 mod local_node;
 mod originals;
 mod path_checks;
@@ -21,6 +22,7 @@ use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_c
 use tokio::task;
 
 pub use self::{
+    home::{HomeOptions, released_paths, settle_home, tie_notice, writes_in_place},
     path_checks::check_paths,
     project_images::{BuildWhen, images},
     withheld_source::check_source_files,
@@ -40,6 +42,13 @@ const CACHED_FROM_BYTES: u64 = 1 << 20;
 /// Sends the files and directories that services mount. The cluster asks only for the parts that it lacks.
 pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
     settle_files(app, stack, true).await
+}
+
+/// Like [`files`], for a start or a restart. Containers see the paths at a home without any transfer.
+pub async fn copied_files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
+    let mounts = if stack.paths.is_empty() { Vec::new() } else { deployed_mounts(app, stack).await? };
+    stack.paths.retain(|path| mounts.iter().all(|one| one.source != path.name || one.options.home.is_none()));
+    files(app, stack).await
 }
 
 /// Like [`files`], but sends nothing. Content that the cluster lacks has no reference yet, so its mounts get none.
@@ -64,10 +73,16 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
     let node =
         local_node::find(&nodes).and_then(|node| node.description.as_ref()).map(|node| node.name.as_str());
     for path in stack.paths.clone().into_iter().filter(|path| path.reference.is_none()) {
+        let is_in_place = stack.home_path(&path.name).is_some();
+        // The engine creates a missing path at home, which must not count as a change.
+        if is_in_place && path.local.read_dir().is_ok_and(|mut all| all.next().is_none()) {
+            stack.set_files(&path.name, "");
+            continue;
+        }
         if deployed.contains(&path.name) {
             check_mount_point(stack, &path)?;
         }
-        if let Some(reference) = kept_version(&path, &mounts) {
+        if let Some(reference) = kept_version(&path, &mounts).filter(|_| !is_in_place) {
             app.terminal.print_stderr(&printable(&format!(
                 "warning: keeping the deployed version of {}, which is ignored and has no content in this checkout; to \
                  replace it, put any file there",
@@ -105,7 +120,7 @@ fn kept_version<'a>(path: &ProjectPath, deployed: &'a [Mount]) -> Option<&'a str
 /// Returns the reference of the path's content. `node` is this computer's name in the cluster.
 async fn settle_path(
     app: &App,
-    stack: &Stack,
+    stack: &mut Stack,
     path: &ProjectPath,
     node: Option<&str>,
     is_deployed: bool,
@@ -113,7 +128,13 @@ async fn settle_path(
 ) -> Result<String, Failure> {
     let (writable, mut reads_all) = (writable(app, stack, path, node, is_deployed), false);
     loop {
-        let packed = pack(app, path, writable.clone(), reads_all).await.map_err(|error| {
+        let packed = pack(app, path, writable.clone(), reads_all).await;
+        if let Some((error, home)) = packed.as_ref().err().zip(stack.home_path(&path.name).cloned()) {
+            app.terminal.note(&printable(&format!("{}: used only on this node ({error})", path.key)));
+            stack.set_home_path(&path.name, &home::staying(home)?);
+            return Ok(String::new());
+        }
+        let packed = packed.map_err(|error| {
             let next = next_step(&error, path, writer(stack, path), is_deployed);
             Failure::Failed(format!("cannot send {}: {error}\nnext: {next}", path.key))
         })?;
@@ -236,6 +257,7 @@ fn next_step(
         (io::ErrorKind::FileTooLarge | io::ErrorKind::PermissionDenied, _) if is_deployed => {
             format!("move the local data in {key} out of the project; the cluster keeps its own")
         }
+        (io::ErrorKind::PermissionDenied, None) => "run this as a user who can read it, such as with sudo -E".to_owned(),
         (io::ErrorKind::PermissionDenied, _) => {
             "run this once as a user who can read it, such as with sudo -E; then move your copy out of the project".to_owned()
         }

@@ -56,6 +56,40 @@ pub struct PlacementPolicy {
     /// Accepted values of [`EXCLUSIVE_LABEL`]; [`TOLERATE_ALL`] = any.
     #[serde(skip_serializing_if = "is_left_out")]
     pub tolerations: Vec<String>,
+    /// Not a hard rule by itself: the service's mounts and settings decide whether it may leave.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<Box<ProjectHome>>,
+}
+
+/// The directory on a node in which a Compose project stays.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProjectHome {
+    pub stack: String,
+    /// The ID survives a rename of the node, and its name a reinstallation.
+    pub node_id: String,
+    pub node: String,
+    /// Absolute, and without symbolic links.
+    pub directory: String,
+}
+
+impl ProjectHome {
+    #[must_use]
+    pub fn id(&self) -> Option<crate::NodeId> {
+        self.node_id.parse().ok()
+    }
+
+    /// Whether it is on the node with this ID and name.
+    #[must_use]
+    pub fn is_on(&self, id: &str, name: &str) -> bool {
+        self.node_id == id || self.node == name
+    }
+}
+
+impl fmt::Display for ProjectHome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} on {}", self.directory, self.node)
+    }
 }
 
 /// Which node is chosen when several are suitable.
@@ -121,6 +155,7 @@ impl Default for PlacementPolicy {
             affinities: Vec::new(),
             generic: Vec::new(),
             tolerations: Vec::new(),
+            home: None,
         }
     }
 }
@@ -136,6 +171,17 @@ impl PlacementPolicy {
             && self.required().eq(other.required())
             && self.generic == other.generic
             && self.tolerations == other.tolerations
+    }
+
+    /// Whether the user has said anything about the nodes on which the service runs.
+    #[must_use]
+    pub const fn selects_nodes(&self) -> bool {
+        !(self.constraints.is_empty()
+            && self.max_replicas_per_node.is_none()
+            && self.spread.is_empty()
+            && self.preferences.is_empty()
+            && self.affinities.is_empty()
+            && self.generic.is_empty())
     }
 
     fn required(&self) -> impl Iterator<Item = &Affinity> {

@@ -156,6 +156,7 @@
 ("/skein.v1.VolumeService/ListVolumeBackups", 2, false, false),
 ("/skein.v1.VolumeService/ListVolumeTasks", 2, false, false),
 ("/skein.v1.VolumeService/ListVolumes", 2, false, false),
+("/skein.v1.VolumeService/LocateProject", 3, false, false),
 ("/skein.v1.VolumeService/MoveVolumes", 4, true, false),
 ("/skein.v1.VolumeService/ReleaseVolumes", 3, false, false),
 ("/skein.v1.VolumeService/RemoveVolume", 4, false, false),

@@ -2067,6 +2067,28 @@ pub struct PlacementPolicy {
     /// services that tolerate it.
     #[prost(string, repeated, tag = "9")]
     pub tolerations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The home of the service's Compose project. A service with a path that does not travel runs there. So does one that
+    /// refers to the host, unless it is global or has placement rules. Default: the stack's current home, if any.
+    #[prost(message, optional, tag = "10")]
+    pub home: ::core::option::Option<ProjectHome>,
+}
+/// The directory on a node whose paths a Compose project mounts in place.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ProjectHome {
+    /// Name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// ID of the node.
+    #[prost(string, tag = "2")]
+    pub node_id: ::prost::alloc::string::String,
+    /// Name of the node. It identifies the node if none has that ID.
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    /// Absolute path without symbolic links.
+    #[prost(string, tag = "4")]
+    pub directory: ::prost::alloc::string::String,
 }
 /// Limits the difference in the service's instance count between any topology domain and the domain with the fewest
 /// instances to max_skew.
@@ -6169,6 +6191,9 @@ pub struct VolumeTask {
     /// The backup repository. Unset only for ListNodeVolumes, RemoveNodeVolume and SurveyNodeStorage.
     #[prost(message, optional, tag = "1")]
     pub repository: ::core::option::Option<VolumeRepository>,
+    /// The paths of projects that take the place of volumes on this node.
+    #[prost(message, repeated, tag = "20")]
+    pub homes: ::prost::alloc::vec::Vec<HomeVolume>,
     #[prost(
         oneof = "volume_task::Task",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
@@ -6216,6 +6241,24 @@ pub mod volume_task {
         #[prost(message, tag = "13")]
         Survey(super::SurveyNodeStorage),
     }
+}
+/// A writable path at a project's home.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct HomeVolume {
+    /// The name under which it is listed and backed up.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Absolute path without symbolic links.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// The project's directory.
+    #[prost(string, tag = "3")]
+    pub project_directory: ::prost::alloc::string::String,
+    /// Its data has moved to another node. It is not listed, and a copy of the volume may replace it.
+    #[prost(bool, tag = "4")]
+    pub stale: bool,
 }
 /// A repository in restic format.
 #[derive(Debug)]
@@ -6445,10 +6488,13 @@ pub struct StorageQuery {
     /// The path in the container.
     #[prost(string, tag = "3")]
     pub target: ::prost::alloc::string::String,
+    /// If set, the query is about the containers that Docker Compose has for this service of `project`.
+    #[prost(string, tag = "4")]
+    pub service: ::prost::alloc::string::String,
 }
 /// What a node has for a StorageQuery.
 #[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FoundStorage {
     /// As in the query.
@@ -6467,6 +6513,18 @@ pub struct FoundStorage {
     /// ones, mount writable at its target.
     #[prost(string, repeated, tag = "5")]
     pub compose_sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For a query with a service: the anonymous volumes with content of its first container, by their targets.
+    #[prost(map = "string, string", tag = "6")]
+    pub compose_volumes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Where the node stores it.
+    #[prost(string, tag = "7")]
+    pub path: ::prost::alloc::string::String,
+    /// `DEVICE:INODE` of that path. Empty if it is missing, or if containers could not use it without a new SELinux label.
+    #[prost(string, tag = "8")]
+    pub identity: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6615,6 +6673,9 @@ pub struct NodeVolume {
     /// The volume is known to contain no files.
     #[prost(bool, tag = "6")]
     pub empty: bool,
+    /// Set if it is a path at a project's home.
+    #[prost(string, tag = "7")]
+    pub home_path: ::prost::alloc::string::String,
 }
 /// A service as stored by the cluster.
 #[derive(Debug)]
@@ -7727,6 +7788,28 @@ pub struct MountOptions {
     /// node run 0.5.
     #[prost(string, repeated, tag = "11")]
     pub tmpfs_flags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With `files`: the path that the project's home mounts in place of a copy. A new one requires the privilege
+    /// bind-mounts. Default: the stack's current one for this source, unless that travels and `files` has changed.
+    #[prost(message, optional, tag = "12")]
+    pub home: ::core::option::Option<HomePath>,
+}
+/// Where a path of a Compose project is at its home.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct HomePath {
+    /// The home.
+    #[prost(message, optional, tag = "1")]
+    pub project: ::core::option::Option<ProjectHome>,
+    /// Absolute path without symbolic links.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Other nodes may mount the snapshot in MountOptions.files.
+    #[prost(bool, tag = "3")]
+    pub travels: bool,
+    /// For a path that does not travel: a digest of the files that Git tracks in it. Empty if there are none.
+    #[prost(string, tag = "4")]
+    pub tracked: ::prost::alloc::string::String,
 }
 /// Docker's built-in health check. An instance is Ready when it passes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11354,6 +11437,9 @@ pub struct ExecStarted {
     /// Set only with main_process.
     #[prost(message, optional, tag = "5")]
     pub main_process: ::core::option::Option<MainProcess>,
+    /// The instance mounts a snapshot in place of a path of its project's home.
+    #[prost(bool, tag = "6")]
+    pub uses_snapshot: bool,
 }
 /// What a path in a container refers to.
 #[derive(Debug)]
@@ -23926,6 +24012,9 @@ pub struct Volume {
     /// Services that share this volume run on different nodes, so they see different files.
     #[prost(bool, tag = "8")]
     pub split: bool,
+    /// Set if it is a path at a project's home. Removing the volume does not delete that path.
+    #[prost(string, tag = "9")]
+    pub home_path: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -24024,6 +24113,88 @@ pub struct MoveVolumesResponse {
     /// Set in the last message: the names of the replicas that have moved.
     #[prost(string, repeated, tag = "3")]
     pub moved_replicas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LocateProjectRequest {
+    /// Name of the stack. Required.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// The boot ID of the caller's kernel. Empty if it has none.
+    #[prost(string, tag = "2")]
+    pub boot_id: ::prost::alloc::string::String,
+    /// The project's directory.
+    #[prost(message, optional, tag = "3")]
+    pub directory: ::core::option::Option<LocalFile>,
+    /// The mounted paths, by the sources of their mounts. For a missing path, the nearest directory above it.
+    #[prost(map = "string, message", tag = "4")]
+    pub paths: ::std::collections::HashMap<::prost::alloc::string::String, LocalFile>,
+    /// The services that the caller is about to deploy.
+    #[prost(message, repeated, tag = "5")]
+    pub services: ::prost::alloc::vec::Vec<ServiceSpec>,
+    /// The checkout is temporary, so it is only compared with the stack's current home.
+    #[prost(bool, tag = "6")]
+    pub temporary: bool,
+}
+/// A file or directory as the caller sees it.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LocalFile {
+    /// Absolute path without symbolic links.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// `DEVICE:INODE`.
+    #[prost(string, tag = "2")]
+    pub identity: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LocateProjectResponse {
+    /// The stack's home, if it has one.
+    #[prost(message, optional, tag = "1")]
+    pub home: ::core::option::Option<ProjectHome>,
+    /// The caller's checkout, if a node's agent sees the same directory. It equals `home` if it is that directory.
+    #[prost(message, optional, tag = "2")]
+    pub checkout: ::core::option::Option<ProjectHome>,
+    /// Why a checkout on a node cannot become a home. Empty if it can, or if it is on another computer.
+    #[prost(string, tag = "3")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// The caller may mount paths in place that the stack does not have yet.
+    #[prost(bool, tag = "4")]
+    pub may_add_paths: bool,
+    /// The requested paths and those that the stack has at its home, by the sources of their mounts.
+    #[prost(map = "string, message", tag = "5")]
+    pub paths: ::std::collections::HashMap<::prost::alloc::string::String, PathLocation>,
+    /// The requested services that must also or only run on other nodes than that of the checkout.
+    #[prost(string, repeated, tag = "6")]
+    pub services_elsewhere: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Where the cluster has a path of a project.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct PathLocation {
+    /// One of its mounts, if it has a home.
+    #[prost(message, optional, tag = "1")]
+    pub mount: ::core::option::Option<Mount>,
+    /// Name of the node with its data. Empty if it has none, or if that node has left the cluster.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// That is the node of the checkout.
+    #[prost(bool, tag = "3")]
+    pub is_local: bool,
+    /// The data is in a volume, because it was copied or has moved.
+    #[prost(bool, tag = "4")]
+    pub in_volume: bool,
+    /// The directory of that volume, if it is known.
+    #[prost(string, tag = "5")]
+    pub volume_directory: ::prost::alloc::string::String,
+    /// The agent of the checkout's node sees the same file as the caller.
+    #[prost(bool, tag = "6")]
+    pub visible: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -24457,6 +24628,16 @@ pub mod volume_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/SurveyStorage", request.into_request()).await
         }
+        /// Reports where the cluster has the paths of a Compose project, and whether the caller's checkout is on a node.
+        pub async fn locate_project(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LocateProjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LocateProjectResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.VolumeService/LocateProject", request.into_request()).await
+        }
         /// Backs up the volumes of one replica, or of all replicas of a service, one at a time. The backup continues if the
         /// caller cancels the call.
         pub async fn create_volume_backup(
@@ -24647,6 +24828,14 @@ pub mod volume_service_server {
             request: tonic::Request<super::SurveyStorageRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SurveyStorageResponse>,
+            tonic::Status,
+        >;
+        /// Reports where the cluster has the paths of a Compose project, and whether the caller's checkout is on a node.
+        async fn locate_project(
+            &self,
+            request: tonic::Request<super::LocateProjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LocateProjectResponse>,
             tonic::Status,
         >;
         /// Server streaming response type for the CreateVolumeBackup method.
@@ -24922,6 +25111,9 @@ pub mod volume_service_server {
                 }
                 "/skein.v1.VolumeService/SurveyStorage" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::survey_storage(it, req)))
+                }
+                "/skein.v1.VolumeService/LocateProject" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::locate_project(it, req)))
                 }
                 "/skein.v1.VolumeService/CreateVolumeBackup" => {
                     #[allow(non_camel_case_types)]

@@ -426,6 +426,7 @@ fn placement() -> PlacementPolicy {
             models: vec!["T4".into()],
         }],
         tolerations: vec!["gpu".into()],
+        home: None,
     }
 }
 

@@ -49,6 +49,11 @@ pub trait VolumeRuntime: Send + Sync + 'static {
     /// Returns all volumes, with their users.
     async fn volumes(&self, owner: Owner) -> Result<Vec<VolumeView>, RuntimeError>;
 
+    /// Returns the source of each bind mount, with its container.
+    async fn path_users(&self, _owner: Owner) -> Result<Vec<(PathBuf, VolumeUser)>, RuntimeError> {
+        Ok(Vec::new())
+    }
+
     /// Returns the owner of each volume that an agent has created.
     async fn volume_owners(&self) -> Result<Vec<Owner>, RuntimeError>;
 

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use super::{
     VolumeTaskContext,
     container_command::ConsistencyCommand,
-    pause,
+    home_volumes, pause,
     process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
     survey,
 };
@@ -91,10 +91,15 @@ pub(super) async fn back_up(
         }
     }
     // A volume may have been replaced in the meantime.
+    check_homes(node, &saved)?;
     check_origins(node, &name, &origins).await?;
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
     output.finish(progress).await
+}
+
+pub(super) fn check_homes(node: &VolumeTaskContext, names: &[String]) -> Result<(), String> {
+    names.iter().filter_map(|name| node.home(name)).try_for_each(|home| home_volumes::content(home).map(drop))
 }
 
 /// The masters learn of a recreated volume only once a container has run with it.
@@ -103,7 +108,10 @@ async fn check_origins(node: &VolumeTaskContext, replica: &str, origins: &[Strin
         return Ok(());
     }
     let volumes = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
-    let mut expected = origins.iter().filter_map(|entry| entry.split_once('='));
+    let mut expected = origins
+        .iter()
+        .filter_map(|entry| entry.split_once('='))
+        .filter(|(name, _)| node.home(name).is_none());
     match expected
         .find(|(name, origin)| !volumes.iter().any(|one| one.name == *name && one.origin == *origin))
     {
@@ -118,7 +126,7 @@ async fn check_origins(node: &VolumeTaskContext, replica: &str, origins: &[Strin
 
 /// The IDs of our running containers that can write to these volumes.
 async fn writers(node: &VolumeTaskContext, names: &[String]) -> Result<BTreeSet<String>, String> {
-    let volumes = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
+    let volumes = home_volumes::list_all(node).await?;
     let users =
         volumes.into_iter().filter(|volume| names.contains(&volume.name)).flat_map(|volume| volume.users);
     Ok(users
@@ -172,6 +180,9 @@ pub(super) async fn folders(
     }
     let known = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
     let find = |name: &String| {
+        if let Some(home) = node.home(name) {
+            return Ok(VolumeDirectory { name: name.clone(), folder: home_volumes::content(home)? });
+        }
         let volume = known.iter().find(|volume| volume.name == *name);
         let volume = volume.ok_or_else(|| format!("node {} has no volume {name}", node.name))?;
         Ok(VolumeDirectory { name: name.clone(), folder: content(volume)? })

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use super::{
     VolumeTaskContext, backup,
     directories::{self, STAGING, blocking, remove},
+    home_volumes,
     on_drop::OnDrop,
     process,
     volumes::list_engine_volumes,
@@ -71,6 +72,7 @@ pub(super) async fn save(
     backup::wait_until_copied(&mut output, progress).await?;
     // A container may have started in the meantime.
     check_use(node, &task).await?;
+    backup::check_homes(node, std::slice::from_ref(&task.volume))?;
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
     output.finish(progress).await
@@ -201,7 +203,7 @@ pub(super) async fn recover_at_start(node: Arc<VolumeTaskContext>) {
 }
 
 async fn users(node: &VolumeTaskContext, name: &str) -> Result<Vec<VolumeUser>, String> {
-    let volume = list_engine_volumes(node).await?.into_iter().find(|volume| volume.name == name);
+    let volume = home_volumes::list_all(node).await?.into_iter().find(|volume| volume.name == name);
     Ok(volume.map(|volume| volume.users).unwrap_or_default())
 }
 

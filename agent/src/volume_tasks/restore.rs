@@ -17,6 +17,7 @@ use std::{
 
 use skein_common::Timestamp;
 use skein_os::clock::now;
+use skein_project_files::HomeRestore;
 use skein_proto::v1;
 use skein_volumes_protocol::{
     RepositoryConfig, RepositoryOperation, RestoreOptions, TransferProgress, VolumeDirectory,
@@ -27,11 +28,11 @@ use super::{
     TaskFailure, VolumeTaskContext,
     copy::{self, CONTENT},
     directories::{STAGING, blocking, discard, remove},
+    home_volumes,
     journal::{Replacement, RestoreJournal, exists},
     on_drop::OnDrop,
     process,
     queue::TaskPermit,
-    volumes::list_engine_volumes,
 };
 use crate::runtime::VolumeView;
 
@@ -43,6 +44,8 @@ struct RestoreTarget {
     staging: PathBuf,
     /// Removes the staging directory, and the volume if it is new.
     undo: OnDrop,
+    /// Set for a path at a project's home.
+    home: Option<HomeRestore>,
 }
 
 pub(super) async fn restore(
@@ -107,13 +110,13 @@ fn relative_path(text: &str) -> Result<Option<PathBuf>, String> {
     Ok(Some(path).filter(|path| !path.as_os_str().is_empty()))
 }
 
-/// Rejects volumes that must not be replaced. Returns all volumes of the engine.
+/// Rejects volumes that must not be replaced. Returns all volumes.
 async fn check_all(
     node: &VolumeTaskContext,
     names: &[String],
     only_new: bool,
 ) -> Result<Vec<VolumeView>, String> {
-    let volumes = list_engine_volumes(node).await?;
+    let volumes = home_volumes::list_all(node).await?;
     for volume in volumes.iter().filter(|volume| names.contains(&volume.name)) {
         let (name, content) = (&volume.name, volume.folder.clone());
         if only_new
@@ -144,6 +147,12 @@ async fn prepare(
     known: &[VolumeView],
     permit: TaskPermit,
 ) -> Result<RestoreTarget, String> {
+    if let Some(home) = node.home(name) {
+        let restore = home_volumes::begin_restore(node, home, now()).await?;
+        let (content, staging) = (PathBuf::from(&home.path), restore.staging.clone());
+        let undo = OnDrop::new(&node.tracker, discard(staging.clone())).holding(permit);
+        return Ok(RestoreTarget { name: name.to_owned(), content, staging, undo, home: Some(restore) });
+    }
     let Some(volume) = known.iter().find(|volume| volume.name == name) else {
         let (new, undo) = copy::create(node, name.to_owned()).await?;
         return Ok(RestoreTarget {
@@ -151,6 +160,7 @@ async fn prepare(
             content: new.content,
             staging: new.unfinished,
             undo: undo.holding(permit),
+            home: None,
         });
     };
     let staging = volume.folder.with_file_name(STAGING);
@@ -158,7 +168,7 @@ async fn prepare(
     let directory = staging.clone();
     let created = blocking(move || remove(&directory).and_then(|()| fs::create_dir(&directory)));
     created.await.map_err(|error| cannot_replace(name, &error))?;
-    Ok(RestoreTarget { name: name.to_owned(), content: volume.folder.clone(), staging, undo })
+    Ok(RestoreTarget { name: name.to_owned(), content: volume.folder.clone(), staging, undo, home: None })
 }
 
 /// Creates the volumes for the previous content, and moves the restored content into place.
@@ -171,10 +181,21 @@ async fn commit(
 ) -> Result<RestoreJournal, TaskFailure> {
     let (mut created, at) = (Vec::new(), now());
     let committed = async {
-        for RestoreTarget { name, content, staging, .. } in &mut targets {
+        for RestoreTarget { name, content, staging, home, .. } in &mut targets {
             let (directory, path) = (content.clone(), path.clone());
             let found = blocking(move || replaced_part(&directory, path.as_deref())).await;
             let (part, has_data) = found.map_err(|error| cannot_replace(name, &error))?;
+            if let Some(home) = home {
+                home_volumes::add_steps(
+                    &mut journal,
+                    home,
+                    part,
+                    node.home(name).is_some_and(|one| one.stale),
+                )
+                .await
+                .map_err(|error| cannot_replace(name, &error))?;
+                continue;
+            }
             // Unlike `join`, this adds no trailing slash for an empty path.
             let below = |root: &Path| root.iter().chain(&part).collect::<PathBuf>();
             let mut previous = staging.join("empty");
@@ -196,7 +217,7 @@ async fn commit(
                 .map_err(|error| cannot_replace(name, &error))?;
             journal.pending.push(Replacement { staging: staging.clone(), restored, live, previous });
         }
-        journal.moved_aside.clone_from(&created);
+        journal.moved_aside.extend_from_slice(&created);
         with_journal(&node, |data_dir| journal.commit(data_dir)).await
     };
     let committed = committed.await;
@@ -206,7 +227,8 @@ async fn commit(
             let _ = node.runtime.remove_volume(&aside).await;
         }
     } else {
-        for target in targets {
+        // A home whose files all stay has no step that would remove its staging directory.
+        for target in targets.into_iter().filter(|one| one.home.is_none() || committed.is_err()) {
             target.undo.disarm();
         }
     }
@@ -253,7 +275,7 @@ fn cannot_replace(volume: &str, error: &io::Error) -> String {
 }
 
 fn is_empty(directory: &Path) -> io::Result<bool> {
-    Ok(!exists(directory)? || fs::read_dir(directory)?.next().is_none())
+    Ok(!exists(directory)? || (directory.is_dir() && fs::read_dir(directory)?.next().is_none()))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::{
 };
 
 use skein_agent_core::storage::foreign_writers::ForeignContainer;
-use skein_project_files::has_written_files;
+use skein_project_files::{file_identity, has_written_files};
 use skein_proto::v1;
 use tokio::task;
 
@@ -22,12 +22,21 @@ pub(super) async fn survey(
 ) -> Result<v1::VolumeTaskResult, String> {
     let volumes = list_engine_volumes(node).await?;
     let mut writers = node.runtime.foreign_writers(node.owner()?).await.map_err(|error| error.to_string())?;
+    let has_selinux = node.runtime.profile().await.map_err(|error| error.to_string())?.selinux;
     let found = task::spawn_blocking(move || {
         for mount in writers.iter_mut().flat_map(|one| &mut one.writable) {
             let backing = volumes.iter().find(|volume| volume.name == mount.volume).and_then(directory);
             mount.path = resolved(backing.as_deref().unwrap_or(mount.path.as_ref()));
         }
-        queries.into_iter().map(|query| inspect(query, &volumes, &writers)).collect()
+        let answer = |query: v1::StorageQuery| {
+            if !query.service.is_empty() {
+                return inspect_original(query, &writers);
+            }
+            let found = inspect(query, &volumes, &writers);
+            let identity = file_identity(found.path.as_ref()).filter(|_| !has_selinux).unwrap_or_default();
+            v1::FoundStorage { identity, ..found }
+        };
+        queries.into_iter().map(answer).collect()
     });
     let storage = found.await.map_err(|panicked| panicked.to_string())?;
     Ok(v1::VolumeTaskResult { storage, ..Default::default() })
@@ -38,7 +47,7 @@ fn inspect(
     volumes: &[VolumeView],
     writers: &[ForeignContainer],
 ) -> v1::FoundStorage {
-    let v1::StorageQuery { source, project, target } = query;
+    let v1::StorageQuery { source, project, target, .. } = query;
     let volume = volumes.iter().find(|volume| volume.name == source);
     let path =
         if source.starts_with('/') { Some(PathBuf::from(&source)) } else { volume.and_then(directory) };
@@ -57,7 +66,29 @@ fn inspect(
         one.writes_to(&source) || one.writes_to(&path) || one.writes_to_project_path(&project, &target)
     });
     let foreign_writers = writers.map(|one| one.name.clone()).collect();
-    v1::FoundStorage { source, exists, has_data, foreign_writers, compose_sources }
+    v1::FoundStorage {
+        source,
+        exists,
+        has_data,
+        foreign_writers,
+        compose_sources,
+        path,
+        ..Default::default()
+    }
+}
+
+/// Reports the first container that Docker Compose has for a service. Those of `run` sort after it.
+fn inspect_original(query: v1::StorageQuery, containers: &[ForeignContainer]) -> v1::FoundStorage {
+    let own = containers.iter().filter(|one| one.project == query.project && one.service == query.service);
+    let first = own.min_by_key(|one| (one.name.len(), &one.name));
+    let volumes = first.into_iter().flat_map(ForeignContainer::anonymous_volumes);
+    let filled = volumes.filter(|mount| has_content(mount.path.as_ref()).unwrap_or(true));
+    v1::FoundStorage {
+        source: query.source,
+        compose_volumes: filled.map(|mount| (mount.target.clone(), mount.volume.clone())).collect(),
+        foreign_writers: first.iter().filter(|one| !one.is_stopped).map(|one| one.name.clone()).collect(),
+        ..Default::default()
+    }
 }
 
 /// Where the node stores the volume's content; `None` = it is on another machine.

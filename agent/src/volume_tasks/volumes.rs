@@ -13,7 +13,7 @@ use std::{
 use skein_proto::{convert::timestamp_to_wire, v1};
 use tokio::task;
 
-use super::VolumeTaskContext;
+use super::{VolumeTaskContext, home_volumes};
 use crate::runtime::VolumeView;
 
 /// The time limit for computing the sizes of all volumes.
@@ -28,7 +28,11 @@ pub(super) async fn list(
     adopted: &[String],
 ) -> Result<Vec<v1::NodeVolume>, String> {
     let owner = node.owner()?;
-    let mut volumes = list_engine_volumes(node).await?;
+    let mut volumes = home_volumes::list_all(node).await?;
+    // A search by name asks whether the name is taken.
+    let is_listed =
+        |home: &v1::HomeVolume| !home.stale && (name.is_empty() || Path::new(&home.path).exists());
+    volumes.retain(|volume| node.home(&volume.name).is_none_or(is_listed));
     volumes.retain(|volume| match name {
         "" => {
             volume.owner == Some(owner)
@@ -42,7 +46,11 @@ pub(super) async fn list(
         let deadline = Instant::now() + SIZES_WITHIN;
         volumes.into_iter().map(|volume| describe(volume, deadline)).collect()
     });
-    measured.await.map_err(|panicked| panicked.to_string())
+    let mut listed: Vec<v1::NodeVolume> = measured.await.map_err(|panicked| panicked.to_string())?;
+    for volume in &mut listed {
+        volume.home_path = node.home(&volume.name).map(|home| home.path.clone()).unwrap_or_default();
+    }
+    Ok(listed)
 }
 
 fn describe(volume: VolumeView, deadline: Instant) -> v1::NodeVolume {
@@ -59,6 +67,7 @@ fn describe(volume: VolumeView, deadline: Instant) -> v1::NodeVolume {
         moved_aside: volume.moved_from.is_some() && volume.users.is_empty(),
         name: volume.name,
         instance_ids,
+        home_path: String::new(),
     }
 }
 
@@ -66,6 +75,9 @@ fn describe(volume: VolumeView, deadline: Instant) -> v1::NodeVolume {
 fn size(folder: &Path, deadline: Instant) -> io::Result<u64> {
     if Instant::now() >= deadline {
         return Err(io::ErrorKind::TimedOut.into());
+    }
+    if let Some(file) = Some(folder.symlink_metadata()?).filter(|found| !found.is_dir()) {
+        return Ok(file.blocks() * BLOCK);
     }
     let mut total = 0;
     for entry in fs::read_dir(folder)? {
@@ -84,7 +96,7 @@ pub(super) async fn remove(node: &VolumeTaskContext, name: &str, is_adopted: boo
     let volumes = list_engine_volumes(node).await?;
     let volume = volumes.into_iter().find(|volume| volume.name == name);
     // The masters can then forget it.
-    if volume.is_none() && is_adopted {
+    if volume.is_none() && (is_adopted || node.home(name).is_some()) {
         return Ok(());
     }
     let volume = volume.ok_or_else(|| format!("node {on} has no volume {name}"))?;

@@ -29,7 +29,7 @@ use skein_common::{
 };
 use tokio::{sync::Semaphore, time};
 
-use super::{attach_gate::AttachGate, disk_guard, hooks};
+use super::{attach_gate::AttachGate, disk_guard, home_guard, hooks};
 use crate::{
     configs_and_secrets::MountedFiles,
     images::puller::ImagePuller,
@@ -254,6 +254,7 @@ impl Executor {
                 if let Ok(directory) = self.puller.data_dir() {
                     disk_guard::check(directory, &engine.data_directory, assignment).await?;
                 }
+                home_guard::check(self.owner.node, assignment, *attempt).await?;
                 let files = self
                     .files
                     .prepare_mounts(assignment.instance, &assignment.container.configs, &engine)

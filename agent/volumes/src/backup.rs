@@ -46,7 +46,7 @@ impl NewBackup {
     pub(crate) fn save_volumes(self, mut volumes: Vec<VolumeDirectory>) -> Result<Backup, String> {
         volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         volumes.dedup();
-        for VolumeDirectory { name, folder } in &volumes {
+        for VolumeDirectory { name, folder } in volumes.iter().filter(|one| !one.folder.is_file()) {
             fs::read_dir(folder)
                 .map_err(|error| format!("volume {name}: cannot read {}: {error}", folder.display()))?;
         }

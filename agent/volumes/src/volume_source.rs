@@ -23,7 +23,7 @@ use rustix::{
     fs::{Mode, OFlags},
     io::Errno,
 };
-use skein_project_files::VOLUME_RECORD;
+use skein_project_files::{SINGLE_FILE, VOLUME_RECORD};
 use skein_volumes_protocol::VolumeDirectory;
 
 use crate::{file_metadata, problems::BackupErrors, progress::ProgressReporter, snapshots};
@@ -130,6 +130,16 @@ impl Iterator for Walk {
             };
             let saved_as = level.path.join(&name);
             let found = fs::symlink_metadata(&path);
+            // A single file at a project's home is saved like the volume that a copy of it would have.
+            if self.open.len() == 1 && found.as_ref().is_ok_and(fs::Metadata::is_file) {
+                let parent = path.with_file_name("");
+                self.open.push(Level {
+                    path: saved_as.clone(),
+                    names: vec![(SINGLE_FILE.into(), path)].into_iter(),
+                });
+                let found = fs::metadata(&parent).map(|found| (parent.clone(), found));
+                return Some((saved_as, found.map_err(|error| (parent, error))));
+            }
             if self.is_excluded(&saved_as, found.as_ref().is_ok_and(fs::Metadata::is_dir)) {
                 continue;
             }

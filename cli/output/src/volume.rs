@@ -59,7 +59,12 @@ impl TableRow for Volume {
             if self.moved_aside {
                 "replaced by a restore".to_owned()
             } else {
-                self.replicas.join(",") + if self.split { " (split)" } else { "" }
+                let place = if self.home_path.is_empty() {
+                    String::new()
+                } else {
+                    format!(" (in {})", self.home_path)
+                };
+                self.replicas.join(",") + if self.split { " (split)" } else { "" } + &place
             },
             text::age(self.created_at.as_ref(), now),
             last,

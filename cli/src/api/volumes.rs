@@ -43,6 +43,21 @@ impl ApiClient {
         }
     }
 
+    /// Masters before version 0.6 have no homes, and a viewer can only plan as if from another computer.
+    pub async fn locate_project(
+        &self,
+        request: v1::LocateProjectRequest,
+    ) -> Result<v1::LocateProjectResponse, Failure> {
+        match call!(self, RetrySafety::Resumable, volumes.locate_project(request)) {
+            Err(Failure::Refused(why))
+                if matches!(why.code, tonic::Code::PermissionDenied | tonic::Code::Unimplemented) =>
+            {
+                Ok(v1::LocateProjectResponse::default())
+            }
+            response => response,
+        }
+    }
+
     pub async fn remove_volume(&self, node: &str, name: &str) -> Result<(), Failure> {
         let request = v1::RemoveVolumeRequest { node: node.to_owned(), name: name.to_owned() };
         call!(self, RetrySafety::WhenNotDone, volumes.remove_volume(request)).map(drop)

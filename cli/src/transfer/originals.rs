@@ -36,7 +36,9 @@ pub(super) async fn left_behind(
     let nodes = app.api.nodes().await?;
     let ready = nodes.iter().filter(|node| node.liveness() == Liveness::Ready).map(|node| node.id.clone());
     let survey = app.api.survey(ready.collect(), mounts.iter().map(NewMount::query).collect()).await?;
-    let local = local_node::find(&nodes).map(|node| node.id.as_str());
+    let home =
+        stack.services.iter().find_map(|one| one.spec.placement.home.as_ref()).map(|home| &home.node_id);
+    let local = local_node::find(&nodes).map(|node| &node.id).or(home).map(String::as_str);
     let describe = |(position, one): (usize, &NewMount<'_>)| {
         let (node, source) = one.original(position, stack, &survey, local)?;
         let (name, target, node) = (&one.service.name, &one.mount.target, node_name(&nodes, node));
@@ -70,7 +72,10 @@ fn new_mounts<'a>(stack: &'a Stack, deployed: &[ServiceSpec], new: &[&ProjectPat
         };
         let is_new = |mount: &&Mount| {
             if mount.kind == MountKind::Volume && mount.source.is_empty() {
-                !is_mask(mount) && deployed.iter().all(|known| known.name != service.name)
+                // At a home, the masters take it over.
+                service.placement.home.is_none()
+                    && !is_mask(mount)
+                    && deployed.iter().all(|known| known.name != service.name)
             } else {
                 paths.iter().any(|path| path.name == mount.source)
             }
@@ -87,6 +92,7 @@ impl NewMount<'_> {
             source: self.mount.source.clone(),
             project: self.service.project_name().to_owned(),
             target: self.mount.target.clone(),
+            service: String::new(),
         }
     }
 
@@ -132,7 +138,8 @@ pub(super) async fn unsent_paths(
     };
     let paths: Vec<_> =
         stack.inactive_paths.iter().filter(|_| deployed.is_empty()).filter(has_data).collect();
-    if paths.is_empty() || local_node::find(&app.api.nodes().await?).is_none() {
+    let has_home = stack.services.iter().any(|one| one.spec.placement.home.is_some());
+    if paths.is_empty() || has_home || local_node::find(&app.api.nodes().await?).is_none() {
         return Ok(Vec::new());
     }
     let describe = |path: &ProjectPath| {

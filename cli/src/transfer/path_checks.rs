@@ -2,13 +2,15 @@
 //!
 //! Invariant: a mount that the cluster already has is never rejected. The checks run before any path is sent.
 
+use std::path::Path;
+
 use skein_common::{
     image::with_tag,
     service::{FOREIGN_WRITERS_LABEL, Mount, ServiceSpec},
 };
 use skein_compose::{ProjectPath, Stack, StackService};
 use skein_output::{service::is_run, text::printable};
-use skein_project_files::{PathRole, is_database, role_of_path};
+use skein_project_files::{PathRole, role_of_path};
 use skein_proto::v1::{FoundStorage, Service};
 
 use super::{local_node, originals, renamed_directory, stale_copies, writer};
@@ -26,7 +28,9 @@ pub async fn check_paths(
         known.iter().filter(|one| !is_run(one) && !one.deleting).filter_map(spec_of).collect();
     let mounts = || deployed.iter().flat_map(|spec| &spec.container.mounts);
     let (mut warnings, mut problems, mut new_volumes) = (Vec::new(), Vec::new(), Vec::new());
-    for path in stack.paths.iter().filter(|path| path.reference.is_none()) {
+    for path in
+        stack.paths.iter().filter(|path| path.reference.is_none() && stack.home_path(&path.name).is_none())
+    {
         if let Some(outer) = &path.copied_from {
             let is_known =
                 mounts().any(|mount| mount.source == path.name) || was_sent(app, stack, path).await?;
@@ -59,10 +63,17 @@ pub async fn check_paths(
             new_volumes.push(path);
         }
     }
-    problems.extend(Box::pin(renamed_directory::find(app, stack, &new_volumes)).await?);
+    let is_new_at_home = |path: &&ProjectPath| {
+        let is_here = stack
+            .home_path(&path.name)
+            .is_some_and(|home| path.project == Path::new(&home.project.directory));
+        is_here && path.holds_data && mounts().all(|mount| mount.source != path.name)
+    };
+    let new: Vec<_> = stack.paths.iter().filter(is_new_at_home).chain(new_volumes.iter().copied()).collect();
+    problems.extend(Box::pin(renamed_directory::find(app, stack, &new)).await?);
     problems.extend(Box::pin(stale_copies::outdated_volumes(app, &new_volumes)).await?);
     problems.extend(Box::pin(stale_copies::other_installations(app, stack)).await?);
-    problems.extend(Box::pin(originals::left_behind(app, stack, &deployed, &new_volumes)).await?);
+    problems.extend(Box::pin(originals::left_behind(app, stack, &deployed, &new)).await?);
     warnings.extend(Box::pin(originals::unsent_paths(app, stack, &deployed)).await?);
     let unbound = unbound_disks(stack, &deployed);
     if !unbound.is_empty() && app.api.nodes().await?.len() > 1 {
@@ -105,7 +116,7 @@ fn unbound_disks(stack: &Stack, deployed: &[ServiceSpec]) -> Vec<String> {
 
 /// Projects ignore files such as `.env` and keys, which a service that mounts the whole project rarely changes.
 fn is_setting(path: &ProjectPath, outer: &str) -> bool {
-    outer == "./" && !path.is_directory && !is_database(&path.local)
+    outer == "./" && !path.is_directory
 }
 
 /// The cluster keeps the files of a project for some time after `down`.
@@ -188,7 +199,7 @@ fn local_writer(path: &ProjectPath, found: &[FoundStorage]) -> Option<String> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::{collections::BTreeMap, io, path::Path};
+    use std::{collections::BTreeMap, io};
 
     use skein_compose::{
         ComposeInput, ComposeSource,
@@ -236,12 +247,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_ignored_file_of_the_whole_project_is_a_setting_unless_it_is_a_database() {
-        let found = [(".env", "./"), ("db.sqlite3", "./"), ("data/key", "./data")].map(|(name, outer)| {
+    fn an_ignored_file_of_the_whole_project_is_a_setting() {
+        let found = [(".env", "./"), ("data/key", "./data")].map(|(name, outer)| {
             let path = project("a", &format!("./{name}:/a:ro")).paths.remove(0);
             is_setting(&ProjectPath { is_directory: false, ..path }, outer)
         });
-        assert_eq!(found, [true, false, false]);
+        assert_eq!(found, [true, false]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use skein_compose::{ProjectPath, Stack, stack::name_of_folder};
+use skein_compose::{ProjectPath, STACK_LABEL, Stack, stack::name_of_folder};
 use tonic::Code;
 
 use super::cache_directory;
@@ -26,11 +26,21 @@ pub(super) async fn find(app: &App, stack: &Stack, new: &[&ProjectPath]) -> Resu
     if earlier.is_empty() || new.is_empty() {
         return Ok(Vec::new());
     }
+    let mut is_deployed = false;
+    for name in &earlier {
+        is_deployed |= !app.api.services(&[(STACK_LABEL, name)]).await?.is_empty();
+    }
     let volumes: Vec<_> = match app.api.volumes().await {
         Err(Failure::Refused(why)) if matches!(why.code, Code::PermissionDenied | Code::Unimplemented) => {
             Vec::new()
         }
-        listed => listed?.volumes.into_iter().map(|volume| volume.name).collect(),
+        // The data at a home follows a rename, but two stacks must not use it.
+        listed => listed?
+            .volumes
+            .into_iter()
+            .filter(|volume| is_deployed || volume.home_path.is_empty())
+            .map(|volume| volume.name)
+            .collect(),
     };
     let describe = |path: &&ProjectPath| {
         let name = name_with_volume(&stack.name, &path.name, &earlier, &volumes)?;

@@ -8,7 +8,7 @@ use std::{
 
 use skein_common::service::{Mount, MountKind, is_system_path};
 use skein_compose::{ProjectPath, Stack};
-use skein_project_files::{PathRole, is_database, role_of_path};
+use skein_project_files::{PathRole, role_of_path};
 use skein_proto::v1::{Liveness, StorageQuery, Volume};
 use tonic::Code;
 
@@ -36,7 +36,9 @@ pub(super) fn other_views<'a>(stack: &'a Stack, path: &ProjectPath) -> Vec<(&'a 
                 // `ProjectPath::copied_from` covers a writable directory around the file.
                 let is_around =
                     !(path.is_directory || other.holds_data) && path.local.starts_with(&other.local);
-                physical(&other.local) == own || (is_around && is_database(&path.local))
+                physical(&other.local) == own
+                    || (is_around
+                        && role_of_path(&path.project, &path.local).is_ok_and(|role| role == PathRole::Data))
             })
         };
         if mounts.iter().all(|mount| mount.source != path.name) {
@@ -93,7 +95,7 @@ pub(super) async fn other_installations(app: &App, stack: &Stack) -> Result<Vec<
     let query = |path: &&ProjectPath| StorageQuery {
         source: path.name.clone(),
         project: stack.name.clone(),
-        target: String::new(),
+        ..StorageQuery::default()
     };
     let ready = nodes.iter().filter(|node| node.liveness() == Liveness::Ready).map(|node| node.id.clone());
     let survey = app.api.survey(ready.collect(), paths.iter().map(query).collect()).await?;
@@ -135,15 +137,13 @@ fn changed_data(path: &ProjectPath, since: i64) -> Option<PathBuf> {
         let is_hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
         let in_project =
             path.local.iter().chain(file.strip_prefix(&root).unwrap_or(file)).collect::<PathBuf>();
-        !is_hidden
-            && role_of_path(&path.project, &in_project)
-                .is_ok_and(|role| role == PathRole::Data || (role == PathRole::Unknown && is_database(file)))
+        !is_hidden && role_of_path(&path.project, &in_project).is_ok_and(|role| role == PathRole::Data)
     })
 }
 
 /// A file that has changed after this Unix time, and that none of the `users` is likely to have edited.
 fn written_by_container(root: &Path, since: i64, users: &[u32]) -> Option<PathBuf> {
-    changed_file(root, since, |path, found| is_database(path) || !users.contains(&found.uid()))
+    changed_file(root, since, |_, found| !users.contains(&found.uid()))
 }
 
 fn changed_file(root: &Path, since: i64, counts: impl Fn(&Path, &fs::Metadata) -> bool) -> Option<PathBuf> {
@@ -220,8 +220,6 @@ mod tests {
         assert!(
             written_by_container(root, 0, &own).is_none() && written_by_container(root, 0, &[]).is_some()
         );
-        fs::write(root.join("app.db-wal"), "1").unwrap();
-        assert!(written_by_container(root, 0, &own).is_some());
-        assert!(written_by_container(root, i64::MAX, &own).is_none());
+        assert!(written_by_container(root, i64::MAX, &[]).is_none());
     }
 }

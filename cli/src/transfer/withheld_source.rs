@@ -9,7 +9,7 @@ use skein_output::{
     instance::{has_terminated, is_wanted},
     text::printable,
 };
-use skein_project_files::{PathRole, is_database, role_of_path};
+use skein_project_files::{PathRole, role_of_path};
 
 use crate::{app::App, failure::Failure};
 
@@ -19,8 +19,13 @@ fn is_source(path: &ProjectPath, local: &Path) -> bool {
 
 /// Call it when the services of `stack` are ready.
 pub async fn check_source_files(app: &App, stack: &Stack) -> Result<(), Failure> {
-    let paths: Vec<_> =
-        stack.paths.iter().filter(|path| path.holds_data && is_source(path, &path.local)).collect();
+    let paths: Vec<_> = stack
+        .paths
+        .iter()
+        .filter(|path| {
+            path.holds_data && stack.home_path(&path.name).is_none() && is_source(path, &path.local)
+        })
+        .collect();
     for spec in stack.services.iter().map(|service| &service.spec) {
         let mounts = &spec.container.mounts;
         if !paths.iter().any(|path| mounts.iter().any(|mount| mount.source == path.name)) {
@@ -58,7 +63,7 @@ fn diverged_file(path: &ProjectPath, conflicts: &[String]) -> Option<PathBuf> {
     };
     let mut files =
         conflicts.iter().filter(holds_back).map(|file| path.local.iter().chain(Path::new(file)).collect());
-    files.find(|file: &PathBuf| file.is_file() && !is_database(file) && is_source(path, file))
+    files.find(|file: &PathBuf| file.is_file() && is_source(path, file))
 }
 
 #[cfg(test)]
@@ -72,14 +77,12 @@ mod tests {
     fn only_a_diverged_source_file_fails_the_command() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().to_owned();
-        for (name, text) in [(".gitignore", ".env"), (".env", "1"), ("lock", "1"), ("app.db", "1")] {
+        for (name, text) in [(".gitignore", ".env"), (".env", "1"), ("lock", "1")] {
             fs::write(root.join(name), text).unwrap();
         }
         let path = read("services: { web: { image: a, volumes: ['.:/app'] } }".to_owned()).paths.remove(0);
         let path = ProjectPath { project: root.clone(), local: root, ..path };
-        for (conflicts, fails) in
-            [(",lock", true), ("lock", false), (",.env", false), (",app.db", false), (",uploads", false)]
-        {
+        for (conflicts, fails) in [(",lock", true), ("lock", false), (",.env", false), (",uploads", false)] {
             let conflicts: Vec<_> = conflicts.split(',').map(str::to_owned).collect();
             assert_eq!(diverged_file(&path, &conflicts).is_some(), fails, "{conflicts:?}");
         }

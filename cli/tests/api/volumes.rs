@@ -108,6 +108,13 @@ impl VolumeService for FakeMasterServer {
         Err(Status::unimplemented("since version 0.5"))
     }
 
+    async fn locate_project(
+        &self,
+        _: Request<v1::LocateProjectRequest>,
+    ) -> VolumeRpcResult<v1::LocateProjectResponse> {
+        Err(Status::unimplemented("since version 0.6"))
+    }
+
     async fn survey_storage(
         &self,
         _: Request<v1::SurveyStorageRequest>,

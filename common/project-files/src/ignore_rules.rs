@@ -13,9 +13,9 @@ use std::{
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use serde::{Deserialize, Serialize};
 
+use crate::git;
+
 const FILE: &str = ".gitignore";
-/// The rules of one checkout. Every `.gitignore` takes precedence over them.
-const EXCLUDE: &str = ".git/info/exclude";
 /// Files that only make Git keep an empty directory.
 pub(crate) const PLACEHOLDERS: [&str; 4] = [".gitkeep", ".keep", ".gitignore", ".DS_Store"];
 /// A name that only a pattern such as `data/*` matches.
@@ -59,6 +59,10 @@ pub enum PathRole {
 /// When the ignore rules cannot be read.
 pub fn role_of_path(project: &Path, path: &Path) -> io::Result<PathRole> {
     let rules = IgnoreRules::read(project, path, [PathBuf::from(FILE)].iter())?;
+    // No pattern applies to a tracked file.
+    if path.is_file() && git::tracked_files(path, path)?.is_some_and(|tracked| !tracked.is_empty()) {
+        return Ok(PathRole::Source);
+    }
     let probe = if path.is_dir() { format!("mount/{ANY_NAME}") } else { "mount".to_owned() };
     Ok(if !has_content(path) || rules.matcher().group(probe.as_ref(), false).is_some() {
         PathRole::Data
@@ -112,12 +116,14 @@ impl IgnoreRules {
 
     fn above(top: &Path, mount: &Path) -> io::Result<Self> {
         let mut rules = Self { mount: mount.into(), files: BTreeMap::new() };
-        rules.add(top, "".as_ref(), EXCLUDE)?;
+        for file in git::exclude_files(top)? {
+            rules.add(top, "".as_ref(), file)?;
+        }
         mount.ancestors().skip(1).try_for_each(|directory| rules.add(top, directory, FILE))?;
         Ok(rules)
     }
 
-    fn add(&mut self, top: &Path, directory: &Path, name: &str) -> io::Result<()> {
+    fn add(&mut self, top: &Path, directory: &Path, name: impl AsRef<Path>) -> io::Result<()> {
         let file = top.join(directory).join(name);
         if file.is_file() {
             let (bytes, patterns) = (fs::read(file)?, self.files.entry(directory.into()).or_default());
@@ -179,9 +185,14 @@ fn compile(text: &str) -> Gitignore {
     let mut patterns = GitignoreBuilder::new(".");
     for line in text.trim_start_matches('\u{feff}').lines() {
         // Git also skips an invalid pattern.
-        let _ = patterns.add_line(None, line);
+        let _ = patterns.add_line(None, &escape_braces(line));
     }
     patterns.build().unwrap_or_else(|_| Gitignore::empty())
+}
+
+/// The library would expand `{a,b}`, which Git takes literally.
+fn escape_braces(pattern: &str) -> String {
+    pattern.replace("\\{", "{").replace("\\}", "}").replace('{', "\\{").replace('}', "\\}")
 }
 
 fn stem(name: &OsStr) -> &OsStr {
@@ -210,7 +221,7 @@ mod tests {
         assert_eq!(["conf", "missing"].map(role), [PathRole::Unknown, PathRole::Data]);
         write(".gitignore", "*.db\ndata/\nup/*\n!kept");
         write("cache/.gitignore", "*");
-        write(EXCLUDE, "kept\nown");
+        write(".git/info/exclude", "kept\nown");
         assert_eq!(["conf", "conf/a", "kept"].map(role), [PathRole::Source; 3]);
         assert_eq!(["a.db", "data/media", "up", "cache", "own", "empty"].map(role), [PathRole::Data; 6]);
         let lacks = |path: &str| lacks_ignored_content(directory.path(), &directory.path().join(path));

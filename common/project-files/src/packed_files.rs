@@ -7,6 +7,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File, Metadata},
     io::{self, BufWriter, Read as _, Seek as _, Write as _},
+    ops::Range,
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
     path::{Path, PathBuf},
 };
@@ -20,7 +21,7 @@ use skein_images::{
 };
 use tar::{EntryType, Header};
 
-use crate::{ignore_rules::IgnoreRules, pack_cache::PackCache};
+use crate::{git, ignore_rules::IgnoreRules, pack_cache::PackCache};
 
 pub const MAX_PROJECT_BYTES: u64 = 1 << 30;
 pub const MAX_PROJECT_FILES: usize = 200_000;
@@ -28,6 +29,10 @@ pub const MAX_PROJECT_FILES: usize = 200_000;
 pub(crate) const ROOT: &str = "content";
 /// The record of a volume. A backup saves it inside the content, where the next update finds it after a restore.
 pub const VOLUME_RECORD: &str = ".skein-project-files";
+/// The only content of the volume of a single file.
+pub const SINGLE_FILE: &str = ".skein-file";
+/// The nanoseconds in the modification time of a file that is still as a deployment has unpacked it.
+pub(crate) const MARK_NANOS: Range<i64> = 736_530_000..736_540_000;
 /// Files above this size get a layer of their own. The others share layers of about this size.
 const LAYER_BYTES: u64 = 512 << 10;
 /// Of each kind. The details of the checkout count as a large file.
@@ -56,15 +61,23 @@ pub(crate) struct CheckoutDetails {
     pub times: Vec<Option<i64>>,
     pub owner: Option<(u32, u32)>,
     pub origin: Option<String>,
+    /// Whether Git tracks each entry, in the order of `times`; empty = the checkout has no repository.
+    pub tracked: Vec<bool>,
 }
 
 impl CheckoutDetails {
     fn of(root: &Path, entries: &Entries, mount: &WritableMount) -> io::Result<Self> {
         let times =
             entries.iter().map(|(path, found)| (path.as_os_str(), found.as_ref().map(Metadata::mtime)));
+        let times: BTreeMap<_, _> = times.collect();
+        let tracked = git::tracked_files(root, root)?;
         Ok(Self {
+            tracked: tracked
+                .iter()
+                .flat_map(|all| times.keys().map(|path| all.contains_key(Path::new(path))))
+                .collect(),
             rules: IgnoreRules::read(&mount.project, root, entries.keys())?,
-            times: times.collect::<BTreeMap<_, _>>().into_values().collect(),
+            times: times.into_values().collect(),
             owner: mount.owner,
             origin: mount.origin.clone(),
         })
@@ -94,7 +107,8 @@ pub struct PackedFiles {
 /// Relative paths; `None` = a mount point that does not exist.
 type Entries = BTreeMap<PathBuf, Option<Metadata>>;
 
-fn join(base: &Path, relative: &Path) -> PathBuf {
+/// Unlike `Path::join`, this adds no trailing slash for an empty path.
+pub(crate) fn join(base: &Path, relative: &Path) -> PathBuf {
     base.components().chain(relative.components()).collect()
 }
 

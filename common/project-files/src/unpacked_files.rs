@@ -30,11 +30,9 @@ use self::{place::PARTIAL, record::Record, update::Update, version::Version};
 pub use self::{removed_files::expire_removed_files, version::last_modified, writes::has_written_files};
 use crate::{
     ignore_rules::IgnoredGroup,
-    packed_files::{ROOT, VOLUME_RECORD},
+    packed_files::{ROOT, SINGLE_FILE, VOLUME_RECORD},
 };
 
-/// The only content of the volume of a single file.
-pub const SINGLE_FILE: &str = ".skein-file";
 /// The record in the agent's directory. Version 0.4 also kept those of volumes there.
 const RECORD: &str = "record";
 /// In the agent's directory: exists once a single file belongs in a volume, and keeps the original.

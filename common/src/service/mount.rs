@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::image_reference_error;
+use super::{HomePath, image_reference_error};
 use crate::{Violations, image::is_pushed};
 
 /// The kernel's kinds of mount propagation, as Docker spells them.
@@ -67,6 +67,9 @@ pub struct MountOptions {
     /// Tmpfs: the mount options that differ from the engine's defaults; see [`is_tmpfs_flag`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tmpfs_flags: Vec<String>,
+    /// With `files`: the path that the project's home mounts in place of a copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<Box<HomePath>>,
 }
 
 impl Mount {
@@ -78,6 +81,8 @@ impl Mount {
             driver, driver_options,
             propagation: _, no_copy: _, subpath: _, labels: _, size_bytes: _, mode: _, files: _, create: _,
             tmpfs_flags: _,
+            // It is authorized by its path, whatever its snapshot is.
+            home: _,
         } = &self.options;
         match self.kind {
             MountKind::Bind => true,
@@ -151,7 +156,7 @@ impl MountOptions {
             MountKind::Bind => of_volume || of_tmpfs,
             MountKind::Volume => of_bind || of_tmpfs || self.create || (self.files.is_some() && !is_plain),
             MountKind::Tmpfs => of_bind || of_volume || self.create,
-            MountKind::Files => Self { files: None, ..self.clone() } != none,
+            MountKind::Files => Self { files: None, home: None, ..self.clone() } != none,
         };
         if self.files.as_deref().map_or(kind == MountKind::Files, |files| {
             !files.is_empty() && (!is_pushed(files) || image_reference_error(files).is_some())

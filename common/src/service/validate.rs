@@ -80,6 +80,7 @@ impl ServiceSpec {
         }
         backup::check(self, &mut found);
         super::data::check(self, &mut found);
+        super::home::check(self, &mut found);
         super::sizing::check(self, &mut found);
         super::container_options::check(self, &mut found);
         check_interval("spec.monitoring_interval", self.monitoring_interval, &mut found);

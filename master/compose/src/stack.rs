@@ -5,6 +5,7 @@ pub(crate) mod deployed;
 mod docker_socket;
 mod export;
 pub mod foreign_labels;
+pub mod home;
 pub mod image_pins;
 pub mod preparation;
 pub(crate) mod print;
@@ -23,7 +24,7 @@ use std::{
     path::Path,
 };
 
-use self::{project_paths::ProjectPath, relations::Relations};
+use self::{home::HomeDeclarations, project_paths::ProjectPath, relations::Relations};
 use super::{
     diagnostic::{Diagnostic, DiagnosticReport, Severity, SourcePosition},
     document,
@@ -70,6 +71,7 @@ pub struct Stack {
     pub paths: Vec<ProjectPath>,
     /// Those that only the services of inactive profiles mount. They are not sent.
     pub inactive_paths: Vec<ProjectPath>,
+    pub home: HomeDeclarations,
     /// The names on the nodes of the declared volumes that are not external, and of the shared anonymous ones.
     pub volumes: Vec<String>,
     /// The external volumes of a project, which must exist. Swarm creates a missing one.
@@ -171,6 +173,7 @@ pub(crate) fn read_as(
                 data_groups::label(&mut stack.services, &all);
                 relations::add_inactive_links(&mut stack.services, &all);
                 scripts::limit_restarts(&mut stack.services, &all);
+                stack.home = whole.as_ref().unwrap_or(&stack).declarations(input.folder);
                 stack.inactive_paths = whole.map(|whole| whole.paths).unwrap_or_default();
                 stack.inactive_paths.retain(|path| stack.paths.iter().all(|own| own.name != path.name));
             }
@@ -260,6 +263,7 @@ fn read_into(
         scripts: Vec::new(),
         paths,
         inactive_paths: Vec::new(),
+        home: HomeDeclarations::default(),
         volumes: own_volumes,
         external_volumes: if variables.is_project { volumes::node_names(&volumes, true) } else { Vec::new() },
         is_project: variables.is_project,

@@ -52,15 +52,43 @@ impl<'a> Replica<'a> {
     pub fn pin(self, generation: Generation, planned: &PlannedNodes, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation).filter(|spec| !spec.mode.is_per_node())?;
+        let at = |node| DataPin { node, until: None };
+        if let Some(node) = state.volumes().node_with_paths(spec) {
+            return Some(at(node));
+        }
         // A restore expects a replica on its node until the dump is loaded.
         if (spec.has_local_volumes() || state.volumes().lacks_data(service.id, slot))
             && let Some(node) = state.volumes().home(service.id, slot).or_else(|| self.shared_node(planned))
         {
-            return Some(DataPin { node, until: None });
+            return Some(at(node));
         }
         self.pin_to_moved_data(generation, now)
             .or_else(|| self.pin_to_latest_data(generation, now))
             .or_else(|| self.pin_in_project(planned, now))
+            .or_else(|| self.tied_node().map(at))
+    }
+
+    /// The node to which the project's home ties the service, or one that must run next to it.
+    #[must_use]
+    pub fn tied_node(self) -> Option<NodeId> {
+        let Self { state, service, .. } = self;
+        let (spec, volumes) = (&service.spec, state.volumes());
+        let home = spec.placement.home.as_deref()?;
+        let stack = state.services_of_stack(spec.stack()).map(AsRef::as_ref);
+        let sidecars = stack.filter(|one: &&Service| one.spec.container.options().network_of == spec.name);
+        let mut group = [service].into_iter().chain(self.partners()).chain(sidecars);
+        let tied = group.find(|one| one.spec.home_tie().is_some())?;
+        let node = volumes.node_with_paths(&tied.spec).or_else(|| volumes.node_of(home))?;
+        state.node(node).filter(|node| node.suits(spec)).map(|node| node.id)
+    }
+
+    /// The project's home, for a first replica that sees edits there or stores data.
+    #[must_use]
+    pub fn preferred_home(self) -> Option<NodeId> {
+        let spec = &self.service.spec;
+        let home = spec.placement.home.as_deref().filter(|_| self.slot == FIRST)?;
+        let has_paths = spec.container.mounts.iter().any(|mount| mount.options.home.is_some());
+        self.state.volumes().node_of(home).filter(|_| has_paths || has_project_data(spec))
     }
 
     /// The node on which a partner has continued with all of this replica's data, while the replica was not running.
@@ -279,7 +307,8 @@ impl<'a> Replica<'a> {
         let PlacementPolicy { affinities, preferences, .. } = &self.service.spec.placement;
         let project = self.project().filter(|_| affinities.is_empty() && preferences.is_empty());
         let project: Vec<_> = project.map(|service| Self { service, ..self }).collect();
-        if group.is_empty() && project.is_empty() {
+        let home = self.preferred_home().filter(|_| affinities.is_empty() && preferences.is_empty());
+        if group.is_empty() && project.is_empty() && home.is_none() {
             return None;
         }
         let specs = || group.iter().chain([&self.service]).map(|member| &member.spec);
@@ -293,9 +322,9 @@ impl<'a> Replica<'a> {
             .filter(|node| node.suits(&self.service.spec) && !stale.contains(&node.id))
             .partition(|node| specs().all(|spec| node.suits(spec)) && free(node).lacking(wanted).is_none());
         let stored = project.iter().filter_map(|one| one.stored_at(now));
-        let mut preferred = stored.chain(project.iter().filter_map(|one| one.placed_at(planned)));
-        if let Some(pin) = preferred.find(|pin| suitable.iter().any(|node| node.id == pin.node)) {
-            return Some(pin.node);
+        let used = stored.chain(project.iter().filter_map(|one| one.placed_at(planned))).map(|pin| pin.node);
+        if let Some(id) = home.into_iter().chain(used).find(|id| suitable.iter().any(|node| node.id == *id)) {
+            return Some(id);
         }
         others.first().and(group.first())?;
         suitable.into_iter().max_by_key(|node| free(node).memory_bytes).map(|node| node.id)
@@ -368,7 +397,8 @@ pub fn keeps_replicas_together(spec: &ServiceSpec) -> bool {
             || conflict(spec, spec)
             || spec.data_mounts().any(|mount| mount.source.contains("{{"))
     };
-    has_project_data(spec) && !is_spread()
+    has_project_data(spec)
+        && (!is_spread() || spec.container.mounts.iter().any(|one| one.only_at_home().is_some()))
 }
 
 /// Whether two services cannot run on one node.

@@ -8,6 +8,7 @@
 mod changed_mounts;
 mod empty_paths;
 mod first_use;
+mod home_paths;
 mod other_names;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use skein_master_state::{
     storage::data_locations::FoundData,
 };
 
+pub use self::home_paths::HomeQuery;
 use crate::data_placement::{has_project_data, keeps_replicas_together};
 
 /// Replicas with higher numbers are placed without a survey of their own volumes.
@@ -48,6 +50,8 @@ pub struct StorageReport {
     pub exists: bool,
     pub has_data: bool,
     pub foreign_writers: Vec<String>,
+    /// For [`HomeQuery::original`]: its anonymous volumes, by their targets.
+    pub compose_volumes: BTreeMap<String, String>,
 }
 
 /// The reports of the nodes that responded, by source. An agent before version 0.5 responds without any.
@@ -67,6 +71,8 @@ pub struct StorageUse<'a> {
 pub struct AdmittedStorage {
     /// Must be committed before the command.
     pub adopted: Vec<FoundData>,
+    /// Likewise: the volumes whose paths at home start empty again.
+    pub recreated: Vec<(NodeId, String)>,
     /// Each with the name of its service.
     pub warnings: Vec<(String, String)>,
 }
@@ -99,7 +105,9 @@ pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<Str
         _ => Vec::from_iter(resulting_spec(state, command)),
     };
     let has_storage = |spec: &ServiceSpec| {
-        !spec.container.mounts.is_empty() || state.volumes().data_by_name(&spec.name).next().is_some()
+        !spec.container.mounts.is_empty()
+            || spec.placement.home.is_some()
+            || state.volumes().data_by_name(&spec.name).next().is_some()
     };
     specs.iter().filter(|spec| has_storage(spec)).map(|spec| spec.name.clone()).collect()
 }
@@ -214,6 +222,7 @@ impl<'a> StorageAdmission<'a> {
             let volumes =
                 spec.local_volumes().zip(self.after.volumes().volume_names(service, Slot::Number(slot)));
             let volumes = volumes.filter(|(mount, _)| !mount.source.contains(".Node."));
+            let volumes = volumes.filter(|(mount, _)| self.path_at_home(mount).is_none());
             let paths = spec
                 .data_mounts()
                 .filter(|mount| mount.kind == MountKind::Bind && !mount.source.contains("{{"));
@@ -235,6 +244,10 @@ impl<'a> StorageAdmission<'a> {
     /// The nodes whose reports are needed.
     #[must_use]
     pub fn nodes(self) -> BTreeSet<NodeId> {
+        self.home_queries().iter().map(|query| query.node).chain(self.nodes_for_volumes()).collect()
+    }
+
+    fn nodes_for_volumes(self) -> BTreeSet<NodeId> {
         let required = self.required();
         if required.is_empty() {
             // A running service does not wait for a node that is unresponsive.
@@ -277,6 +290,7 @@ impl<'a> StorageAdmission<'a> {
             let changes = changed_mounts::find(self.before, &spec, survey);
             admitted.warnings.extend(changes.into_iter().map(|text| (spec.name.clone(), text)));
         }
+        self.admit_homes(survey, &mut admitted)?;
         let (changed, all) = (admitted.warnings.len(), self.uses());
         for uses in all.chunk_by(|one, next| (one.service.id, one.slot) == (next.service.id, next.slot)) {
             uses.iter().try_for_each(|one| self.check_conflicts(one, survey))?;
@@ -355,13 +369,17 @@ impl<'a> StorageAdmission<'a> {
         else {
             return Ok(());
         };
-        Err(conflict(format!(
-            "container {writer} on {} does not belong to the cluster, and can write to the data that {name} mounts at {} \
-             ({}): run docker compose down there, or stop and remove the container; if both may write, add \
-             {FOREIGN_WRITERS_LABEL}=true to deploy.labels",
-            node.description.name,
-            one.mount.target,
-            describe(source)
-        )))
+        Err(foreign_writer(writer, &node.description.name, one))
     }
+}
+
+fn foreign_writer(writer: &str, node: &str, one: &StorageUse<'_>) -> Rejection {
+    conflict(format!(
+        "container {writer} on {node} does not belong to the cluster, and can write to the data that {} mounts at {} \
+         ({}): run docker compose down there, or stop and remove the container; if both may write, add \
+         {FOREIGN_WRITERS_LABEL}=true to deploy.labels",
+        one.service.spec.name,
+        one.mount.target,
+        describe(&one.source)
+    ))
 }

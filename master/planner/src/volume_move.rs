@@ -4,7 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::{NodeId, ServiceId, instance::Slot};
+use skein_common::{
+    NodeId, ServiceId,
+    instance::Slot,
+    service::{Mount, MountKind, sources_overlap},
+};
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataNeed, Service},
@@ -93,6 +97,20 @@ fn homes<'a>(
     })
 }
 
+/// A read-only path without a snapshot cannot follow its service, and would become stale without the data in it.
+fn check_home_paths(state: &ClusterState, service: &Service, to: NodeId) -> Result<(), String> {
+    let (spec, volumes) = (&service.spec, state.volumes());
+    let moved = || spec.container.mounts.iter().filter_map(Mount::home_volume);
+    let left = volumes.home_mounts().find(|(name, mount, home)| {
+        (mount.kind, home.travels, home.project.stack.as_str()) == (MountKind::Files, false, spec.stack())
+            && volumes.node_of(&home.project) != Some(to)
+            && (*name == spec.name || moved().any(|own| sources_overlap(&own.path, &home.path)))
+    });
+    left.map_or(Ok(()), |(name, _, home)| {
+        Err(format!("{name} reads {home}, which cannot leave {}: deploy it without :ro first", home.project))
+    })
+}
+
 fn check_service(
     state: &ClusterState,
     service: &Service,
@@ -106,6 +124,7 @@ fn check_service(
                 "the placement constraints of {name} exclude {to}: change them and deploy, or choose another node"
             ));
         }
+        check_home_paths(state, service, request.to)?;
         if state.volumes().lacks_data(id, slot) || state.volumes().stopped_for(id, slot).is_some() {
             return Err(format!("a backup or restore of {name} has not finished: see skein volume tasks"));
         }

@@ -7,6 +7,7 @@
 
 mod backup;
 mod copy;
+mod locate;
 mod replica;
 mod restore;
 mod tasks;
@@ -132,6 +133,16 @@ impl VolumeService for Api {
         current_call::record(|details| details.is_preparatory = true);
         let leader = on_leader!(self, VolumeServiceClient::survey_storage(&request));
         Ok(Response::new(leader.volumes.survey(request.into_inner()).await))
+    }
+
+    async fn locate_project(
+        &self,
+        request: Request<v1::LocateProjectRequest>,
+    ) -> RpcResult<v1::LocateProjectResponse> {
+        current_call::record(|details| details.is_preparatory = true);
+        let leader = on_leader!(self, VolumeServiceClient::locate_project(&request));
+        let state = self.present_state().await?;
+        Ok(Response::new(locate::locate(&leader, &state, request.into_inner()).await?))
     }
 
     async fn create_volume_backup(
@@ -297,6 +308,7 @@ fn volumes(
             created_at: volume.created_at,
             size_bytes: volume.size_bytes,
             moved_aside: volume.moved_aside,
+            home_path: volume.home_path,
         }
     })
 }

@@ -2,12 +2,12 @@
 //!
 //! See `storage_admission` and `volume_move` in `master/planner`, and `volumes` in `master/state`, for the decisions.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
 use skein_master_state::{
-    AgentCapability, CommandKind,
+    AgentCapability, ClusterState, CommandKind,
     storage::{
         data_locations::{DataCommand, VolumeMove},
         volume_tasks::{CopyWork, VolumeEffect, VolumeWork},
@@ -23,6 +23,22 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each node responds on a connection of its own.
 const CONCURRENT_SURVEYS: usize = 256;
 const EXPIRY_INTERVAL: Duration = Duration::from_mins(10);
+
+/// The paths of projects that take the place of volumes on the node.
+pub(super) fn home_volumes(state: &ClusterState, node: NodeId) -> Vec<v1::HomeVolume> {
+    let (volumes, mut seen) = (state.volumes(), BTreeSet::new());
+    let all = volumes
+        .home_mounts()
+        .filter(|&(_, mount, _)| mount.home_volume().is_some() && seen.insert(&mount.source));
+    all.filter(|(.., home)| volumes.node_of(&home.project) == Some(node))
+        .map(|(_, mount, home)| v1::HomeVolume {
+            name: mount.source.clone(),
+            path: home.path.clone(),
+            project_directory: home.project.directory.clone(),
+            stale: volumes.moved_to(mount).is_some(),
+        })
+        .collect()
+}
 
 impl LeaderVolumes {
     /// Omits the nodes that do not respond in time.

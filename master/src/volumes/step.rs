@@ -5,7 +5,7 @@
 use skein_common::{NodeId, Timestamp, instance::Slot, service::BackupMethod};
 use skein_master_planner::volume_tasks::{ReplicaKey, StepResult, VolumePlanner, catalog::Snapshot};
 use skein_master_state::{
-    ClusterState,
+    AgentCapability, ClusterState,
     state::Service,
     storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
@@ -15,6 +15,7 @@ use skein_proto::{
 };
 
 use super::{LeaderVolumes, VolumeError, agent_task::OnProgress, repository::repository};
+use crate::legacy;
 
 /// How much of each replica's latest backup a verification reads back.
 const SAMPLE_BYTES: u64 = 64 << 20;
@@ -38,7 +39,15 @@ impl LeaderVolumes {
         }
         let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_));
         let repository = (!is_local).then(|| repository(&state, &self.security)).transpose()?;
-        self.streams.run(node, &name, v1::VolumeTask { repository, task: Some(task) }, on_progress).await
+        let homes = super::locations::home_volumes(&state, node);
+        let is_old =
+            state.node(node).is_some_and(|one| legacy::agent_lacks(one, AgentCapability::HomeVolumes));
+        if is_old && !is_local && !homes.is_empty() {
+            return Err(VolumeError::OldAgent { node: name });
+        }
+        self.streams
+            .run(node, &name, v1::VolumeTask { repository, task: Some(task), homes }, on_progress)
+            .await
     }
 
     pub(super) async fn perform(

@@ -191,6 +191,11 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
     if let Some(service) = state.service(instance.service) {
         container.pull =
             pull_policy(&container, service.scheduled_for.is_some() && service.purpose.is_none());
+        if let Some(node) =
+            instance.node.filter(|_| spec.placement.home.is_some() || service.spec.placement.home.is_some())
+        {
+            state.volumes().bind_home_paths(&mut container.mounts, &service.spec, node);
+        }
     }
     Some(Assignment {
         instance: instance.id,
@@ -223,7 +228,8 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             .service(instance.service)
             .into_iter()
             .flat_map(|service| service.spec.exclusive_mounts())
-            .map(|mount| mount.source.clone())
+            .flat_map(|mount| [&mount.source].into_iter().chain(mount.home_volume().map(|home| &home.path)))
+            .cloned()
             .collect(),
         awaited_ports: awaited_ports(state, instance, spec),
         route_ports: route_ports(state, instance, spec),

@@ -150,6 +150,10 @@ capabilities! {
         /// Logs can follow a schedule, and select a replica of a global service.
         LogNameResolution,
     }
+    SIXTH {
+        /// A project that is deployed from a node mounts its paths in place.
+        ProjectHomes,
+    }
 }
 
 impl Capability {
@@ -186,6 +190,8 @@ pub enum AgentCapability {
     ProcessControl,
     /// It mounts a single writable project file from a volume. An earlier agent would mount a directory.
     WritableProjectFiles,
+    /// Its volume tasks know the paths of projects. An earlier agent would use a volume of the same name.
+    HomeVolumes,
 }
 
 impl AgentCapability {
@@ -198,6 +204,7 @@ impl AgentCapability {
             | Self::StorageSurveys
             | Self::MultiplexedLogs => None,
             Self::ProjectSettings => Some(1..=3),
+            Self::HomeVolumes => Some(1..=5),
             // These serve projects, which earlier agents do not run.
             Self::ProcessControl | Self::WritableProjectFiles => Some(4..=4),
         }

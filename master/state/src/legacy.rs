@@ -68,6 +68,7 @@ impl ClusterState {
                     used_at: state.time,
                     origin: None,
                     recreated_at: None,
+                    released: None,
                     stack: None,
                 };
                 self.volumes.add_record(state.volumes().data_owner(service, slot), record);

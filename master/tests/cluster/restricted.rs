@@ -31,7 +31,8 @@ const WITHOUT_TRACES: &str = "
 /// The same, but the calls are about one object, so they must fail if it belongs to another stack.
 const ONLY_REJECTED: &str = "
     CreateService CreateConfig DeleteConfig DeleteSecret DeleteImage PushImage RollBackStack ControlRollout Exec
-    ListInstanceEvents ListDecisions AutoscaleService/Explain RestoreVolumeBackup ReleaseVolumes StartStack";
+    ListInstanceEvents ListDecisions AutoscaleService/Explain RestoreVolumeBackup ReleaseVolumes StartStack
+    LocateProject";
 
 fn is_in(list: &str, name: &str) -> bool {
     list.split_whitespace().any(|one| name == one || name.ends_with(&format!("/{one}")))

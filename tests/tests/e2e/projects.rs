@@ -1,7 +1,9 @@
 //! Tests `skein compose` from a machine outside the cluster, and compares it with Docker Compose.
 
 pub mod django;
+pub mod gitea;
 pub mod help_tree;
+pub mod homes;
 pub mod installer;
 pub mod sequences;
 
@@ -75,7 +77,7 @@ pub async fn project_files_move_and_never_replace_what_a_container_wrote() -> Re
     let cluster = Deployment::start(1, 2, &DeploymentSetup::default()).await?;
     let skein = log_in(&cluster, &["--role", "deployer", "--stack", "blog"]).await?;
     let laptop = laptop(&cluster.machines).await?;
-    laptop.run("mkdir -p blog/site && cd blog/site && echo 1 >a && echo 1 >b && echo 1 >c").await?;
+    laptop.run("mkdir -p blog/site && cd blog/site && echo 1 >a && echo 1 >b && echo 1 >c && git init -q .. && git add .").await?;
     laptop.write("blog/compose.yaml", BLOG)?;
     let up =
         async |edit: &str| laptop.run(&format!("cd blog/site && {edit} && {skein} compose up -d 2>&1")).await;

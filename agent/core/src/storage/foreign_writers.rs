@@ -55,6 +55,11 @@ impl ForeignContainer {
         (!project.is_empty() && self.project == project && is_unnamed(&mount.volume)).then_some(mount)
     }
 
+    pub fn anonymous_volumes(&self) -> impl Iterator<Item = &ForeignMount> {
+        let volumes = self.writable.iter().filter(|mount| !mount.volume.is_empty());
+        volumes.filter(|mount| self.original_at(&self.project, &mount.target).is_some())
+    }
+
     /// Whether Docker Compose runs the same service here, on one of its `exclusive` sources or on the local path that
     /// one was copied from.
     #[must_use]

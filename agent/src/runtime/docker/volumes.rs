@@ -94,6 +94,18 @@ impl VolumeRuntime for DockerRuntime {
         Ok(volumes.into_iter().map(view).collect())
     }
 
+    async fn path_users(&self, owner: Owner) -> Result<Vec<(PathBuf, VolumeUser)>, RuntimeError> {
+        let mut found = Vec::new();
+        for container in self.all_containers().await? {
+            let binds = container.mounts.iter().flatten().filter(|mount| mount.name.is_none());
+            found.extend(binds.filter_map(|mount| {
+                let source = mount.source.as_ref().filter(|source| source.starts_with('/'))?;
+                Some((source.into(), user(owner, &container, mount.rw != Some(false))))
+            }));
+        }
+        Ok(found)
+    }
+
     async fn foreign_writers(&self, owner: Owner) -> Result<Vec<ForeignContainer>, RuntimeError> {
         let mut found = Vec::new();
         for container in self.all_containers().await? {

@@ -191,6 +191,14 @@ async fn output(
             Some(Some(Said::StdinTaken(bytes))) => {
                 credit.add_permits(usize::try_from(bytes).unwrap_or(0).min(STDIN_WINDOW));
             }
+            Some(Some(Said::Started(started))) if started.uses_snapshot => {
+                let v1::ExecStarted { instance_name, node_name, .. } = started;
+                // The terminal may be in raw mode.
+                let note = format!(
+                    "{instance_name} on {node_name} uses a snapshot of the project's files: edits reach it at the next up\r\n"
+                );
+                out.stderr(note.into()).await?;
+            }
             Some(Some(Said::Started(_)) | None) => {}
             None => return Err(lost(Status::unavailable("the stream was closed"))),
         }

@@ -167,6 +167,10 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
                 (found, _) => found?,
             };
             app.api.remove_volume(&volume.node, &volume.name).await?;
+            if !volume.home_path.is_empty() {
+                let path = skein_output::text::printable(&volume.home_path);
+                app.terminal.note(&format!("{path} stays, because it belongs to a project's home"));
+            }
             app.report(&format!("{} removed from {}\n", volume.name, volume.node))
         }
         VolumeSubcommand::Copy(args) => copy(app, args).await,

@@ -79,6 +79,8 @@ pub async fn deploy(
     let mut stack =
         Box::pin(compose_files::read_in_deployed_dialect(app, files, stack, &options.profiles)).await?;
     let known = adapt(app, &mut stack).await?;
+    let flags = transfer::HomeOptions { moves: false, accepts_change: options.accept_storage_change };
+    let home = Box::pin(transfer::settle_home(app, &mut stack, &known, flags)).await?;
     Box::pin(transfer::check_paths(app, &stack, &known, options.prune, options.accept_storage_change))
         .await?;
     if options.dry_run {
@@ -86,6 +88,8 @@ pub async fn deploy(
     } else {
         Box::pin(transfer::files(app, &mut stack)).await?;
     }
+    home.keep_unchanged(&mut stack);
+    Box::pin(home.report(app, &stack)).await?;
     Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
     let Some(started) = Box::pin(start(app, &stack, &known, options)).await? else { return Ok(()) };
     wait(app, &stack, &started, options).await

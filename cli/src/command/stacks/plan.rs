@@ -81,7 +81,10 @@ async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
     ))
     .await?;
     let known = apply::adapt(app, &mut stack).await?;
+    let flags = transfer::HomeOptions { moves: false, accepts_change: true };
+    let home = Box::pin(transfer::settle_home(app, &mut stack, &known, flags)).await?;
     Box::pin(transfer::preview_files(app, &mut stack)).await?;
+    home.keep_unchanged(&mut stack);
     images::pin_stack(app, &mut stack, &known, args.resolve, false).await?;
     let request = DeployStackRequest {
         prune: args.prune,

@@ -224,6 +224,12 @@ async fn scale(app: &App, args: &ScaleArgs) -> Result<(), Failure> {
             args.services.iter().find(|(name, _)| *name == wanted).map_or(1, |(_, replicas)| *replicas);
         let service = app.api.scale(&wanted, replicas).await?;
         app.print_done(&service, &format!("{} scaled to {replicas}", name(&service)))?;
+        if let Some(tie) = crate::images::spec_of(&service).as_ref().and_then(crate::transfer::tie_notice)
+            && replicas > 1
+            && app.api.nodes().await?.len() > 1
+        {
+            app.terminal.note(&tie);
+        }
         Ok(WaitGoal::running(&service))
     })
     .await?;

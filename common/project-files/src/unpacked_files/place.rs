@@ -9,7 +9,6 @@ use std::{
     ffi::OsStr,
     fs::{DirBuilder, File},
     io::{self, Read as _, Seek as _, SeekFrom},
-    ops::Range,
     os::{
         fd::OwnedFd,
         unix::{ffi::OsStrExt as _, fs::DirBuilderExt as _},
@@ -27,8 +26,8 @@ use skein_common::image::BlobDigest;
 use skein_images::digest::{digest_of, read_chunk};
 
 use super::version::{Content, Entry, EntryKind, is_inside};
+pub(super) use crate::packed_files::MARK_NANOS;
 
-pub(super) const MARK_NANOS: Range<i64> = 736_530_000..736_540_000;
 /// The name of a file while it is being written.
 pub(super) const PARTIAL: &str = ".skein-partial";
 

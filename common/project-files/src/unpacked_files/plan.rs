@@ -1,37 +1,24 @@
 //! Decides what a deployment changes in a directory that containers write to. `docs/reference/projects.md` has the rules.
 //!
 //! Invariant: a file is replaced or removed only if a deployment put it there, or if the user has emptied it to resolve
-//! a conflict.
+//! a conflict. It is removed only if Git tracked it, or together with the file whose name it extends.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
+    os::unix::ffi::OsStrExt as _,
     path::Path,
 };
 
 use super::{
     record::{PathState, Record},
-    version::{Entries, Entry, parents},
+    version::{Entries, Entry, Version, parents},
 };
 use crate::{
-    database_files::{JOURNALS, is_database, without_journal_suffix},
     ignore_rules::{IgnoreMatcher, IgnoredGroup, PLACEHOLDERS},
     packed_files::{CheckoutDetails, ROOT},
 };
 
-/// Ignored directories that every checkout generates from its sources, and that must match them.
-const BUILD_OUTPUT: [&str; 10] = [
-    ".next",
-    ".nuxt",
-    ".output",
-    ".venv",
-    "__pycache__",
-    "build",
-    "dist",
-    "node_modules",
-    "target",
-    "vendor",
-];
 /// Reports are replicated, so they name only a few paths.
 const MAX_CONFLICTS: usize = 5;
 
@@ -47,6 +34,8 @@ struct Planner<'a> {
     wanted: &'a Entries,
     checkout: &'a CheckoutDetails,
     found: &'a BTreeMap<OsString, PathState>,
+    /// The files that Git tracks or has deleted, and the directories around them. No ignore rule applies to them.
+    source: BTreeSet<&'a OsStr>,
     rules: [IgnoreMatcher<'a>; 2],
     /// The directories in which a container has changed a file that is not ignored.
     written: BTreeSet<&'a OsStr>,
@@ -58,20 +47,25 @@ struct Planner<'a> {
     after: Record,
 }
 
-pub(super) fn plan(
-    before: &Record,
-    wanted: &Entries,
-    checkout: &CheckoutDetails,
-    found: &BTreeMap<OsString, PathState>,
-) -> Plan {
-    let rules = &checkout.rules;
+pub(super) fn plan(before: &Record, version: &Version<'_>, found: &BTreeMap<OsString, PathState>) -> Plan {
+    let (wanted, checkout, tracked) = (&version.entries, &version.checkout, version.tracked());
+    let (rules, matcher) = (&checkout.rules, checkout.rules.matcher());
+    // After `git rm --cached`, a file is ignored instead of deleted.
+    let deleted = before.tracked.iter().map(OsString::as_os_str).filter(|path| {
+        !checkout.tracked.is_empty()
+            && wanted.get(*path).is_none_or(Entry::is_directory)
+            && matcher.group(path, false).is_none()
+    });
+    let source =
+        deleted.chain(tracked.iter().copied()).flat_map(|path| parents(path).chain([path])).collect();
     let latest = if rules.exist() { rules } else { &before.rules };
     let mut planner = Planner {
         before,
         wanted,
         checkout,
         found,
-        rules: [rules.matcher(), before.rules.matcher()],
+        source,
+        rules: [matcher, before.rules.matcher()],
         written: BTreeSet::new(),
         has_diverged: false,
         removed: BTreeSet::new(),
@@ -82,11 +76,16 @@ pub(super) fn plan(
     planner.find_disputes();
     planner.remove();
     planner.write();
+    planner
+        .after
+        .tracked
+        .retain(|path| before.files.contains_key(path) && wanted.get(path).is_none_or(Entry::is_directory));
+    planner.after.tracked.extend(tracked.iter().map(|path| (*path).to_owned()));
     if !before.files.iter().any(|file| is_content(&file)) && wanted.iter().any(|file| is_content(&file)) {
         planner.after.origin = planner.after.origin.take().or_else(|| checkout.origin.clone());
     }
     if planner.after.origin.is_some() && !planner.after.is_foreign(checkout) {
-        let files = wanted.iter().filter(is_content).filter(|(path, _)| !is_build_output(path));
+        let files = wanted.iter().filter(is_content);
         let groups: Vec<_> = files.filter_map(|(path, _)| planner.group(path, false)).collect();
         planner.after.imported.extend(groups);
     }
@@ -114,8 +113,11 @@ fn is_content((path, entry): &(&OsString, &Entry)) -> bool {
     !entry.is_directory() && !PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name))
 }
 
-fn is_build_output(path: &OsStr) -> bool {
-    Path::new(path).iter().any(|name| BUILD_OUTPUT.iter().any(|one| name == *one))
+/// `a/b` and `a/b.db` for `a/b.db-wal`.
+fn shorter_names(path: &OsStr) -> impl Iterator<Item = &OsStr> {
+    let bytes = path.as_bytes();
+    let in_name = (0..bytes.len()).rev().take_while(|end| bytes[*end] != b'/');
+    in_name.filter(|end| bytes[*end].is_ascii_punctuation()).map(|end| OsStr::from_bytes(&bytes[..end]))
 }
 
 impl<'a> Planner<'a> {
@@ -129,6 +131,9 @@ impl<'a> Planner<'a> {
 
     /// A directory with data stays ignored, whatever the rules of this checkout are.
     fn group(&self, path: &OsStr, is_directory: bool) -> Option<IgnoredGroup> {
+        if self.source.contains(path) {
+            return None;
+        }
         let mut around = parents(path).chain([path]).map(|one| IgnoredGroup::Directory(one.to_owned()));
         let data = around.find(|group| self.after.data.contains(group));
         data.or_else(|| self.rules.iter().find_map(|rules| rules.group(path, is_directory)))
@@ -182,21 +187,15 @@ impl<'a> Planner<'a> {
             && self.before.disputed.get(path).is_some_and(|then| *then != state)
     }
 
-    /// Whether this is a database or its journal, and a container has written another one of these files.
+    /// Whether a container has written a file whose name extends this one's, or the reverse. A database applies
+    /// `NAME-wal` to `NAME`, whichever copy it comes from. A tracked `NAME.template` does not depend on `NAME`.
     fn has_written_companion(&self, path: &OsStr) -> bool {
-        let Some(path) = path.to_str() else { return false };
-        let database = without_journal_suffix(path);
-        let mut files = JOURNALS.iter().chain([&""]).map(|suffix| format!("{database}{suffix}"));
-        files.any(|file| file != path && matches!(self.state(file.as_ref()), PathState::Written { .. }))
-    }
-
-    /// Whether this is an ignored database of a server or its journal, and the checkout is on another computer.
-    fn is_database_of_origin(&self, path: &OsStr) -> bool {
-        let Some(database) = path.to_str().map(without_journal_suffix).map(OsStr::new) else { return false };
-        self.before.is_foreign(self.checkout)
-            && is_database(database.as_ref())
-            && self.old(database).is_some_and(|old| !old.is_directory())
-            && self.group(database, false).is_some()
+        let following = self.found.range(path.to_owned()..).map(|(other, _)| other.as_os_str());
+        let longer = following
+            .take_while(|other| other.as_bytes().starts_with(path.as_bytes()))
+            .filter(|other| shorter_names(other).any(|one| one == path));
+        let shorter = shorter_names(path).filter(|_| !self.source.contains(path));
+        shorter.chain(longer).any(|other| self.state(other) == PathState::Written { is_current: false })
     }
 
     /// An ignored path that was taken over from a node is data for every other computer, even before a write.
@@ -212,7 +211,7 @@ impl<'a> Planner<'a> {
         let conflict = match self.group(path, entry.is_directory()).filter(|one| self.is_data(one)) {
             Some(IgnoredGroup::Directory(data) | IgnoredGroup::Content(data)) => Some((true, data)),
             Some(IgnoredGroup::Files(_)) => Some((true, path.to_owned())),
-            None if self.has_written_companion(path) || self.is_database_of_origin(path) => {
+            None if !entry.is_directory() && self.has_written_companion(path) => {
                 Some((true, path.to_owned()))
             }
             None => (parents(path).filter(|one| self.has_diverged && self.written.contains(one)).last())
@@ -221,32 +220,13 @@ impl<'a> Planner<'a> {
         conflict.map(|conflict| self.conflicts.insert(conflict)).is_some()
     }
 
-    /// The directories that this checkout has no copy of, so that the absence of a file means nothing.
-    fn absent_directories(&self) -> BTreeSet<&'a OsStr> {
-        let filled: BTreeSet<_> =
-            self.wanted.iter().filter(is_content).flat_map(|(path, _)| parents(path)).collect();
-        let written: BTreeSet<_> =
-            self.written.iter().flat_map(|path| parents(path).chain([*path])).collect();
-        let mut balances = BTreeMap::<_, i64>::from([(OsStr::new(ROOT), 0)]);
-        for (path, _) in self.before.files.iter().filter(is_content) {
-            let stays = self.wanted.contains_key(path);
-            if stays || !(self.before.retained.contains(path) || self.group(path, false).is_some()) {
-                parents(path).for_each(|one| *balances.entry(one).or_default() += if stays { 1 } else { -1 });
-            }
-        }
-        balances.retain(|directory, balance| {
-            // Git removes a source directory together with its last file, but a server also has untracked ones.
-            let is_removed = self.after.rules.exist()
-                && !self.before.is_handover(self.checkout)
-                && *directory != ROOT
-                && !self.wanted.get(*directory).is_some_and(Entry::is_directory);
-            (!filled.contains(directory) && !is_removed) || (*balance < 0 && written.contains(directory))
-        });
-        balances.into_keys().collect()
-    }
-
     fn remove(&mut self) {
-        let (absent, mut occupied) = (self.absent_directories(), BTreeSet::new());
+        let mut occupied = BTreeSet::new();
+        // Git has deleted a file there that a container has changed, so the others may be its data too.
+        let changed = self.source.iter().copied().filter(|path| {
+            !self.wanted.contains_key(*path) && matches!(self.state(path), PathState::Written { .. })
+        });
+        let in_use: BTreeSet<_> = changed.filter_map(|path| parents(path).next()).collect();
         for (path, state) in self.found.iter().rev() {
             let gone =
                 self.old(path).filter(|old| self.wanted.get(path).is_none_or(|new| new.kind != old.kind));
@@ -255,10 +235,11 @@ impl<'a> Planner<'a> {
                     PathState::Directory => old.is_directory() && !occupied.contains(path.as_os_str()),
                     _ => matches!(state, PathState::Unpacked { .. }),
                 };
-                is_untouched && !self.retains(path, old, &absent) && !self.withholds(path, old)
+                is_untouched && !self.retains(path, old, &in_use) && !self.withholds(path, old)
             });
             if is_removed {
                 self.removed.insert(path);
+                self.after.retained.remove(path);
                 self.after.pending.push((path.clone(), None));
             } else {
                 occupied.extend(parents(path).next());
@@ -266,42 +247,25 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn retains(&mut self, path: &OsStr, old: &Entry, absent: &BTreeSet<&OsStr>) -> bool {
-        let is_expected =
-            self.before.retained.contains(path) || self.group(path, old.is_directory()).is_some();
-        // Data in one subdirectory says nothing about another one that the checkout has.
-        let nearest = parents(path).find(|one| self.wanted.contains_key(*one)).unwrap_or_default();
-        let applies =
-            |one: &&OsStr| absent.contains(one) && (one.len() >= nearest.len() || self.written.contains(one));
-        let directory = [path].into_iter().chain(parents(path)).filter(applies).last();
-        // Git has no empty directories, so a clone lacks one that was created for a container.
-        let is_prepared = old.is_directory() && !self.wanted.contains_key(path) && {
-            let start = Path::new(path).join("").into_os_string();
-            !self
-                .before
-                .files
-                .range(start..)
-                .next()
-                .is_some_and(|(next, _)| Path::new(next).starts_with(path))
-        };
-        // The first other checkout cannot tell a deleted file from one that the server did not track. The server's own
-        // checkout loses a database when the user moves the stale copy away.
-        let is_moved_database = || {
-            // An old journal would corrupt the checkout's database.
-            let database = path.to_str().map(without_journal_suffix).unwrap_or_default();
-            is_database(path.as_ref()) && !self.wanted.contains_key(OsStr::new(database))
-        };
-        let may_be_untracked = !old.is_directory()
-            && !self.wanted.contains_key(path)
-            && (self.before.is_handover(self.checkout)
-                || (self.before.origin.is_some() && is_moved_database()));
-        let directory = directory.or_else(|| may_be_untracked.then_some(path));
-        let retains = is_expected || is_prepared || directory.is_some() || path == ROOT;
-        if retains && !old.is_directory() {
-            self.after.retained.insert(path.to_owned());
-            self.conflicts.extend(directory.filter(|_| !is_expected).map(|one| (true, one.to_owned())));
+    /// Whether a path stays although this checkout lacks it. Only Git shows that a file was deleted on purpose.
+    fn retains(&mut self, path: &OsStr, old: &Entry, in_use: &BTreeSet<&OsStr>) -> bool {
+        let is_deleted =
+            path != ROOT && self.source.contains(path) && parents(path).all(|one| !in_use.contains(one));
+        // An old journal would corrupt the database that replaces its own.
+        let is_outdated = shorter_names(path).any(|main| {
+            self.wanted.contains_key(main) && self.state(main) == PathState::Unpacked { is_current: false }
+        });
+        if is_deleted || (is_outdated && !old.is_directory() && !self.before.is_foreign(self.checkout)) {
+            return false;
         }
-        retains
+        if !old.is_directory()
+            && self.after.retained.insert(path.to_owned())
+            && self.group(path, false).is_none()
+        {
+            let missing = parents(path).take_while(|one| !self.wanted.contains_key(*one)).last();
+            self.conflicts.insert((true, missing.unwrap_or(path).to_owned()));
+        }
+        true
     }
 
     fn write(&mut self) {

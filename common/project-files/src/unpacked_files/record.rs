@@ -42,7 +42,7 @@ pub(super) struct Record {
     /// The ignored directories that a container has written in.
     #[serde(default)]
     pub data: BTreeSet<IgnoredGroup>,
-    /// Files that stayed when they left the project. No later version removes them.
+    /// Files that stayed when they left the project.
     #[serde(default)]
     pub retained: BTreeSet<OsString>,
     /// What the node had when a conflict was reported. The user resolves it by deleting or emptying the file.
@@ -60,9 +60,12 @@ pub(super) struct Record {
     /// The last complete update came from another checkout than `origin`.
     #[serde(default)]
     pub is_handed_over: bool,
-    /// The ignored paths that the computer of `origin` has supplied, except build output.
+    /// The ignored paths that the computer of `origin` has supplied.
     #[serde(default)]
     pub imported: BTreeSet<IgnoredGroup>,
+    /// The files that Git tracked in the last checkout that had them. No others are removed.
+    #[serde(default)]
+    pub tracked: BTreeSet<OsString>,
 }
 
 /// What a node has at a path. `is_current` = it has the content of the version that is being deployed.

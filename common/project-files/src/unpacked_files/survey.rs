@@ -53,6 +53,7 @@ pub(super) fn survey(
     let (mut states, mut recognized) = (BTreeMap::new(), Entries::new());
     let mut open = vec![(PathBuf::from(ROOT), root.to_owned())];
     let rules = version.checkout.rules.exist().then(|| version.checkout.rules.matcher());
+    let tracked = version.tracked();
     while let Some((path, real)) = open.pop() {
         let Some(found) = if_exists(fs::symlink_metadata(&real))? else { continue };
         let key = path.as_os_str();
@@ -60,7 +61,9 @@ pub(super) fn survey(
             if known.is_empty() && MARK_NANOS.contains(&found.mtime_nsec()) {
                 recognized.extend(recognize(root, key, &found)?.map(|entry| (key.to_owned(), entry)));
             }
-            let is_source = || rules.as_ref().is_some_and(|rules| rules.group(key, false).is_none());
+            let is_source = || {
+                tracked.contains(key) || rules.as_ref().is_some_and(|rules| rules.group(key, false).is_none())
+            };
             state_of_file(root, key, &found, known.get(key).or(recognized.get(key)), version, is_source)?
         } else if relevant.contains(key) {
             let mut others = 0;

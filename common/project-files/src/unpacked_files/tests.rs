@@ -13,7 +13,7 @@ use std::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{removed_files::KEPT_FOR, *};
-use crate::{MAX_PROJECT_BYTES, PackCache, WritableMount, pack_files};
+use crate::{MAX_PROJECT_BYTES, PackCache, WritableMount, git::tests::git, pack_files};
 
 /// The checkout's directory `project` is mounted, and `node` is the content of its volume.
 struct Test {
@@ -23,6 +23,8 @@ struct Test {
     owner: Option<(u32, u32)>,
     origin: Option<String>,
     sent: u64,
+    /// The arguments of `git add` before each push; `None` = there is no repository.
+    adds: Option<&'static str>,
 }
 
 impl Test {
@@ -32,7 +34,21 @@ impl Test {
         let path = |name| folder.path().join(name);
         ["project", "node", "agent"].into_iter().for_each(|name| fs::create_dir(path(name)).unwrap());
         let copy = ProjectCopy { directory: path("agent"), volume: Some(path("node")) };
-        Self { store: BlobStore::new(path("blobs")), folder, copy, owner: None, origin: None, sent: 0 }
+        Self {
+            store: BlobStore::new(path("blobs")),
+            folder,
+            copy,
+            owner: None,
+            origin: None,
+            sent: 0,
+            adds: None,
+        }
+    }
+
+    fn with_git() -> Self {
+        let test = Self { adds: Some("--all"), ..Self::new() };
+        git(test.folder.path(), "init");
+        test
     }
 
     /// Writes files, as in `a=1 b/c=2`.
@@ -117,6 +133,9 @@ impl Test {
             origin: self.origin.clone(),
         };
         let root = Some(self.path(checkout)).filter(|root| root.exists())?;
+        if let Some(arguments) = self.adds {
+            git(self.folder.path(), &format!("add {arguments} {checkout}"));
+        }
         let image =
             pack_files(&root, &[], Some(&mount), &mut PackCache::default(), tempfile::tempfile().unwrap())
                 .unwrap()
@@ -154,7 +173,7 @@ impl Test {
 
 #[test]
 fn an_unwritten_directory_follows_random_changes() {
-    let (mut test, mut random) = (Test::new(), StdRng::seed_from_u64(1));
+    let (mut test, mut random) = (Test::with_git(), StdRng::seed_from_u64(1));
     let names = ["a".to_owned(), "b c".to_owned(), "é".repeat(80)];
     test.write(".gitignore", "");
     for _ in 0..30 {
@@ -183,28 +202,29 @@ fn an_unwritten_directory_follows_random_changes() {
 fn only_source_files_change() {
     // The rules, the first checkout, a container's writes, the second checkout, the result, and the conflicts.
     #[rustfmt::skip]
-    let cases: [(_, _, _, _, _, &[&str]); 18] = [
-        ("*.db", "a=1", "a.db=c", "a=2 a.db-wal=2", "a=2 a.db=c", &["a.db-wal"]),
+    let cases: [(_, _, _, _, _, &[&str]); 19] = [
+        ("", "b=1", "a.db=c", "a.db-wal=2 b=2", "a.db=c b=2", &["a.db-wal"]),
+        ("other", "a.template=1", "a=c", "a.template=2", "a=c a.template=2", &[]),
         ("", "a.db=1", "a.db-wal=c", "a.db=2", "a.db=1 a.db-wal=c", &["a.db"]),
         ("other", "a=1 b=1", "a=1 b=1", "a=2 b=1", "a=2 b=1", &[]),
-        ("", "a=1 b=1 c=1", "d=c", "a=2 b=1", "a=2 b=1 d=c", &[]),
+        ("", "a=1 b=1 c=1", "d=c", "a=2 b=1", "a=2 b=1 c=1 d=c", &["c"]),
         ("project", "", "base/1= control=c", "base/1=2 base/2=2", "base/1= control=c", &[""]),
         ("", "", "base/1= control=c", "base/1=2 base/2=2 control=2", "base/1= control=c", &["", "base/1", "control"]),
         ("", "a=1 db/a=1 db/b=1", "db/a=c", "a=2 db/a=2 db/b=2 db/c=2", "a=2 db/a=c db/b=1", &["db", "db/a"]),
         ("", "a=1 b=1", "a=", "a=2 b=2", "a= b=1", &["", "a"]),
         ("db/\ndist", "db/a=1 dist/a=1", "db/b=c", "db/a=2 dist/a=2", "db/a=1 db/b=c dist/a=2", &["db"]),
         ("/project/db/*\n!a.conf", "db/a.conf=1", "db/x/a=c", "db/a.conf=2 db/y=2", "db/a.conf=2 db/x/a=c", &["db"]),
-        ("*.db*\n.env", ".env=1 a=1 a.db=1", "a.db-wal=c", ".env=2 a=2 a.db=2", ".env=2 a=2 a.db=1 a.db-wal=c", &["a.db"]),
+        ("*.db*\n.env", ".env=1 a.db=1 b=1", "a.db-wal=c", ".env=2 a.db=2 b=2", ".env=2 a.db=1 a.db-wal=c b=2", &["a.db"]),
         (".env\nup", ".env=1 a=1 old/a=1 up/a=1", "", "a=2", ".env=1 a=2 up/a=1", &[]),
         ("", "a=1 b=1", "", "", "a=1 b=1", &[""]),
-        ("other", "a=1", "", ".gitkeep=", ".gitkeep= a=1", &[""]),
+        ("other", "a=1 b=1", "c=c", ".gitkeep= b=1", ".gitkeep= b=1 c=c", &[]),
         ("", "a=1 b=1 up/a=1", "", "a=2 b=2", "a=2 b=2 up/a=1", &["up"]),
-        ("other", "a=1 up/a=1", "up/b=c", "a=2", "a=2 up/a=1 up/b=c", &["up"]),
-        ("", "a=1 b=1 index=1", "c=c", "index=1", "a=1 b=1 c=c index=1", &[""]),
+        ("other", "a=1 up/a=1", "up/b=c", "a=2", "a=2 up/b=c", &[]),
+        ("", "a=1 b=1 index=1", "c=c", "index=1", "a=1 b=1 c=c index=1", &["a", "b"]),
         ("cache", "a=1 old/a=1", "old/cache/a=c", "a=2", "a=2 old/cache/a=c", &[]),
     ];
     for case @ (rules, first, written, second, result, conflicts) in cases {
-        let mut test = Test::new();
+        let mut test = if matches!(rules, "" | "project") { Test::new() } else { Test::with_git() };
         if !rules.is_empty() {
             test.write(".gitignore", rules);
         }
@@ -214,6 +234,31 @@ fn only_source_files_change() {
         test.deploy();
         assert_eq!((test.on_node().as_str(), test.is_written()), (result, true), "{case:?}");
     }
+}
+
+#[test]
+fn a_tracked_file_is_source_even_if_a_pattern_matches_it() {
+    for rules in ["project/*", "project/"] {
+        let mut test = Test { adds: Some("--force"), ..Test::with_git() };
+        test.write(".gitignore", rules);
+        test.deploy_only("settings=1");
+        test.fill("node", "state=c");
+        assert_eq!(
+            (test.deploy_only("settings=2").len(), test.on_node().as_str()),
+            (0, "settings=2 state=c")
+        );
+    }
+}
+
+#[test]
+fn only_a_file_that_git_tracked_is_removed() {
+    let mut test = Test::with_git();
+    test.deploy_only("a=1 old/a=1 released=1");
+    test.adds = Some("--update");
+    test.deploy_only("a=1 old/a=1 released=1 uploads/a=1");
+    test.write(".gitignore", "released");
+    assert_eq!(test.deploy_only("a=2"), ["uploads"]);
+    assert_eq!(test.on_node(), "a=2 released=1 uploads/a=1");
 }
 
 #[test]
@@ -245,7 +290,7 @@ fn a_rollback_revives_nothing_even_after_a_move() {
 #[test]
 fn a_restored_directory_gets_the_whole_deployed_version() {
     for (has_record, result) in [(true, "a=2 new=2 upload=c"), (false, "a=2 new=2 old=1 upload=c")] {
-        let mut test = Test::new();
+        let mut test = Test::with_git();
         test.deploy_only("a=1 old=1");
         test.fill("node", "upload=c");
         if has_record {
@@ -282,7 +327,7 @@ fn the_first_checkout_decides_owners_modes_and_times() {
 
 #[test]
 fn removed_files_are_kept_for_a_week() {
-    let mut test = Test::new();
+    let mut test = Test::with_git();
     for files in ["a=1 b=2 c=3", "a=1 c=3", "a=1"] {
         test.deploy_only(files);
     }
@@ -321,14 +366,15 @@ fn a_single_file_moves_into_its_volume_and_stays_a_file() {
 
 #[test]
 fn a_record_of_version_0_4_is_used() {
-    let mut test = Test::new();
+    let mut test = Test::with_git();
     test.deploy_only("a=1 b=1 c=1");
     let Record { files, conflicts, inode, .. } = test.copy.load().unwrap();
     let old = rmp_serde::to_vec(&("old", files, conflicts, inode)).unwrap();
     test.write("agent/record", record::FORMAT.encode(&old));
     [VOLUME_RECORD, "node/b"].iter().for_each(|path| test.remove(path));
     assert_eq!(test.copy.version().unwrap().unwrap().reference, "old");
-    assert_eq!((test.deploy_only("a=2 b=1").len(), test.on_node().as_str()), (0, "a=2"));
+    assert_eq!(test.deploy_only("a=2 b=1"), ["c"], "it does not say what Git tracked");
+    assert_eq!(test.on_node(), "a=2 c=1");
 }
 
 #[test]
@@ -345,7 +391,7 @@ fn the_content_decides_if_a_time_was_restored() {
 #[test]
 fn a_write_during_an_update_is_kept() {
     for path in ["node/changed", "node/new", "node/removed"] {
-        let mut test = Test::new();
+        let mut test = Test::with_git();
         test.deploy_only("changed=1 removed=1");
         test.fill("other", "changed=2 new=2");
         let manifest = test.push("other");

@@ -46,7 +46,7 @@ impl Update<'_> {
         if was_lost {
             record.retained.extend(record.files.keys().filter(|path| !wanted.contains_key(*path)).cloned());
         }
-        let mut plan = plan(&record, wanted, &self.version.checkout, &found);
+        let mut plan = plan(&record, &self.version, &found);
         // The engine has created the directory of a new volume. It gets an owner unless a container has chosen one.
         if let Some(entry) =
             wanted.get(root).filter(|entry| entry.is_directory() && was_lost && found.len() == 1)

@@ -113,6 +113,12 @@ impl<'a> Version<'a> {
         Ok(version)
     }
 
+    /// The entries that Git tracks.
+    pub fn tracked(&self) -> BTreeSet<&OsStr> {
+        let all = self.entries.keys().zip(&self.checkout.tracked);
+        all.filter(|(_, is_tracked)| **is_tracked).map(|(path, _)| path.as_os_str()).collect()
+    }
+
     /// Verifies the layers that have the content of these paths.
     pub fn verify<'p>(&self, store: &BlobStore, paths: impl Iterator<Item = &'p OsString>) -> io::Result<()> {
         let layers: BTreeSet<_> = paths.filter_map(|path| Some(self.contents.get(path)?.layer)).collect();

@@ -235,12 +235,7 @@ impl Stack {
         for path in self.paths.iter_mut().filter(|path| path.name == name) {
             path.reference = Some(reference.to_owned());
         }
-        let mounts = self.services.iter_mut().flat_map(|service| &mut service.spec.container.mounts);
-        for files in
-            mounts.filter(|mount| mount.source == name).filter_map(|mount| mount.options.files.as_mut())
-        {
-            reference.clone_into(files);
-        }
+        self.mounts_of(name).for_each(|mount| mount.options.files = Some(reference.to_owned()));
     }
 
     /// Mounts the writable files as version 0.4 did, whose agents would mount a directory instead. `deployed` lists the

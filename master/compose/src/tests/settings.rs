@@ -245,6 +245,7 @@ fn parses_x_skein_settings() {
             TopologySpread { key: TopologyKey::Node, max_skew: 2, min_domains: 3 },
         ],
         tolerations: vec!["gpu".to_owned()],
+        home: None,
         generic: vec![
             GenericRequest { name: "gpu".to_owned(), count: 1, millis: 250, models: Vec::new() },
             GenericRequest { name: "fpga".to_owned(), count: 2, millis: 1000, models: vec!["a".to_owned()] },

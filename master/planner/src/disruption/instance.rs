@@ -16,7 +16,10 @@ use skein_master_state::{
 };
 
 use super::{Assessment, Blocker, Obstacle, Ruling};
-use crate::scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler};
+use crate::{
+    data_placement::Replica,
+    scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
+};
 
 /// A service label. `true` declares that its containers are interchangeable, and `false` opts out of all moves.
 pub const MOVABLE_LABEL: &str = "io.skein.movable";
@@ -51,9 +54,14 @@ impl Assessment<'_> {
 
     /// The most serious obstacle.
     fn obstacle(&self, instance: &Instance) -> Option<Finding> {
-        let (latest, own) = (&self.state.service(instance.service)?.spec, self.state.spec_of(instance)?);
+        let (service, own) = (self.state.service(instance.service)?, self.state.spec_of(instance)?);
+        let (latest, replica) = (&service.spec, Replica { state: self.state, service, slot: instance.slot });
+        let is_tied = replica.tied_node().is_some_and(|node| instance.node == Some(node));
         let (obstacle, reason) = match declared_obstacle(latest, own) {
             Some(found) => found,
+            None if is_tied => {
+                (Obstacle::InstanceData, "it must run next to a service that stays at its project's home")
+            }
             None if self.has_data(instance, own) => (Obstacle::InstanceData, "it has data on its node"),
             None if own.has_local_volumes() => {
                 (Obstacle::WritableFiles, "it can write to its project files; mount them with :ro")
@@ -61,6 +69,9 @@ impl Assessment<'_> {
             None if is_interchangeable(latest) => return None,
             None => (Obstacle::Singleton, SINGLETON),
         };
+        if let Some(tie) = latest.home_tie().filter(|_| is_tied) {
+            return Some((obstacle, tie.to_string().into()));
+        }
         let restarts = obstacle.ruling(self.purpose) == Ruling::Restart;
         let worse = restarts.then(|| self.restart_obstacle(instance, latest, own)).flatten();
         worse

@@ -43,7 +43,14 @@ pub(super) fn find(state: &ClusterState, new: &ServiceSpec, survey: &StorageSurv
                 record.instance > one.created_revision
                     && record.generation == one.spec.container.volume_generation(one.generation)
             });
-            if (is_anonymous && !is_attached) || old.is_some_and(|old| !provides(at(old, record), record)) {
+            // A path that has become read-only at home is no longer data, so a snapshot may take its place.
+            let was_source = old
+                .and_then(|old| at(old, record))
+                .is_some_and(|one| one.kind == MountKind::Files && one.read_only);
+            if was_source
+                || (is_anonymous && !is_attached)
+                || old.is_some_and(|old| !provides(at(old, record), record))
+            {
                 continue;
             }
             let is_renewed = is_anonymous
@@ -127,6 +134,7 @@ fn unreported<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<(StorageUse
                 used_at: state.time(),
                 origin: None,
                 recreated_at: None,
+                released: None,
                 stack: None,
             };
             let instead = replacement(&record, Some(&service.spec.container.mounts), &new.container.mounts);
@@ -144,7 +152,9 @@ fn at<'a>(mounts: &'a [Mount], record: &DataRecord) -> Option<&'a Mount> {
 /// Whether a container with this mount at the record's path sees the recorded data.
 fn provides(mount: Option<&Mount>, record: &DataRecord) -> bool {
     match mount {
-        Some(mount) if mount.kind == MountKind::Files && mount.read_only => false,
+        Some(mount) if mount.kind == MountKind::Files && mount.read_only && mount.options.home.is_none() => {
+            false
+        }
         Some(mount) if !mount.source.is_empty() => match mount.source.split_once("{{") {
             Some((start, _)) => record.source.starts_with(start),
             None => Path::new(&mount.source) == Path::new(&record.source),
@@ -182,7 +192,8 @@ fn replacement(record: &DataRecord, old: Option<&[Mount]>, new: &[Mount]) -> Opt
     };
     // A read-only mount inside a volume usually adds a configuration file.
     let hides = |mount: &&Mount| !mount.read_only || mount.source.starts_with(&format!("{}.", record.source));
-    let inner = new.iter().filter(is_new).filter(is_inside).find(hides)?;
+    let inner =
+        new.iter().filter(is_new).filter(is_inside).filter(|one| !one.is_implied_by(new)).find(hides)?;
     Some(format!("{} at {}", content(inner), inner.target))
 }
 

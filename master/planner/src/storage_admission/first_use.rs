@@ -81,7 +81,7 @@ pub(super) fn locate(
     }
     let home =
         state.volumes().home(first.service.id, Slot::Number(first.slot)).filter(|_| spec.has_local_volumes());
-    let bound = home.or_else(|| {
+    let bound = home.or_else(|| state.volumes().node_with_paths(spec)).or_else(|| {
         Some(
             state
                 .volumes()

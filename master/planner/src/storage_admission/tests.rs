@@ -1,5 +1,6 @@
 //! Deployments against nodes that already have volumes, and against services that already have data.
 
+mod homes;
 mod projects;
 
 use std::sync::Arc;
@@ -29,7 +30,7 @@ struct SurveyedCluster {
 
 impl SurveyedCluster {
     fn with_data(found: &[(&'static str, &str)]) -> Self {
-        let report = StorageReport { exists: true, has_data: true, foreign_writers: Vec::new() };
+        let report = StorageReport { exists: true, has_data: true, ..StorageReport::default() };
         let disks =
             found.iter().map(|(node, source)| ((*node, (*source).to_owned()), report.clone())).collect();
         Self {
@@ -68,7 +69,7 @@ impl SurveyedCluster {
         after
             .apply(Revision(after.revision().0 + 1), &Command::by(Actor::User, command.clone()))
             .outcome
-            .unwrap();
+            .map_err(|error| error.to_string())?;
         let admission = StorageAdmission {
             before: &self.cluster.state,
             after: &after,
@@ -78,15 +79,17 @@ impl SurveyedCluster {
         let mut survey = StorageSurvey::new();
         for node in self.reachable.iter().filter(|node| admission.nodes().contains(&self.cluster.node(node)))
         {
-            for StorageUse { source, .. } in admission.surveyed() {
+            let homes = admission.home_queries().into_iter().map(|query| query.source);
+            for source in admission.surveyed().into_iter().map(|one| one.source).chain(homes) {
                 let report = self.disks.get(&(*node, source.clone())).cloned().unwrap_or_default();
                 survey.entry(self.cluster.node(node)).or_default().insert(source, report);
             }
         }
-        let AdmittedStorage { adopted, warnings } =
+        let AdmittedStorage { adopted, recreated, warnings } =
             admission.decide(&survey).map_err(|error| error.to_string())?;
         self.warnings = warnings.into_iter().map(|(_, text)| text).collect();
         self.cluster.accept(CommandKind::Data(DataCommand::Adopt(adopted)));
+        self.cluster.accept(CommandKind::Data(DataCommand::Recreate(recreated)));
         self.cluster.accept(command);
         self.cluster.settle();
         Ok(())

@@ -132,7 +132,9 @@ pub(super) fn check_failover(
         state.volumes().volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
     let missing = volumes.find(|(volume, mount)| {
         // Project files that no container has written to are unpacked again.
-        let has_data = mount.options.files.is_none() || records.iter().any(|one| one.source == *volume);
+        let has_data = mount.options.files.is_none()
+            || mount.home_volume().is_some()
+            || records.iter().any(|one| one.source == *volume);
         has_data && !restore.volumes.contains(volume) && !present.is_used(volume)
     });
     missing.map_or(Ok(()), |(volume, mount)| {

@@ -74,10 +74,28 @@ pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> V
         }
         (None, _) => true,
     };
+    // At a home, a mount inside or around a restored path has another name, but the same files.
+    let paths = state.volumes().home_mounts().filter(|(_, mount, home)| {
+        restore.volumes.contains(&mount.source) && state.volumes().node_of(&home.project) == Some(target)
+    });
+    let paths: Vec<_> = paths.map(|(.., home)| home).collect();
+    let overlaps = |service: &Service| {
+        let mut own = service.spec.container.mounts.iter().filter_map(|mount| mount.only_at_home());
+        own.any(|own| {
+            paths.iter().any(|path| {
+                path.project == own.project && skein_common::service::sources_overlap(&path.path, &own.path)
+            })
+        })
+    };
     let mut found = Vec::new();
-    for service in state.services().filter(|service| service.spec.has_local_volumes()) {
+    for service in state.services().filter(|service| service.spec.has_local_volumes() || overlaps(service)) {
         let mounts = |slot| {
-            state.volumes().volume_names(service, slot).iter().any(|name| restore.volumes.contains(name))
+            overlaps(service)
+                || state
+                    .volumes()
+                    .volume_names(service, slot)
+                    .iter()
+                    .any(|name| restore.volumes.contains(name))
         };
         let slots = state.volumes().known_slots(service.id).into_iter();
         found.extend(

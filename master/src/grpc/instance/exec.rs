@@ -389,10 +389,16 @@ async fn start_command(
         _ => v1::ExecStarted::default(),
     };
     let (caller, answers) = mpsc::channel(QUEUE);
+    let uses_snapshot = state.spec_of(&instance).is_some_and(|spec| {
+        spec.uses_snapshot(
+            spec.placement.home.as_ref().and_then(|home| state.volumes().node_of(home)) == instance.node,
+        )
+    });
     let started = v1::ExecStarted {
         instance_id: instance.id.to_string(),
         instance_name: name,
         node_name: node.clone(),
+        uses_snapshot,
         ..begun
     };
     // The queue is empty, so this cannot fail.

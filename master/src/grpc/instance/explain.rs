@@ -23,12 +23,14 @@ pub fn explain(
     let wanted = if wanted == 0 { DEFAULT_NODES } else { wanted };
     let hindrance =
         instance.occupies().and_then(|_| Purpose::Rebalance.assess(state, state.time()).hindrance(&instance));
+    // It also explains why a pending instance waits for one node.
+    let tie = || Some(state.spec_of(&instance).filter(|_| instance.node.is_none())?.home_tie()?.to_string());
     let answer = v1::ExplainResponse {
         instance_id: instance.id.to_string(),
         instance_name: state.instance_name(&instance),
         node_name: instance.node.map(|node| state.node_name(node)).unwrap_or_default(),
         explanation: instance.explanation.clone(),
-        move_obstacle: hindrance.map(|found| found.reason).unwrap_or_default(),
+        move_obstacle: hindrance.map(|found| found.reason).or_else(tie).unwrap_or_default(),
         ..v1::ExplainResponse::default()
     };
     let explained = orchestrator::explain(state, &instance, measured, wanted);

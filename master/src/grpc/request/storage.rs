@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use skein_common::{access::Caller, node::Liveness};
 use skein_master_planner::storage_admission::{
-    StorageAdmission, StorageIntent, StorageReport, StorageSurvey, StorageUse, affected_services,
+    HomeQuery, StorageAdmission, StorageIntent, StorageReport, StorageSurvey, StorageUse, affected_services,
 };
 use skein_master_state::{Command, CommandKind, storage::data_locations::DataCommand};
 use skein_proto::v1::{self, volume_service_server::VolumeService as _};
@@ -50,8 +50,15 @@ impl Api {
         };
         let admission = StorageAdmission { before: &before, after: &after, command, intent };
         let admitted = admission.decide(&self.survey(admission).await?)?;
-        if !admitted.adopted.is_empty() && !write.validate_only {
-            let kind = CommandKind::Data(DataCommand::Adopt(admitted.adopted));
+        let adopted = (!admitted.adopted.is_empty()).then_some(DataCommand::Adopt(admitted.adopted));
+        let recreated = (!admitted.recreated.is_empty()).then_some(DataCommand::Recreate(admitted.recreated));
+        let findings = if write.validate_only {
+            Vec::new()
+        } else {
+            Vec::from_iter(adopted.into_iter().chain(recreated))
+        };
+        for finding in findings {
+            let kind = CommandKind::Data(finding);
             self.store.propose(Command::by(actor(&current_call::caller()), kind)).await?.outcome?;
         }
         Ok(admitted.warnings)
@@ -63,8 +70,12 @@ impl Api {
             return Ok(StorageSurvey::new());
         }
         let node_ids = nodes.iter().map(ToString::to_string).collect();
-        let request =
-            Request::new(v1::SurveyStorageRequest { queries: queries(&admission.surveyed()), node_ids });
+        let (homes, mut queries) = (admission.home_queries(), queries(&admission.surveyed()));
+        queries.extend(homes.iter().cloned().map(|HomeQuery { source, original, .. }| {
+            let (project, service) = original.unwrap_or_default();
+            v1::StorageQuery { source, project, service, target: String::new() }
+        }));
+        let request = Request::new(v1::SurveyStorageRequest { queries, node_ids });
         // The master makes this call on its own behalf, because a deployer may not read everything on a node.
         let response =
             run_in_call_context(CallContext::new(Caller::Root), self.survey_storage(request)).await;
@@ -77,6 +88,7 @@ impl Api {
                 report.exists |= found.exists;
                 report.has_data |= found.has_data;
                 report.foreign_writers.extend(found.foreign_writers);
+                report.compose_volumes.extend(found.compose_volumes);
             }
         }
         // Such a node soon responds or misses its heartbeats, so the caller should retry.
@@ -85,7 +97,8 @@ impl Api {
         let slow = silent.find(|node| {
             node.liveness == Liveness::Ready
                 && node.withdrawn.is_none()
-                && uses.iter().any(|one| node.suits(&one.service.spec))
+                && (uses.iter().any(|one| node.suits(&one.service.spec))
+                    || homes.iter().any(|one| one.node == node.id))
         });
         match slow.filter(|_| !admission.intent.accepts_change) {
             Some(node) => Err(VolumeError::NotSurveyed { node: node.description.name.clone() }.into()),
@@ -105,6 +118,7 @@ fn queries(uses: &[StorageUse<'_>]) -> Vec<v1::StorageQuery> {
             String::new()
         },
         target: mount.target.clone(),
+        service: String::new(),
     };
     distinct.map(query).collect()
 }

@@ -180,7 +180,7 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
         let paths: Vec<_> = paths.map(|path| path.trim_end_matches('/').to_owned()).collect();
         format!(
             "{} keeps its own version of {}, which may be data, so the project's changes to it were not merged. List data \
-             in .gitignore, and mount build output with :ro. To update a source file, empty it in the container, then restart \
+             in .gitignore, and mount build output with :ro. To update a file that Git tracks, empty it in the container, then restart \
              the service. To discard all of the cluster's copy, remove the service, then run skein volume rm {}",
             state.instance_name(one),
             paths.join(", "),

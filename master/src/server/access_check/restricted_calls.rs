@@ -34,7 +34,7 @@ const OPEN: &[(&str, &[&str])] = &[
         "RestartStack", "RollBackStack", "StartStack", "StopStack"]),
     ("UsageService", &["ListInstanceUsage", "ListNodeUsage", "ListRecommendations", "ListServiceUsage"]),
     ("VolumeService", &["CancelVolumeTask", "CreateVolumeBackup", "ListVolumeBackups", "ListVolumeTasks",
-        "ListVolumes", "ReleaseVolumes", "RestoreVolumeBackup"]),
+        "ListVolumes", "LocateProject", "ReleaseVolumes", "RestoreVolumeBackup"]),
 ];
 
 /// `method` is `None` for health checks and reflection, which are public.

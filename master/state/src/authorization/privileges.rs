@@ -11,9 +11,9 @@ use skein_common::{
     placement::{Affinity, DEFAULT_PRIORITY, PlacementPolicy},
     service::{
         AutoscalePolicy, BackupPolicy, BalancePolicy, ContainerOptions, ContainerSpec, DEFAULT_CPU_SHARES,
-        DEFAULT_PIDS, JobPolicy, LoggingConfig, MetricSource, Mount, PortPublishing, PortSpec, Probe,
-        ProbeTest, Probes, ResourceRequirements, Route, RouteTls, ServiceMode, ServiceNetworking,
-        ServiceSpec, Ulimit,
+        DEFAULT_PIDS, HomePath, JobPolicy, LoggingConfig, MetricSource, Mount, MountKind, PortPublishing,
+        PortSpec, Probe, ProbeTest, Probes, ResourceRequirements, Route, RouteTls, ServiceMode,
+        ServiceNetworking, ServiceSpec, Ulimit,
     },
 };
 
@@ -44,6 +44,8 @@ enum Extent<'a> {
     /// Any amount of the named quantity up to this one.
     UpTo(&'a str, u64),
     Mount(&'a Mount),
+    /// A path of a project that is mounted in place, and whether it is writable.
+    Home(&'a HomePath, bool),
     Logging(&'a LoggingConfig),
     Source(&'a MetricSource),
 }
@@ -53,9 +55,22 @@ impl PrivilegedSetting<'_> {
     pub(super) fn covers(&self, other: &Self) -> bool {
         match (&self.extent, &other.extent) {
             (Extent::UpTo(name, most), Extent::UpTo(same, amount)) => name == same && amount <= most,
+            (Extent::Home(own, may_write), Extent::Home(new, writes)) => {
+                (&own.project, &own.path) == (&new.project, &new.path) && (*may_write || !writes)
+            }
             (own, new) => own == new && self.description == other.description,
         }
     }
+}
+
+/// What the mount requires if it has a home.
+pub(super) fn home_setting(mount: &Mount) -> Option<PrivilegedSetting<'_>> {
+    let home = mount.options.home.as_deref()?;
+    Some(PrivilegedSetting {
+        privilege: Privilege::BindMounts,
+        description: format!("the host mount {}", home.path),
+        extent: Extent::Home(home, mount.kind == MountKind::Volume || !mount.read_only),
+    })
 }
 
 struct Classifier<'a>(Vec<PrivilegedSetting<'a>>);
@@ -139,6 +154,7 @@ impl<'a> Classifier<'a> {
             let description = format!("the host mount {}", placeholder::pattern(spec, source));
             self.add(Privilege::BindMounts, description, Extent::Mount(mount));
         }
+        self.0.extend(mounts.iter().filter_map(home_setting));
         for setting in host_access.iter().flat_map(|access| access.settings()) {
             self.add(Privilege::HostAccess, setting, Extent::Described);
         }
@@ -204,6 +220,7 @@ impl<'a> Classifier<'a> {
             affinities: _,
             // These narrow the choice of nodes.
             constraints: _, strategy: _, max_replicas_per_node: _, spread: _, preferences: _, generic: _,
+            home: _,
         } = policy;
         if *priority > DEFAULT_PRIORITY {
             let description = format!("priority {priority} (above {DEFAULT_PRIORITY})");

@@ -13,7 +13,7 @@ use skein_common::{
 use super::{
     AuthorizationDenied, LazyOwners, change_stack,
     names::{NameRules, name_uses},
-    privileges::privileged_settings,
+    privileges::{home_setting, privileged_settings},
     stack_of,
 };
 use crate::{
@@ -87,7 +87,11 @@ fn denials<'a>(
     current: Option<&ServiceSpec>,
     spec: &ServiceSpec,
 ) -> Vec<AuthorizationDenied> {
-    let granted = current.map(privileged_settings).unwrap_or_default();
+    let mut granted = current.map(privileged_settings).unwrap_or_default();
+    // Like a volume, a path at home belongs to the whole stack.
+    let homes = spec.placement.home.iter().flat_map(|_| state.volumes().home_mounts());
+    let own = homes.filter(|(.., home)| home.project.stack == spec.stack());
+    granted.extend(own.filter_map(|(_, mount, _)| home_setting(mount)));
     let mut denials: Vec<_> = privileged_settings(spec)
         .into_iter()
         .filter(|new| !user.privileges.contains(&new.privilege) && !granted.iter().any(|old| old.covers(new)))

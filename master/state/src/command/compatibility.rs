@@ -22,7 +22,7 @@ use skein_common::{
 };
 
 use super::{Actor, AutoscaleStep, Command, CommandKind, PoolChange, RecoveryCommand};
-use crate::{access::AccessCommand, feature_level::FeatureLevel};
+use crate::{access::AccessCommand, feature_level::FeatureLevel, storage::data_locations::DataCommand};
 
 /// Masters at [`FeatureLevel::FIRST`] accept no larger config ...
 const FIRST_CONFIG_BYTES: usize = 500 * 1024;
@@ -170,7 +170,10 @@ fn level_of_recovery(command: &RecoveryCommand) -> FeatureLevel {
 /// Fields are listed one by one, so that a new one does not compile before its level is decided.
 fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     match kind {
-        CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => FeatureLevel::FIFTH,
+        CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => {
+            one_off.spec.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FIFTH, Ord::max)
+        }
+        CommandKind::Data(DataCommand::Recreate(_)) => FeatureLevel::SIXTH,
         CommandKind::Image(crate::workloads::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
         CommandKind::SetOwner { kind: _, name: _, stacks: _ }
         | CommandKind::Image(_)
@@ -179,9 +182,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         | CommandKind::RestartInstance { id: _, instance: _, successor: _ } => FeatureLevel::FOURTH,
         CommandKind::Sizing(_) => FeatureLevel::FOURTH,
         CommandKind::ConfigureCluster { expected: _, config } => level_of_config(config),
-        CommandKind::DeployStack(deploy) if deploy.controls_stops() => FeatureLevel::FIFTH,
         CommandKind::DeployStack(deploy) => {
-            deploy.services.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FOURTH, Ord::max)
+            let own = if deploy.controls_stops() { FeatureLevel::FIFTH } else { FeatureLevel::FOURTH };
+            deploy.services.iter().map(|spec| level_of_spec(spec)).fold(own, Ord::max)
         }
         CommandKind::ConcludeDeployment(_)
         | CommandKind::Maintenance(_)
@@ -249,6 +252,9 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
     } = spec;
+    if spec.placement.home.is_some() {
+        return FeatureLevel::SIXTH;
+    }
     if container.has_tmpfs_flags() || spec.has_explicit_defaults() || !spec.balance.port_addresses.is_empty() {
         return FeatureLevel::FIFTH;
     }

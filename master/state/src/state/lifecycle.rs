@@ -124,7 +124,7 @@ impl ClusterState {
         } else if !service.is_stopped() {
             return None;
         }
-        for mount in &mut spec.container.mounts {
+        for mount in spec.container.mounts.iter_mut().filter(|mount| mount.options.home.is_none()) {
             if let Some((files, newer)) = mount.options.files.as_mut().zip(options.files.get(&mount.source)) {
                 files.clone_from(newer);
             }

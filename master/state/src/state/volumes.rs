@@ -10,11 +10,13 @@
 //! | Which data, including host paths, would be lost with a node? | `records` |
 //! | What does a volume keep when its service is removed? | `identity` |
 //! | When does an anonymous volume expire? | `releases` |
+//! | Where is a project's home, and which paths does it have? | `project_homes` |
 //! | Which data do backups omit? | `backup_gaps` |
 
 mod backup_gaps;
 mod identity;
 mod on_node;
+mod project_homes;
 mod records;
 mod releases;
 mod replicas;

@@ -20,6 +20,8 @@ pub enum DataCommand {
     Adopt(Vec<FoundData>),
     /// The volumes have been copied, and the replicas switch to the copies.
     Move(VolumeMove),
+    /// Paths at a home have vanished, and start empty with the user's consent. Their backups must not be superseded.
+    Recreate(Vec<(NodeId, String)>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! Conversions of the settings of a container that need no validation here.
 
 use skein_common::service::{
-    ContainerOptions, HostAccess, HostDevice, LoggingConfig, MountOptions, PreStartStep, ProcessOverrides,
-    ProjectMembership, Ulimit,
+    ContainerOptions, HomePath, HostAccess, HostDevice, LoggingConfig, MountOptions, PreStartStep,
+    ProcessOverrides, ProjectMembership, Ulimit,
 };
 
 use crate::v1;
@@ -14,8 +14,10 @@ mirror!(ContainerOptions <=> v1::ContainerOptions {
 });
 mirror!(MountOptions <=> v1::MountOptions {
     propagation, no_copy, subpath, driver, driver_options, labels, size_bytes, mode, files, create,
-    tmpfs_flags,
+    tmpfs_flags, home,
 });
+mirror!(HomePath <=> v1::HomePath { project, path, travels, tracked });
+field!(Box<HomePath>, v1::HomePath, |value| value.as_ref().into(), |wire| Self::new(wire.into()));
 mirror!(HostAccess <=> v1::HostAccess { privileged, pid, ipc, devices, security_options });
 mirror!(HostDevice <=> v1::HostDevice { source, target, permissions });
 mirror!(LoggingConfig <=> v1::Logging { driver, options });

@@ -6,7 +6,7 @@ use skein_common::{
     Violations,
     placement::{
         Affinity, AffinityKind, DEFAULT_PRIORITY, DeviceShare, GenericRequest, GenericResource,
-        PlacementPolicy, PlacementStrategy, TopologyKey, TopologySpread, WHOLE_MILLIS,
+        PlacementPolicy, PlacementStrategy, ProjectHome, TopologyKey, TopologySpread, WHOLE_MILLIS,
     },
 };
 
@@ -22,6 +22,7 @@ use crate::{
 
 mirror_enum!(PlacementStrategy <=> v1::Strategy { Spread, Binpack, Balanced });
 mirror_enum!(AffinityKind <=> v1::AffinityDirection { Near, Away });
+mirror!(ProjectHome <=> v1::ProjectHome { stack, node_id, node, directory });
 mirror_checked!(DeviceShare <=> v1::DeviceShare { name, device, millis } in "devices.");
 
 /// A value that is too large becomes the maximum, which `check` rejects.
@@ -43,6 +44,7 @@ pub(super) fn policy(found: &mut Violations, wire: v1::PlacementPolicy) -> Place
         affinities: affinities.filter_map(|(position, wire)| affinity(found, position, wire)).collect(),
         generic: wire.generic.into_iter().map(GenericRequest::from).collect(),
         tolerations: wire.tolerations,
+        home: wire.home.map(|home| Box::new(home.into())),
     }
 }
 
@@ -103,6 +105,7 @@ impl From<&PlacementPolicy> for v1::PlacementPolicy {
             affinities: policy.affinities.iter().map(v1::Affinity::from).collect(),
             generic: policy.generic.iter().map(v1::GenericRequest::from).collect(),
             tolerations: policy.tolerations.clone(),
+            home: policy.home.as_deref().map(Into::into),
         }
     }
 }

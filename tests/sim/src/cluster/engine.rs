@@ -61,10 +61,15 @@ pub fn is_seed(container: &ContainerSpec) -> bool {
     container.command == [SEED_COMMAND]
 }
 
+/// A simulated path at home ends in the name of its volume, by which backups and restores know it.
+fn source_of(mount: &Mount) -> &str {
+    mount.options.home.as_ref().and_then(|home| home.path.rsplit('/').next()).unwrap_or(&mount.source)
+}
+
 /// Names what a container stores on its node, across all versions of its service.
 pub fn storage_of<'a>(service: &'a str, container: &'a ContainerSpec) -> Option<&'a str> {
     match container.mounts.first() {
-        Some(mount) => (mount.source != NETWORK_SHARE).then_some(mount.source.as_str()),
+        Some(mount) => (mount.source != NETWORK_SHARE).then(|| source_of(mount)),
         None => (container.image == VOLUME_IMAGE).then_some(service),
     }
 }
@@ -264,6 +269,9 @@ impl SimEngine {
         let assignment = self.assignments.get(id)?;
         let (kind, name) = match assignment.container.mounts.first() {
             Some(mount) if mount.source == NETWORK_SHARE => return None,
+            Some(mount) if mount.options.home.is_some() => {
+                (DirectoryKind::Volume, source_of(mount).to_owned())
+            }
             Some(mount) if mount.kind == MountKind::Bind => (DirectoryKind::BindMount, mount.source.clone()),
             Some(mount) if mount.kind == MountKind::Files => (DirectoryKind::Copy, mount.source.clone()),
             Some(mount) => (DirectoryKind::Volume, mount.source.clone()),

@@ -25,6 +25,7 @@ const CHECKOUTS: [&str; 2] = ["/opt/blog", "/srv/blog"];
 /// The project's files, as one command sees them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent choices")]
 pub struct Checkout {
     pub version: u32,
     /// `None` = the volume that its image declares.
@@ -36,6 +37,9 @@ pub struct Checkout {
     /// The database's storage has another name.
     pub is_renamed: bool,
     pub crashes: bool,
+    /// The first checkout is on a node. The second one then acts like a client that knows nothing of homes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_node: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,6 +165,7 @@ impl fmt::Display for Checkout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows = if self.is_renamed { "tables" } else { "rows" };
         write!(f, "version {} in {}", self.version, CHECKOUTS[usize::from(self.is_second)])?;
+        f.write_str(if self.is_on_node && !self.is_second { " on a node" } else { "" })?;
         for (place, name) in [(self.database, rows), (self.media, "media")] {
             place.map_or(Ok(()), |place| write!(f, ", mounts {}", place.source(name)))?;
         }
@@ -177,6 +182,8 @@ pub(super) fn drawn(rng: &mut SimRng) -> Vec<Step> {
         workers: rng.below(3),
         ..Checkout::default()
     };
+    files.is_on_node =
+        files.workers != 1 && [files.database, files.media].iter().all(|one| *one != Some(Place::HostPath));
     let mut commands =
         Vec::from_iter(rng.percent(25).then(|| (files, ComposeCommand::Migrate(rng.index(60)))));
     let first = ComposeCommand::Up { with_tools: false, accepts_change: false };

@@ -108,10 +108,10 @@ pub async fn wordpress_is_taken_over_moved_and_handed_back() -> Result<()> {
     content.extend(n2, "skein", "moved").await?;
 
     follow(&mut page, RETURN, n3).await?;
+    follow(&mut page, RETURN, n3).await?;
     content.extend(n3, "docker", "returned").await?;
     ensure!(n3.run("stat -c %Y blog/uploads/compose.txt").await?.trim() == "1000000000");
     rejects(n2, "cd blog && skein compose up -d", "docker compose down").await?;
-    follow(&mut page, RETURN, n3).await?;
     page.finish()?;
     machines.passed();
     Ok(())

@@ -240,7 +240,11 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
             Some(RestoreNews::Restored(restored)) => {
                 meter.clear();
                 for volume in &restored.moved_aside {
-                    app.terminal.note(&format!("The replaced data is in volume {volume}."));
+                    let kind = if volume.starts_with('/') { "" } else { "volume " };
+                    app.terminal.note(&format!(
+                        "The replaced data is in {kind}{}.",
+                        skein_output::text::printable(volume)
+                    ));
                 }
                 restored.notes.iter().for_each(|note| app.terminal.print_stderr(note));
                 let name = args.into.as_deref().unwrap_or(target);

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_output::{
-    check::{CheckResult, CheckStatus::Warning},
+    check::{
+        CheckResult,
+        CheckStatus::{self, Warning},
+    },
     node, service,
 };
-use skein_proto::v1::{DataKind, DataNeed, Node, NodeData};
+use skein_proto::v1::{DataKind, DataNeed, Node, NodeData, Service};
 
 use crate::{app::App, failure::Failure, images::spec_of};
 
@@ -27,7 +30,35 @@ pub(super) async fn check(app: &App, nodes: &[Node]) -> Result<Vec<CheckResult>,
         .collect();
     let data: Vec<_> =
         nodes.iter().flat_map(|one| one.data.iter().map(move |data| (node::name(one), data))).collect();
-    Ok([left_volumes(&data), split_paths(&data, &projects)].concat())
+    Ok([left_volumes(&data), split_paths(&data, &projects), copied_paths(&data, &services)].concat())
+}
+
+/// A backup of the project's directory would miss this data. That is intended for a project from another computer.
+fn copied_paths(data: &[(&str, &NodeData)], services: &[Service]) -> Vec<CheckResult> {
+    let mut stacks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for spec in services.iter().filter_map(spec_of) {
+        for mount in
+            spec.local_volumes().filter(|one| one.options.files.is_some() && one.options.home.is_none())
+        {
+            for (node, _) in data
+                .iter()
+                .filter(|(_, one)| one.source == mount.source && one.need() != DataNeed::LeftBehind)
+            {
+                stacks
+                    .entry(spec.stack().to_owned())
+                    .or_default()
+                    .insert(format!("{} on {node}", mount.source));
+            }
+        }
+    }
+    let describe = |(stack, volumes): (String, BTreeSet<String>)| {
+        let volumes = Vec::from_iter(volumes).join(", ");
+        let detail = format!(
+            "the data of {stack} is in volumes, not in its directory: {volumes}; skein compose up -d --move-home on the node moves it there"
+        );
+        CheckStatus::Ok.of("data", detail, "")
+    };
+    stacks.into_iter().map(describe).collect()
 }
 
 /// Only named volumes count. Updates routinely leave anonymous ones behind, and no command forgets a host path.

@@ -36,7 +36,7 @@ use crate::{
     progress::WaitArgs,
     project::Project,
     restart::{has_exited, now},
-    transfer::{self, BuildWhen},
+    transfer::{self, BuildWhen, HomeOptions},
 };
 
 pub const PULL_POLICIES: [&str; 5] = ["always", "missing", "if_not_present", "never", "policy"];
@@ -68,6 +68,9 @@ pub struct DeployArgs {
     /// Let services start without data that they have now, or that an unreachable node might have
     #[arg(long)]
     pub accept_storage_change: bool,
+    /// Make this directory on a node the project's home, and move the data of its copied paths into it
+    #[arg(long, conflicts_with_all = ["names", "no_recreate"])]
+    pub move_home: bool,
     /// Remove services that are no longer in the files
     #[arg(long)]
     pub remove_orphans: bool,
@@ -93,6 +96,8 @@ impl DeployArgs {
             prune: self.remove_orphans,
             accept_storage_change: self.accept_storage_change,
             acme_agree: self.acme_agree,
+            // A service that was started during the move has written to its volume.
+            if_unchanged: self.move_home,
             wait_monitor: Some(Duration::ZERO),
             wait: WaitArgs { until_ready: true, ..WaitArgs::default() },
             ..DeploymentOptions::default()
@@ -158,6 +163,8 @@ pub async fn prepare(
     dry_run: bool,
 ) -> Result<Vec<Service>, Failure> {
     let known = apply::adapt(app, stack).await?;
+    let options = HomeOptions { moves: args.move_home, accepts_change: args.accept_storage_change };
+    let home = Box::pin(transfer::settle_home(app, stack, &known, options)).await?;
     Box::pin(transfer::check_paths(app, stack, &known, args.remove_orphans, args.accept_storage_change))
         .await?;
     let is_recovery = app.api.status().await?.recovery_open;
@@ -184,12 +191,19 @@ pub async fn prepare(
     // Files come first, so that an unchanged service compares as equal when its image is resolved.
     if dry_run {
         Box::pin(transfer::preview_files(app, stack)).await?;
+        home.keep_unchanged(stack);
         Box::pin(preview_images(app, stack, &known, build, resolve)).await?;
     } else {
         Box::pin(transfer::files(app, stack)).await?;
+        home.keep_unchanged(stack);
         Box::pin(transfer::images(app, stack, &known, build, resolve)).await?;
     }
-    Ok(known)
+    Box::pin(home.report(app, stack)).await?;
+    let returning = Box::pin(home.returning(app, stack)).await?;
+    for service in stack.services.iter_mut().filter(|one| returning.contains(&one.spec.name)) {
+        service.spec.container.labels.insert(RESTARTED.to_owned(), now());
+    }
+    if args.move_home && !dry_run { Box::pin(home.import(app, stack)).await } else { Ok(known) }
 }
 
 async fn preview_images(

@@ -83,7 +83,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
             project.stack
         )));
     }
-    transfer::files(app, &mut stack).await?;
+    transfer::copied_files(app, &mut stack).await?;
     let edited = Box::pin(edited_files::find(app, &stack)).await;
     let started = request_start(app, &stack, &services).await?;
     let seconds = if args.wait_timeout == 0 { u32::MAX } else { args.wait_timeout };
@@ -158,7 +158,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     if services.is_empty() {
         return Ok(());
     }
-    transfer::files(app, &mut stack).await?;
+    transfer::copied_files(app, &mut stack).await?;
     // The history has no entry for this change, and the checkout may be outdated.
     for mut spec in services.iter().filter_map(spec_of) {
         if use_current_files(&mut spec, &stack) {
@@ -218,7 +218,9 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
             .iter()
             .filter(|one| stack.inactive.iter().any(|key| project.service_name(key) == name(one)));
         let others: Vec<_> = inactive.chain(&orphans).filter_map(spec_of).collect();
-        for volume in stack.volumes.iter().filter(|_| args.volumes) {
+        let paths =
+            if args.volumes { Box::pin(transfer::released_paths(app, &stack)).await? } else { Vec::new() };
+        for volume in stack.volumes.iter().chain(&paths).filter(|_| args.volumes) {
             if is_disposable(volume, &active, &others) {
                 request.volumes.push(volume.clone());
             } else {

@@ -194,7 +194,10 @@ fn make_idle(spec: &mut ServiceSpec, yields_ports: bool) {
 async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<PreparedRun, Failure> {
     let mut stack = project.read(app, args.keys(), !args.no_deps)?;
     let deployed = project.deployed(app, &[]).await?;
-    let overridden = args.overrides.read(app, project, &stack, &args.words[0])?;
+    let is_in_place = args.overrides.has_mounts()
+        && Box::pin(transfer::writes_in_place(app, &stack, &deployed, &project.service_name(&args.words[0])))
+            .await?;
+    let overridden = args.overrides.read(app, project, &stack, &args.words[0], is_in_place)?;
     let needed = args.needed(&stack, &deployed);
     let mut started = stack.clone();
     started.select(&[&needed, args.keys()].concat(), false);
@@ -216,7 +219,9 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     Box::pin(deploy::prepare(app, &mut stack, &settings, false)).await?;
     let mut spec = overrides::spec_in(&stack, &args.words[0])?;
     if let Some(mut overridden) = overridden {
-        apply::adapt(app, &mut overridden).await?;
+        let known = apply::adapt(app, &mut overridden).await?;
+        let flags = transfer::HomeOptions { moves: false, accepts_change: args.accept_storage_change };
+        Box::pin(transfer::settle_home(app, &mut overridden, &known, flags)).await?;
         transfer::files(app, &mut overridden).await?;
         let (image, labels) = (spec.container.image, spec.labels);
         spec = ServiceSpec { labels, ..overrides::spec_in(&overridden, &args.words[0])? };

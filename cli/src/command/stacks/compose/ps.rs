@@ -183,6 +183,12 @@ fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value
         ("created", _) => "Created".to_owned(),
         _ => "Unknown".to_owned(),
     };
+    let uses_snapshot = spec.as_ref().filter(|_| state == "running").is_some_and(|spec| {
+        spec.uses_snapshot(
+            spec.placement.home.as_ref().is_some_and(|home| home.is_on(&one.node_id, &one.node_name)),
+        )
+    });
+    let status = if uses_snapshot { format!("{status} (snapshot)") } else { status };
     let ports = spec.as_ref().filter(|_| state == "running").map(published_ports).unwrap_or_default();
     let (listed, publishers): (Vec<_>, Vec<_>) = ports.iter().map(|PublishedPort { address, published, target, protocol }| (
         format!("{address}:{published}->{target}/{protocol}"),

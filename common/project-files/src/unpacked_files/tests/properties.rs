@@ -151,7 +151,7 @@ impl Story {
 fn deployments_update_source_files_and_never_change_data() {
     for seed in 0..std::env::var("SKEIN_FILE_SEEDS").map_or(25, |count| count.parse().unwrap()) {
         println!("seed {seed}");
-        let (test, random) = (Test::new(), StdRng::seed_from_u64(seed));
+        let (test, random) = (Test::with_git(), StdRng::seed_from_u64(seed));
         for checkout in CHECKOUTS {
             test.fill(checkout, &format!("src/main=0 .gitignore={RULES}"));
         }

@@ -38,11 +38,9 @@ fn ignored_build_output_from_elsewhere_follows_every_checkout() {
 #[test]
 fn the_first_other_checkout_keeps_what_only_the_server_had() {
     let mut test = taken_over(".gitignore", "vendor", "a=1 old/a=1 up/a=1 vendor/a=1");
-    assert_eq!(test.deploy_only("a=2 old/a=1 vendor/a=2"), ["up"]);
-    assert_eq!(test.files("removed-files").into_values().collect::<String>(), "11");
-    test.deploy_only("a=3 vendor/a=3");
-    assert_eq!(test.on_node(), "a=3 up/a=1 vendor/a=3");
-    assert_eq!(test.files("removed-files").into_values().collect::<String>(), "111");
+    assert_eq!(test.deploy_only("a=2 old/a=1 vendor/a=2"), ["up", "vendor"]);
+    assert_eq!(test.files("removed-files").into_values().collect::<String>(), "1");
+    assert_eq!(test.on_node(), "a=2 old/a=1 up/a=1 vendor/a=1");
 }
 
 #[test]
@@ -73,8 +71,8 @@ fn a_replaced_file_of_the_server_does_not_expire() {
 #[test]
 fn only_the_server_changes_its_ignored_files() {
     let mut test = taken_over(".gitignore", ".env\nup\ndist", ".env=production a=1 dist/a=1 up/a=production");
-    assert_eq!(test.deploy_only(".env=developer a=2 dist/a=2 up/a=developer"), [".env", "up"]);
-    assert_eq!(test.on_node(), ".env=production a=2 dist/a=2 up/a=production");
+    assert_eq!(test.deploy_only(".env=developer a=2 dist/a=2 up/a=developer"), [".env", "dist", "up"]);
+    assert_eq!(test.on_node(), ".env=production a=2 dist/a=1 up/a=production");
     test.origin = Some("server:/releases/1".to_owned());
     test.deploy_only(".env=edited a=2 dist/a=2 up/a=production");
     assert_eq!(test.read("node/.env").unwrap(), "edited");

@@ -44,7 +44,7 @@ fn emptying_a_single_file_is_a_write() {
 
 #[test]
 fn an_unfinished_update_is_not_a_write() {
-    let mut test = Test::new();
+    let mut test = Test::with_git();
     test.deploy_only("a=1 b=1");
     test.fill("other", "a=1 c=1");
     let manifest = test.push("other");

@@ -19,7 +19,10 @@ const SUMMARIES: &[(&str, &str)] = &[
     ("restart", "The backoff between restarts."),
     ("routes", "Routes HTTP and HTTPS requests to this service by host and path."),
     ("schedule", "Runs a job on a schedule."),
-    ("send_files", "Whether bind-mounted project files are sent to the nodes."),
+    (
+        "send_files",
+        "Whether bind-mounted project files are sent to the nodes. By default, a project on a node uses them in place.",
+    ),
     ("sizing", "Adjusts the reservations of running instances to their usage."),
     ("spread", "Spreads instances evenly across nodes, pools or zones."),
 ];

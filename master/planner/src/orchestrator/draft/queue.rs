@@ -497,7 +497,15 @@ impl<'a> PlanDraft<'a> {
             self.pulls.as_ref().and_then(|pulls| pulls.targets.get(&(waiting.service, waiting.slot)));
         let pulled = pulled.filter(|node| item.pinned.is_none() && !item.former_copies.contains(node));
         let bound = bound.or(pulled.map(|to| MoveTarget { to: *to, from: None }));
-        PlacementItem { bound: bound.or_else(|| self.node_with_earlier_files(waiting, &item)), ..item }
+        let home = || {
+            let to = waiting.replica(self.state)?.preferred_home()?;
+            let is_usable = !(item.failed_on.contains(&to) || item.former_copies.contains(&to));
+            is_usable.then_some(MoveTarget { to, from: None })
+        };
+        PlacementItem {
+            bound: bound.or_else(|| self.node_with_earlier_files(waiting, &item)).or_else(home),
+            ..item
+        }
     }
 
     /// Only the node with the earlier project files can find out whether they include data that the new ones lack.

@@ -38,6 +38,7 @@ pub(in crate::apply) fn record(step: &mut ApplyContext<'_>, instance: &Instance)
         }
         if let Some(old) = old {
             new.origin = new.origin.or(old.origin);
+            new.released = old.released.filter(|at| instance.created_revision <= *at);
             new.recreated_at = new.recreated_at.or(old.recreated_at);
             (new.instance, new.generation) =
                 (new.instance, new.generation).max((old.instance, old.generation));

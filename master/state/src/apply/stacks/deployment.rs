@@ -21,6 +21,7 @@ use skein_common::{
 use crate::{
     apply::{
         ApplyCommandResult, ApplyContext, precondition,
+        volumes::project_homes,
         workloads::{completions, generation::SpecOrigin, history, rollout, service, stops},
     },
     capability::Capability,
@@ -175,7 +176,8 @@ fn store_service(
     new_id: ServiceId,
     origin: SpecOrigin,
 ) -> Result<DeployedService, Rejection> {
-    let mut spec = service::resolve(step.state, spec)?;
+    let restored = (origin == SpecOrigin::Rollback).then(|| project_homes::resolve(step.state, spec, true));
+    let mut spec = service::resolve(step.state, restored.transpose()?.as_ref().unwrap_or(spec))?;
     release_name(step, &spec)?;
     // A service that is still stopping after it was pruned continues with the instances that it has left.
     let known = step.state.service_by_name(&spec.name).filter(|one| !one.deleting || one.pruned).cloned();

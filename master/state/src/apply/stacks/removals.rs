@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use skein_common::{config::DEPLOYED_LABEL, image::with_tag};
+use skein_common::{config::DEPLOYED_LABEL, image::with_tag, service::Mount};
 
 use super::deployment::handover;
 use crate::{
@@ -52,7 +52,16 @@ pub(in crate::apply) fn begin(
     (removal.revision, removal.phase) = (step.state.revision, RemovalPhase::Services);
     removal.files |= command.services.is_empty();
     removal.services.extend(ids);
-    removal.volumes.extend(options.volumes.iter().cloned());
+    for volume in &options.volumes {
+        let index = step.state.volumes();
+        match index.home_mount(&command.stack, "", volume).and_then(Mount::home_volume) {
+            Some(home) => {
+                removal.kept.push(format!("{home} stays in {}; delete it to start over", home.project));
+                step.state.release_path(volume);
+            }
+            None => removal.volumes.extend([volume.clone()]),
+        }
+    }
     removal.images.extend(options.images.iter().map(|name| with_tag(name)));
     step.state.removals.insert(command.stack.clone(), removal);
     Ok(())

@@ -19,6 +19,12 @@ use crate::{
 pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand) -> ApplyCommandResult {
     match command {
         DataCommand::Adopt(found) => found.iter().for_each(|one| adopt(step.state, one)),
+        DataCommand::Recreate(volumes) => {
+            for (node, volume) in volumes {
+                step.state.diverge_volumes(*node, |name| name == volume);
+                step.state.release_path(volume);
+            }
+        }
         DataCommand::Move(change) => {
             check_unused(step.state, change)?;
             move_volumes(step, change)?;
@@ -43,6 +49,10 @@ fn adopt(state: &mut ClusterState, found: &FoundData) {
         });
         return known.into_iter().for_each(|service| state.inherit_volumes(&service));
     }
+    if kind == DataKind::AnonymousVolume {
+        // The record of an earlier takeover belongs to a service that no longer exists.
+        state.forget_volume(node, &source);
+    }
     let is_known = state
         .volumes()
         .data_by_name(&service)
@@ -59,6 +69,7 @@ fn adopt(state: &mut ClusterState, found: &FoundData) {
             used_at,
             origin: None,
             recreated_at: None,
+            released: None,
             stack: None,
         };
         state.volumes.add_record((service, slot), record);

@@ -1,6 +1,9 @@
 //! Tests that a run's own spec grants nothing that an update of its service would not.
 
-use skein_common::service::OneOff;
+use skein_common::{
+    placement::ProjectHome,
+    service::{HomePath, OneOff},
+};
 
 use super::*;
 
@@ -40,4 +43,34 @@ fn a_run_with_its_own_spec_is_authorized_like_an_update() {
         cluster.apply(run(own, spec("bank"))).outcome.is_err(),
         "a run stays in the stack of its service"
     );
+}
+
+#[test]
+fn a_deployer_keeps_the_paths_of_a_home_but_cannot_add_or_widen_one() {
+    let at_home = |kind, path: &str, tracked: &str| {
+        let (stack, node_id) = ("shop".to_owned(), skein_common::NodeId::from_random(1).to_string());
+        let project =
+            ProjectHome { stack, node_id, directory: "/srv/shop".to_owned(), node: "n1".to_owned() };
+        let mut spec = mounting("shop", kind, "shop_project.conf");
+        spec.placement.home = Some(Box::new(project.clone()));
+        let home = HomePath { project, path: path.to_owned(), travels: false, tracked: tracked.to_owned() };
+        let mount = &mut spec.container.mounts[0];
+        (mount.options.files, mount.options.home) = (Some(String::new()), Some(Box::new(home)));
+        mount.read_only = kind == MountKind::Files;
+        spec
+    };
+    let mut cluster = Cluster::new(1);
+    let id = created(&mut cluster, 1, at_home(MountKind::Files, "/srv/shop/conf", "first"));
+    for (kind, path, expected) in [
+        (MountKind::Files, "/srv/shop/conf", true),
+        (MountKind::Volume, "/srv/shop/conf", false),
+        (MountKind::Files, "/srv/bank", false),
+    ] {
+        let command = run(id, at_home(kind, path, "second"));
+        assert_eq!(
+            authorize(&caller(Role::Deployer), &cluster.state, &command).is_ok(),
+            expected,
+            "{kind:?} {path}"
+        );
+    }
 }

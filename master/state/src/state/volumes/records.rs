@@ -45,6 +45,9 @@ pub struct DataRecord {
     /// The stack of the service that has mounted this host path. `None` before version 0.5, and for other kinds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
+    /// For a path at a home: the user has allowed it to start empty, until an instance after this revision has run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released: Option<Revision>,
 }
 
 /// Who needs data, most urgent first.
@@ -70,11 +73,11 @@ pub struct NodeData {
     pub need: DataNeed,
 }
 
-/// Agents report a mount of project files once a container has written to it.
+/// Agents report a copy of project files once a container has written to it.
 fn holds_data(instance: &Instance, mount: &Mount) -> bool {
     let is_written =
         || instance.observed.volumes.iter().any(|one| Path::new(&one.target) == Path::new(&mount.target));
-    mount.is_node_local() && (mount.options.files.is_none() || is_written())
+    mount.is_node_local() && (mount.options.files.is_none() || mount.home_volume().is_some() || is_written())
 }
 
 impl<'a> VolumeIndex<'a> {
@@ -183,6 +186,7 @@ impl<'a> VolumeIndex<'a> {
             instance: if service.purpose.is_some() { Revision::default() } else { instance.created_revision },
             used_at: self.state.time,
             recreated_at: None,
+            released: None,
             stack: (kind == DataKind::BindMount && self.state.supports(Capability::SharedHostPaths))
                 .then(|| service.spec.stack().to_owned()),
         };
@@ -345,10 +349,16 @@ impl ClusterState {
 }
 
 impl DataRecord {
+    /// Whether the data was found on its node, and no replica has run with it yet.
+    pub(super) fn is_unused(&self) -> bool {
+        self.instance == Revision::default()
+    }
+
     fn is_mounted_by(&self, service: &Service, generation: Generation, spec: &ServiceSpec) -> bool {
         if self.kind == DataKind::AnonymousVolume {
             return self.generation == spec.container.volume_generation(generation)
-                && self.instance > service.created_revision;
+                && (self.instance > service.created_revision
+                    || (self.is_unused() && spec.placement.home.is_some()));
         }
         // The target identifies a source with placeholders, and a directory that the user has moved.
         spec.data_mounts().any(|mount| mount.source == self.source || mount.target == self.target)

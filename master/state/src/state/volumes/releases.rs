@@ -125,7 +125,11 @@ impl ClusterState {
         let before = self.clone();
         for ((service, _), records) in &before.volumes.data {
             if self.service_by_name(service).is_none() {
-                for record in records.iter().filter(|record| before.volumes().is_anonymous(record)) {
+                // A volume of Docker Compose is adopted just before its service is created.
+                let used = records
+                    .iter()
+                    .filter(|one| !(one.is_unused() && before.supports(Capability::ProjectHomes)));
+                for record in used.filter(|record| before.volumes().is_anonymous(record)) {
                     self.volumes
                         .released_volumes
                         .entry((record.node, record.source.clone()))

@@ -151,7 +151,11 @@ impl SimCluster {
                 && !self.may_leave_data(node, spec)
         };
         let mut members = (0..self.nodes.len()).filter(|node| state.node(self.nodes[*node].id).is_some());
-        self.machines().all(is_full) || members.any(|node| has_data(node) && is_full(node))
+        // A path that no container has used yet is also only at home, which is the first machine.
+        let awaits_home = spec.container.mounts.iter().any(|mount| mount.options.home.is_some())
+            && !members.clone().any(has_data)
+            && is_full(0);
+        awaits_home || self.machines().all(is_full) || members.any(|node| has_data(node) && is_full(node))
     }
 
     /// Whether the machine has been out for so long that replicas no longer wait for their unnamed storage on it.

@@ -10,7 +10,8 @@ use std::{
 
 use skein_common::{
     Revision, ServiceId,
-    service::{Generation, OneOff, ServiceMode, ServiceSpec, rollout::RolloutPhase},
+    placement::ProjectHome,
+    service::{Generation, HomePath, OneOff, ServiceMode, ServiceSpec, rollout::RolloutPhase},
 };
 use skein_compose::{RESTARTED, Stack};
 use skein_master_planner::{
@@ -18,7 +19,7 @@ use skein_master_planner::{
     storage_admission::{StorageAdmission, StorageIntent, StorageReport, StorageSurvey},
 };
 use skein_master_state::{
-    AppliedCommand, ClusterState, Command, CommandKind, StateChange,
+    AppliedCommand, Capability, ClusterState, Command, CommandKind, StateChange,
     command::Actor,
     storage::data_locations::DataCommand,
     workloads::{
@@ -91,7 +92,48 @@ impl SimCluster {
 
     fn read_project(&mut self, files: Checkout, with_tools: bool) -> Option<Stack> {
         self.project.checkout = files;
-        files.read(with_tools).map_err(|errors| self.fail(format!("{files} is invalid: {errors:?}"))).ok()
+        let mut stack = files
+            .read(with_tools)
+            .map_err(|errors| self.fail(format!("{files} is invalid: {errors:?}")))
+            .ok()?;
+        if let Some(project) = self.project_home(&stack).filter(|_| files.is_on_node && !files.is_second) {
+            self.count_event("ComposeAtHome");
+            stack.set_home(&project);
+            for path in stack.paths.clone() {
+                let volumes = self.raft.state.volumes();
+                if volumes.home_mount(PROJECT, "", &path.name).is_some() || !self.is_copied(&path.name) {
+                    let home = HomePath {
+                        project: project.clone(),
+                        path: format!("{}/{}", project.directory, path.name),
+                        ..HomePath::default()
+                    };
+                    stack.set_home_path(&path.name, &home);
+                }
+            }
+        }
+        Some(stack)
+    }
+
+    fn is_copied(&self, volume: &str) -> bool {
+        self.project.sources.values().any(|source| source == volume)
+            || self.nodes.iter().any(|node| node.engine.disk.contains_key(volume))
+    }
+
+    /// A new project gets its home on the first machine.
+    fn project_home(&self, stack: &Stack) -> Option<ProjectHome> {
+        let state = &self.raft.state;
+        state.volumes().project_home(PROJECT).cloned().or_else(|| {
+            let is_new = state.supports(Capability::ProjectHomes)
+                && self.project.sources.is_empty()
+                && !state.is_project(PROJECT);
+            let node = state.node(self.nodes.first()?.id).filter(|node| is_new && node.takes_instances())?;
+            Some(ProjectHome {
+                stack: PROJECT.to_owned(),
+                node_id: node.id.to_string(),
+                node: node.description.name.clone(),
+                directory: stack.home.directory.display().to_string(),
+            })
+        })
     }
 
     fn leave_foreign_data(&mut self, stack: &Stack, machine: usize) -> Option<String> {

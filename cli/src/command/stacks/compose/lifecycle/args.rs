@@ -73,7 +73,7 @@ pub struct RestartArgs {
 
 /// Remove the project's services
 ///
-/// What containers wrote to the project's directories stays in the cluster, even with --volumes; see skein volume ls.
+/// What containers wrote to the project's directories stays where it is, even with --volumes; see skein volume ls.
 #[derive(Debug, Default, clap::Args)]
 #[command(after_help = "Example:\n  skein compose down --volumes")]
 pub struct DownArgs {

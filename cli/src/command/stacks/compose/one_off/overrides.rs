@@ -11,7 +11,7 @@ use crate::{app::App, failure::Failure, project::Project};
 
 #[derive(Debug, clap::Args)]
 pub struct ServiceOverrides {
-    /// Mount a volume or a path; a local path is a read-only copy, unless a service keeps data in it
+    /// Mount a volume or a path; away from the project's home, a local path is a read-only copy, unless a service keeps data in it
     #[arg(long, short, value_name = "SOURCE:TARGET")]
     volume: Vec<String>,
     /// Publish a port on every node
@@ -43,6 +43,10 @@ impl ServiceOverrides {
         self.service_ports || !self.publish.is_empty()
     }
 
+    pub const fn has_mounts(&self) -> bool {
+        !self.volume.is_empty()
+    }
+
     /// Reads the service with these flags; `None` = they change nothing in `stack`.
     pub fn read(
         &self,
@@ -50,12 +54,13 @@ impl ServiceOverrides {
         mut project: Project,
         stack: &Stack,
         key: &str,
+        is_in_place: bool,
     ) -> Result<Option<Stack>, Failure> {
         let (declared, mut volumes, mut mounts) = (stack.document(), Map::new(), Vec::new());
         for text in &self.volume {
             mounts.push(match text.split_once(':') {
                 Some((source, rest)) if source.starts_with(['.', '/']) => {
-                    path_mount(app, &project, source, rest)?
+                    path_mount(app, &project, source, rest, is_in_place)?
                 }
                 Some((name, _)) if declared["volumes"].get(name).is_none() => {
                     volumes.insert(name.to_owned(), json!({ "name": name }));
@@ -91,7 +96,13 @@ impl ServiceOverrides {
 }
 
 /// A command that wrote to the copy of a local path would succeed, and leave nothing on this computer.
-fn path_mount(app: &App, project: &Project, source: &str, rest: &str) -> Result<String, Failure> {
+fn path_mount(
+    app: &App,
+    project: &Project,
+    source: &str,
+    rest: &str,
+    is_in_place: bool,
+) -> Result<String, Failure> {
     let local = paths::normalize(&app.folder.join(source));
     let physical = local.canonicalize().ok().filter(|path| path.starts_with(&project.folder));
     let local = physical.filter(|_| !local.starts_with(&project.folder)).unwrap_or(local);
@@ -105,7 +116,7 @@ fn path_mount(app: &App, project: &Project, source: &str, rest: &str) -> Result<
     let is_volume = whole.paths.iter().any(|path| path.holds_data && paths::normalize(&path.local) == local);
     let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
     let relative = relative(&local, &project.folder).display().to_string();
-    if is_volume || options.split(',').any(|option| option == "ro") {
+    if is_in_place || is_volume || options.split(',').any(|option| option == "ro") {
         return Ok(format!("{relative}:{rest}"));
     }
     app.terminal.print_stderr(&format!(

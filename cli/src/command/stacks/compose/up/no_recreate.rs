@@ -143,7 +143,7 @@ impl KeptServices {
                     .iter()
                     .try_for_each(|one| app.report(&format!("{} would be started\n", name(one))))?;
             } else if !services.is_empty() {
-                Box::pin(transfer::files(app, stack)).await?;
+                Box::pin(transfer::copied_files(app, stack)).await?;
                 for service in &services {
                     Box::pin(adjust(app, project, service, &self.counts, aborts)).await?;
                 }

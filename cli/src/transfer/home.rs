@@ -1,0 +1,294 @@
+//! Gives a project its home: finds out whether this checkout is on a node, and settles the paths that are not copied.
+//!
+//! See `plan` for the decisions, and `docs/reference/projects.md` for the rules.
+
+mod import;
+mod notices;
+mod plan;
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+use skein_common::{
+    placement::ProjectHome,
+    service::{HomePath, Mount, MountKind, ServiceSpec},
+};
+use skein_compose::{ProjectPath, Stack};
+use skein_output::{
+    instance::{has_terminated, is_wanted},
+    service::is_run,
+    text::printable,
+};
+use skein_project_files::{PathRole, PhysicalPath, file_identity, role_of_path, tracked_digest};
+use skein_proto::v1::{LocalFile, LocateProjectRequest, LocateProjectResponse, Service};
+
+pub use self::notices::tie_notice;
+use self::plan::{HomeFacts, PathUse};
+use crate::{app::App, failure::Failure, images::spec_of};
+
+/// The flags of a deployment that concern its home.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct HomeOptions {
+    pub moves: bool,
+    pub accepts_change: bool,
+}
+
+/// What a deployment still has to do about its home.
+#[derive(Debug, Default)]
+pub struct SettledHome {
+    facts: HomeFacts,
+    /// This checkout, if it is the home.
+    here: Option<ProjectHome>,
+    uses: Vec<(ProjectPath, PathUse)>,
+    deployed: Vec<ServiceSpec>,
+}
+
+/// Settles the paths that stay at the project's home. `known` has the stack's deployed services.
+pub async fn settle_home(
+    app: &App,
+    stack: &mut Stack,
+    known: &[Service],
+    options: HomeOptions,
+) -> Result<SettledHome, Failure> {
+    if !stack.is_project {
+        return Ok(SettledHome::default());
+    }
+    let settled = SettledHome::find(app, stack, known, options.moves).await?;
+    if options.moves {
+        settled.check_move(stack, known)?;
+    }
+    let doubts = settled.uses.iter().filter_map(|(path, how)| settled.doubt(stack, path, *how));
+    let doubts: Vec<_> = doubts.map(|doubt| printable(&doubt)).collect();
+    if !(doubts.is_empty() || options.accepts_change) {
+        let doubts = doubts.join(";\n");
+        return Err(Failure::Failed(format!(
+            "{doubts}\nnext: correct this, or add --accept-storage-change if it is intended"
+        )));
+    }
+    settled.apply(stack)?;
+    Ok(settled)
+}
+
+/// Whether a new writable path of this service would be mounted in place.
+pub async fn writes_in_place(
+    app: &App,
+    stack: &Stack,
+    known: &[Service],
+    service: &str,
+) -> Result<bool, Failure> {
+    let SettledHome { facts: HomeFacts { cluster, .. }, here, .. } =
+        SettledHome::find(app, stack, known, false).await?;
+    Ok(here.is_some() && cluster.may_add_paths && cluster.services_elsewhere.iter().all(|one| one != service))
+}
+
+/// The volumes that `down --volumes` names for the paths at home. The paths stay, but may vanish from then on.
+pub async fn released_paths(app: &App, stack: &Stack) -> Result<Vec<String>, Failure> {
+    let (cluster, mut released) = (locate(app, stack, false).await?, Vec::new());
+    for path in stack.paths.iter().filter(|path| path.holds_data) {
+        match cluster.paths.get(&path.name) {
+            Some(found) if found.in_volume => app.terminal.note(&printable(&format!(
+                "keeping the data of {}; to delete it, run skein volume rm {} --node {}",
+                path.key, path.name, found.node
+            ))),
+            Some(found) if !found.node.is_empty() => released.push(path.name.clone()),
+            _ => {}
+        }
+    }
+    Ok(released)
+}
+
+/// The checkouts of CI systems and release directories are deleted after a while.
+fn is_temporary(app: &App, stack: &Stack) -> bool {
+    stack.home.is_behind_link
+        || app.environment.get("CI").is_some_and(|value| !matches!(value.as_str(), "" | "0" | "false"))
+}
+
+async fn locate(app: &App, stack: &Stack, temporary: bool) -> Result<LocateProjectResponse, Failure> {
+    let nearest = |path: &Path| {
+        let physical = PhysicalPath::of(path).path;
+        let mut above = physical.to_str().into_iter().flat_map(|path| Path::new(path).ancestors());
+        above.find_map(|one| {
+            Some(LocalFile { path: one.display().to_string(), identity: file_identity(one)? })
+        })
+    };
+    let paths = stack.paths.iter().chain(&stack.inactive_paths);
+    let request = LocateProjectRequest {
+        stack: stack.name.clone(),
+        boot_id: fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned(),
+        directory: nearest(&stack.home.directory),
+        paths: paths.map(|path| (path.name.clone(), nearest(&path.local).unwrap_or_default())).collect(),
+        services: stack
+            .services
+            .iter()
+            .filter(|one| !one.spec.container.mounts.is_empty())
+            .map(|one| (&one.spec).into())
+            .collect(),
+        temporary,
+    };
+    app.api.locate_project(request).await
+}
+
+/// A path that does not travel, with the state of its tracked files.
+pub(super) fn staying(home: HomePath) -> Result<HomePath, Failure> {
+    Ok(HomePath {
+        travels: false,
+        tracked: digest(home.project.directory.as_ref(), home.path.as_ref())?,
+        ..home
+    })
+}
+
+fn digest(project: &Path, path: &Path) -> Result<String, Failure> {
+    tracked_digest(project, path)
+        .map_err(|error| Failure::Failed(format!("cannot run git for {}: {error}", path.display())))
+}
+
+fn is_missing(path: &Path) -> bool {
+    path.try_exists().is_ok_and(|exists| !exists)
+}
+
+impl SettledHome {
+    async fn find(app: &App, stack: &Stack, known: &[Service], moves: bool) -> Result<Self, Failure> {
+        let deployed: Vec<_> =
+            known.iter().filter(|one| !is_run(one) && !one.deleting).filter_map(spec_of).collect();
+        let mounts = deployed.iter().flat_map(|spec| &spec.container.mounts);
+        let copies = mounts.filter(|mount| mount.options.files.is_some() && mount.options.home.is_none());
+        let local = stack.paths.iter().map(|path| &path.local).chain(&stack.home.writable);
+        // An export can be anywhere.
+        let temporary = !moves && (is_temporary(app, stack) || stack.is_export());
+        let mut facts = HomeFacts {
+            cluster: locate(app, stack, temporary).await?,
+            physical: local.map(|path| (path.clone(), PhysicalPath::of(path))).collect(),
+            copied: (!deployed.is_empty()).then(|| copies.map(|mount| mount.source.clone()).collect()),
+            moves,
+        };
+        if moves {
+            import::use_previous_home(&mut facts, stack);
+        }
+        let uses = facts.uses(stack).into_iter().map(|(path, how)| (path.clone(), how)).collect();
+        Ok(Self { here: facts.home_here(stack), uses, facts, deployed })
+    }
+
+    /// Adds what only the local files show to [`HomeFacts::doubt`].
+    fn doubt(&self, stack: &Stack, path: &ProjectPath, how: PathUse) -> Option<String> {
+        let (key, known) = (&path.key, self.facts.known(path));
+        let has_own_data = || {
+            let is_visible = |entry: fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(b".");
+            path.local.read_dir().is_ok_and(|all| all.flatten().any(is_visible))
+                && role_of_path(&path.project, &path.local).is_ok_and(|role| role != PathRole::Source)
+        };
+        let is_rival =
+            self.here.is_none() && self.facts.cluster.checkout.is_some() && !stack.home.is_behind_link;
+        match (how, known) {
+            (PathUse::InPlace { .. }, None)
+                if path.holds_data && path.local.is_symlink() && is_missing(&path.local) =>
+            {
+                Some(format!("{key} would start empty, because the target of this link is missing"))
+            }
+            (PathUse::Keep, Some(known)) if is_rival && path.holds_data && has_own_data() => Some(format!(
+                "{key} has files here, but the project's home is {}: if the project has moved, add --move-home; if this \
+                 is another installation, choose another name with -p",
+                known.project
+            )),
+            _ => self.facts.doubt(stack, path, how),
+        }
+    }
+
+    fn apply(&self, stack: &mut Stack) -> Result<(), Failure> {
+        let Some(project) = self.here.clone().or_else(|| self.facts.cluster.home.clone().map(Into::into))
+        else {
+            return Ok(());
+        };
+        stack.set_home(&project);
+        for (path, how) in &self.uses {
+            let physical = self.facts.physical(&path.local).display().to_string();
+            let home =
+                HomePath { project: project.clone(), path: physical, travels: true, tracked: String::new() };
+            match how {
+                PathUse::InPlace { travels: true } => stack.set_home_path(&path.name, &home),
+                PathUse::InPlace { .. } | PathUse::Import => stack.set_home_path(&path.name, &staying(home)?),
+                PathUse::Keep => self.keep(stack, path)?,
+                PathUse::Copy => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if this checkout has other source files than the containers would get.
+    fn keep(&self, stack: &mut Stack, path: &ProjectPath) -> Result<(), Failure> {
+        let (location, Some(known)) = (self.facts.location(path), self.facts.known(path)) else {
+            return Ok(());
+        };
+        if !is_missing(&path.local)
+            && digest(&path.project, self.facts.physical(&path.local))? != known.tracked
+        {
+            let (place, next) = if location.in_volume {
+                (
+                    format!("its volume on {}", location.node),
+                    "run skein compose up --move-home in a checkout on that node",
+                )
+            } else {
+                (
+                    known.project.to_string(),
+                    "update that checkout and run skein compose up there; mount source files with :ro to deploy them from anywhere",
+                )
+            };
+            let problem = format!(
+                "the files that Git tracks in {} differ from those that were deployed in {place}",
+                path.key
+            );
+            return Err(Failure::Failed(format!("{}\nnext: {next}", printable(&problem))));
+        }
+        stack.set_home_path(&path.name, &known);
+        // Only the home can take a snapshot of data that no service writes to any more.
+        for mount in stack.mounts_of(&path.name).filter(|_| !location.node.is_empty()) {
+            (mount.kind, mount.options.no_copy) = (MountKind::Volume, true);
+        }
+        Ok(())
+    }
+
+    /// Call it after the files were sent. Like the masters, it leaves a path live if its snapshot is unchanged.
+    pub fn keep_unchanged(&self, stack: &mut Stack) {
+        for spec in stack.services.iter_mut().map(|one| &mut one.spec) {
+            let before = self.deployed.iter().filter(|one| one.name == spec.name);
+            for known in before.flat_map(|one| &one.container.mounts) {
+                let is_same = |one: &&mut Mount| (&one.source, &one.target) == (&known.source, &known.target);
+                if let Some(mount) =
+                    spec.container.mounts.iter_mut().find(is_same).filter(|one| one.options.home.is_none())
+                {
+                    mount.inherit_home(known);
+                }
+            }
+        }
+    }
+
+    /// The services that need new containers to see the home's paths: single replicas that have failed over, and those
+    /// whose path has vanished.
+    pub async fn returning(&self, app: &App, stack: &Stack) -> Result<BTreeSet<String>, Failure> {
+        let (mut found, Some(home)) = (BTreeSet::new(), &self.here) else { return Ok(BTreeSet::new()) };
+        let specs = stack.services.iter().map(|one| &one.spec);
+        for spec in specs.filter(|spec| self.deployed.iter().any(|one| one.name == spec.name)) {
+            let mut own = self.uses.iter().filter(|(path, how)| {
+                matches!(how, PathUse::InPlace { .. })
+                    && spec.container.mounts.iter().any(|one| one.source == path.name)
+            });
+            let is_single = spec.replicas() == Some(1) && spec.autoscale.is_none();
+            let is_free = !(spec.placement.selects_nodes() || spec.data_group().next().is_some());
+            let may_return = is_single
+                && is_free
+                && own.clone().next().is_some()
+                && self.facts.cluster.obstacle.is_empty();
+            let instances = if may_return { app.api.instances(&spec.name, "").await? } else { Vec::new() };
+            let mut placed = instances
+                .iter()
+                .filter(|one| is_wanted(one) && !has_terminated(one) && !one.node_id.is_empty());
+            // An anonymous volume with data keeps a replica where it is.
+            let is_away = placed.any(|one| {
+                !home.is_on(&one.node_id, &one.node_name)
+                    && one.observed.iter().flat_map(|own| &own.volumes).all(|own| !own.anonymous)
+            });
+            if is_away || (spec.replicas() > Some(0) && own.any(|(path, _)| is_missing(&path.local))) {
+                found.insert(spec.name.clone());
+            }
+        }
+        Ok(found)
+    }
+}

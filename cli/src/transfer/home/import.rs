@@ -1,0 +1,168 @@
+//! `--move-home`: makes this checkout the home, and moves the content of the project's volumes into it.
+//!
+//! Invariant: the volumes do not change, and the services use them until the deployment is committed. An interrupted
+//! move can therefore be repeated.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use skein_compose::{ProjectPath, STACK_LABEL, Stack};
+use skein_output::{
+    service::{is_run, name},
+    text::{self, printable},
+};
+use skein_project_files::{HomeRestore, Rename, SINGLE_FILE, file_identity};
+use skein_proto::v1::{Service, StopStackRequest};
+
+use super::{HomeFacts, PathUse, SettledHome, is_missing};
+use crate::{
+    app::App,
+    failure::Failure,
+    progress::{self, WaitArgs, WaitGoal},
+};
+
+fn refusal(problem: &str, next: &str) -> Failure {
+    Failure::Failed(format!(
+        "cannot move the project's home here: {}\nnext: {}",
+        printable(problem),
+        printable(next)
+    ))
+}
+
+fn run(command: &mut Command) -> io::Result<()> {
+    let status = command.status()?;
+    if status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("{} failed ({status})", command.get_program().display())))
+    }
+}
+
+fn check_no_run(known: &[Service]) -> Result<(), Failure> {
+    let running =
+        known.iter().find(|one| is_run(one) && one.status.as_ref().is_some_and(|own| own.running > 0));
+    running.map_or(Ok(()), |run| {
+        Err(refusal(&format!("{} is running", name(run)), "wait for it, and run this again"))
+    })
+}
+
+/// Treats the data that is still in another directory of this node like a volume. This checkout's may be older.
+pub(super) fn use_previous_home(facts: &mut HomeFacts, stack: &Stack) {
+    for path in &stack.paths {
+        let Some(known) = facts.known(path) else { continue };
+        let (previous, own) = (Path::new(&known.path), facts.physical(&path.local));
+        let is_same =
+            previous == own || file_identity(own).is_some_and(|own| Some(own) == file_identity(previous));
+        let is_empty = is_missing(previous) || previous.read_dir().is_ok_and(|mut all| all.next().is_none());
+        let location = facts.cluster.paths.get_mut(&path.name).filter(|one| one.is_local && !one.in_volume);
+        if let Some(location) = location.filter(|_| !(is_same || is_empty)) {
+            (location.in_volume, location.volume_directory) = (true, known.path);
+        }
+    }
+}
+
+impl SettledHome {
+    /// All services must switch together, and no data may stay behind.
+    pub(super) fn check_move(&self, stack: &Stack, known: &[Service]) -> Result<(), Failure> {
+        let Some(home) = &self.here else {
+            let obstacle = Some(self.facts.cluster.obstacle.as_str()).filter(|text| !text.is_empty());
+            return Err(refusal(
+                obstacle.unwrap_or("this computer is not a node of a cluster of version 0.6"),
+                "skein node ls",
+            ));
+        };
+        if let Some(other) =
+            self.deployed.iter().find(|one| stack.services.iter().all(|own| own.spec.name != one.name))
+        {
+            let next = "add its --profile or file, or remove it with skein compose down SERVICE";
+            return Err(refusal(&format!("this command omits {}", other.name), next));
+        }
+        for (path, how) in self.uses.iter().filter(|(path, _)| !stack.home.sent.contains(&path.name)) {
+            let (key, location) = (&path.key, self.facts.location(path));
+            if path.holds_data && *how == (PathUse::InPlace { travels: true }) {
+                continue;
+            }
+            let (problem, next) = match how {
+                _ if !location.node.is_empty() && !location.is_local => (
+                    format!("the data of {key} is on {}", location.node),
+                    format!("skein compose stop; skein volume move {} --to {}", stack.name, home.node),
+                ),
+                PathUse::Import if !rustix::process::geteuid().is_root() => {
+                    (format!("only root can copy the data of {key}"), "run this with sudo -E".to_owned())
+                }
+                PathUse::InPlace { .. }
+                    if path.holds_data && location.mount.is_some() && is_missing(&path.local) =>
+                {
+                    (
+                        format!("{key} is missing"),
+                        "copy it from the previous home, or create it to start empty".to_owned(),
+                    )
+                }
+                PathUse::Copy | PathUse::Keep if path.holds_data => (
+                    format!("a service needs {key} on another node, or the agent does not see it"),
+                    "change that service's placement, or set its x-skein.send_files: true".to_owned(),
+                ),
+                _ => continue,
+            };
+            return Err(refusal(&problem, &next));
+        }
+        check_no_run(known)
+    }
+
+    /// Stops the stack, and fills its paths from their volumes. Returns the services as they were once it had stopped.
+    pub async fn import(&self, app: &App, stack: &Stack) -> Result<Vec<Service>, Failure> {
+        let imported: Vec<_> = self.uses.iter().filter(|(_, how)| *how == PathUse::Import).collect();
+        if !(imported.is_empty() || self.deployed.is_empty()) {
+            let request = StopStackRequest { stack: stack.name.clone(), ..Default::default() };
+            let stopped = app.api.stop_stack(request).await?.unwrap_or_default();
+            progress::wait(app, stopped.iter().map(WaitGoal::running).collect(), &WaitArgs::default())
+                .await?;
+        }
+        let known = app.api.services(&[(STACK_LABEL, &stack.name)]).await?;
+        check_no_run(&known)?;
+        for (path, _) in imported {
+            let aside = self.fill(stack, path).map_err(|error| {
+                refusal(
+                    &format!("{}: {error}", path.key),
+                    "run this again, or continue with the volumes: skein compose start",
+                )
+            })?;
+            let kept = aside
+                .exists()
+                .then(|| format!("; what it replaced is in {}", aside.display()))
+                .unwrap_or_default();
+            app.terminal.note(&printable(&format!(
+                "{} now has the content of {}{kept}",
+                path.key,
+                self.facts.location(path).volume_directory
+            )));
+        }
+        Ok(known)
+    }
+
+    /// Returns where the replaced files are.
+    fn fill(&self, stack: &Stack, path: &ProjectPath) -> io::Result<PathBuf> {
+        let writable: Vec<_> =
+            stack.home.writable.iter().map(|one| self.facts.physical(one).to_owned()).collect();
+        let restore = HomeRestore::begin(
+            &path.name,
+            self.facts.physical(&path.local),
+            &path.project,
+            &writable,
+            text::now(),
+        )?;
+        let (volume, content) = (self.facts.location(path).volume_directory, restore.staging.join("content"));
+        let is_copy = self.facts.known(path).is_none_or(|known| known.path != volume);
+        let target = if Path::new(&volume).is_file() { content.join(SINGLE_FILE) } else { content.clone() };
+        fs::create_dir(&content)?;
+        let filled = run(Command::new("cp").args(["-aT", "--", &volume]).arg(target)).and_then(|()| {
+            let kept = restore.source_files(is_copy.then_some(volume.as_ref()))?;
+            restore.renames(&content, Path::new(""), kept)?.iter().try_for_each(Rename::apply)?;
+            run(Command::new("sync").arg("-f").arg(&restore.staging))
+        });
+        filled.and(fs::remove_dir_all(&restore.staging)).map(|()| restore.aside)
+    }
+}

@@ -1,0 +1,85 @@
+//! Tells the user where a project's data is, and what keeps a service at its home.
+
+use skein_common::service::ServiceSpec;
+use skein_compose::{ProjectPath, Stack};
+use skein_output::text::printable;
+
+use super::{PathUse, SettledHome};
+use crate::{app::App, failure::Failure};
+
+/// Why the service runs on only one node, and the remedy.
+pub fn tie_notice(spec: &ServiceSpec) -> Option<String> {
+    Some(printable(&format!("{} stays on one node, because {}", spec.name, spec.home_tie()?)))
+}
+
+fn most_replicas(spec: &ServiceSpec) -> Option<u32> {
+    spec.autoscale.as_ref().map(|policy| policy.max).or(spec.replicas())
+}
+
+impl SettledHome {
+    /// Call it after the files were sent. Only the warnings about unused local files recur.
+    pub async fn report(&self, app: &App, stack: &Stack) -> Result<(), Failure> {
+        let cluster = &self.facts.cluster;
+        let is_in_place = |how: &PathUse| matches!(how, PathUse::InPlace { .. } | PathUse::Import);
+        if let Some(home) = self.here.as_ref().filter(|_| cluster.home != cluster.checkout)
+            && self.uses.iter().any(|(_, how)| is_in_place(how))
+        {
+            app.terminal.note(&printable(&format!(
+                "the project's files and data are in {home}, so keep that directory (x-skein.send_files: true copies a new path instead)"
+            )));
+        } else if self.here.is_none()
+            && self.deployed.is_empty()
+            && cluster.home.is_none()
+            && !self.uses.is_empty()
+        {
+            let reason =
+                if stack.home.is_behind_link { "its directory is behind a link" } else { &cluster.obstacle };
+            if !reason.is_empty() {
+                app.terminal.note(&format!("copying the project's paths, because {reason}"));
+            }
+        }
+        for warning in self.uses.iter().filter_map(|(path, how)| self.unused_path(stack, path, *how)) {
+            app.terminal.print_stderr(&printable(&format!("warning: {warning}")));
+        }
+        let is_news = |spec: &&ServiceSpec| {
+            let before = self.deployed.iter().find(|one| one.name == spec.name);
+            before.is_none_or(|one| {
+                tie_notice(one) != tie_notice(spec) || most_replicas(spec) > most_replicas(one).max(Some(1))
+            })
+        };
+        let ties: Vec<_> =
+            stack.services.iter().map(|one| &one.spec).filter(is_news).filter_map(tie_notice).collect();
+        if !ties.is_empty() && app.api.nodes().await?.len() > 1 {
+            ties.iter().for_each(|tie| app.terminal.note(tie));
+        }
+        Ok(())
+    }
+
+    /// Describes a local path that the user may take for the one that containers use.
+    fn unused_path(&self, stack: &Stack, path: &ProjectPath, how: PathUse) -> Option<String> {
+        let (ProjectPath { key, name, .. }, location) = (path, self.facts.location(path));
+        let (is_on_node, is_sent) = (self.facts.cluster.checkout.is_some(), stack.home.sent.contains(name));
+        match how {
+            PathUse::Copy if is_sent => None,
+            PathUse::Copy | PathUse::Keep if is_on_node && location.in_volume => Some(format!(
+                "the data of {key} is in volume {name} on {}, not in this directory; to move it here, run skein compose up \
+                 -d --move-home",
+                location.node
+            )),
+            PathUse::Copy if self.here.is_some() && path.holds_data => Some(format!(
+                "{key} is copied to volume {name}, because a service needs it on another node, or it cannot be mounted in place"
+            )),
+            PathUse::Keep if path.local.exists() => {
+                let known = self.facts.known(path).filter(|known| known.tracked.is_empty())?;
+                Some(format!(
+                    "this checkout's {key} is not sent, because the project's home is {}",
+                    known.project
+                ))
+            }
+            PathUse::InPlace { .. } if is_sent => {
+                Some(format!("send_files does not apply to {key}, which is already used in place"))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Asks Git what it tracks in a checkout, and where its ignore files are.
+//!
+//! Invariant: Git runs no program that the repository configures, because a container may have written to it.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsStr,
+    fs::{self, File},
+    io,
+    os::unix::ffi::OsStrExt as _,
+    path::{Component, Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
+
+use crate::packed_files::join;
+
+pub(crate) const REPOSITORY: &str = ".git";
+
+/// The top of the checkout that contains the path. A linked worktree or a submodule has a file in place of a repository.
+pub(crate) fn top_of(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|one| one.join(REPOSITORY).is_file() || one.join(REPOSITORY).join("HEAD").exists())
+}
+
+/// `None` = Git is not installed, or has failed.
+fn run<const N: usize>(top: &Path, arguments: [&OsStr; N]) -> io::Result<Option<Vec<u8>>> {
+    // Git does not check the owner of a repository that is named explicitly, and root deploys those of other users.
+    let output = Command::new("git")
+        .args(["--git-dir", REPOSITORY, "--work-tree", ".", "--literal-pathspecs", "-c", "core.fsmonitor="])
+        .args(arguments)
+        .current_dir(top)
+        // A partial clone could fetch objects, and a hook that deploys has the index of another repository.
+        .env("GIT_ALLOW_PROTOCOL", "")
+        .env_remove("GIT_INDEX_FILE")
+        .stdin(Stdio::null())
+        .output();
+    match output {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        output => output.map(|output| output.status.success().then_some(output.stdout)),
+    }
+}
+
+/// The files at or below `root` that the repository of `project` tracks, relative to `root`, with the IDs of their
+/// staged content; `None` = there is no usable repository. One that an application keeps in its data does not count.
+pub(crate) fn tracked_files(project: &Path, root: &Path) -> io::Result<Option<BTreeMap<PathBuf, String>>> {
+    let Some((top, inside)) = top_of(project).and_then(|top| Some((top, root.strip_prefix(top).ok()?)))
+    else {
+        return Ok(None);
+    };
+    let [list, flags, submodules, end] = ["ls-files", "-sz", "--recurse-submodules", "--"].map(OsStr::new);
+    let listed = run(top, [list, flags, submodules, end, join(".".as_ref(), inside).as_ref()])?;
+    // `MODE ID STAGE<tab>PATH`
+    let parse = |line: &[u8]| {
+        let (fields, name) = line.split_at(line.iter().position(|byte| *byte == b'\t')? + 1);
+        let path = Path::new(OsStr::from_bytes(name)).strip_prefix(inside).ok()?;
+        let id = str::from_utf8(fields).ok()?.split(' ').nth(1)?;
+        path.components()
+            .all(|part| matches!(part, Component::Normal(_)))
+            .then(|| (path.to_owned(), id.to_owned()))
+    };
+    Ok(listed.map(|listed| listed.split(|byte| *byte == 0).filter_map(parse).collect()))
+}
+
+/// Identifies the tracked files at or below `root`, as they are now. It is the same in every checkout of a commit, and
+/// empty if none has content. A file that cannot be read counts as unchanged.
+///
+/// # Errors
+/// When Git cannot be started.
+pub fn tracked_digest(project: &Path, root: &Path) -> io::Result<String> {
+    let mut lines = Vec::new();
+    for (name, staged) in tracked_files(project, root)?.unwrap_or_default() {
+        let id = current_id(&join(root, &name), &staged).unwrap_or(staged);
+        if id != blob_id(io::empty(), 0, &id)? {
+            lines.extend([id.as_bytes(), name.as_os_str().as_bytes(), b"\0"].concat());
+        }
+    }
+    Ok(if lines.is_empty() { String::new() } else { hex(digest(&SHA256, &lines).as_ref()) })
+}
+
+/// The ID of a file's content, in the format of `staged`. `git status` would run the repository's filters.
+pub(crate) fn current_id(path: &Path, staged: &str) -> io::Result<String> {
+    let found = path.symlink_metadata()?;
+    if found.is_file() {
+        blob_id(File::open(path)?, found.len(), staged)
+    } else {
+        blob_id(fs::read_link(path)?.as_os_str().as_bytes(), found.len(), staged)
+    }
+}
+
+fn blob_id(mut content: impl io::Read, size: u64, like: &str) -> io::Result<String> {
+    let mut hash =
+        Context::new(if like.len() == 2 * SHA256.output_len() { &SHA256 } else { &SHA1_FOR_LEGACY_USE_ONLY });
+    hash.update(format!("blob {size}\0").as_bytes());
+    let mut buffer = [0; 8192];
+    while let length @ 1.. = content.read(&mut buffer)? {
+        hash.update(&buffer[..length]);
+    }
+    Ok(hex(hash.finish().as_ref()))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
+}
+
+/// The user's and the repository's own ignore files, in ascending precedence.
+pub(crate) fn exclude_files(top: &Path) -> io::Result<Vec<PathBuf>> {
+    let usual = top.join(".git/info/exclude");
+    if top_of(top) != Some(top) {
+        return Ok(vec![usual]);
+    }
+    let ask = |words: [&str; 3]| {
+        io::Result::Ok(
+            run(top, words.map(OsStr::new))?.map(|line| top.join(OsStr::from_bytes(line.trim_ascii_end()))),
+        )
+    };
+    // The default of gitignore(5).
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let settings = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")));
+    let global =
+        ask(["config", "--path", "core.excludesFile"])?.or_else(|| Some(settings?.join("git/ignore")));
+    Ok(global
+        .into_iter()
+        .chain([ask(["rev-parse", "--git-path", "info/exclude"])?.unwrap_or(usual)])
+        .collect())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::{PathRole, role_of_path};
+
+    pub fn git(top: &Path, line: &str) {
+        let mut command = Command::new("git");
+        command.args(["-c", "user.name=test", "-c", "user.email=test@example.org"]).args(line.split(' '));
+        let output = command.env("GIT_CONFIG_GLOBAL", "/dev/null").current_dir(top).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    /// Writes files, as in `a=1 b/c=2`.
+    pub fn fill(root: &Path, files: &str) {
+        for (path, content) in files.split(' ').filter_map(|file| file.split_once('=')) {
+            fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+            fs::write(root.join(path), content).unwrap();
+        }
+    }
+
+    #[test]
+    fn only_tracked_files_change_the_digest() {
+        let directory = tempfile::tempdir().unwrap();
+        let top = directory.path();
+        let digests = || {
+            ["", "app", "app/code", "data"]
+                .map(|path| tracked_digest(top, &join(top, path.as_ref())).unwrap())
+        };
+        fill(top, ".gitignore=app/* app/code=1 data/rows=1 data/.gitkeep=");
+        assert_eq!(digests(), [""; 4]);
+        ["init", "add --force app/code data/.gitkeep", "-C data init", "-C data add rows"]
+            .into_iter()
+            .for_each(|line| git(top, line));
+        fill(top, ".git/config=[core]\nfsmonitor=>ran\n");
+        let before = digests();
+        assert_eq!(before[3], "");
+        fill(top, "app/upload=1 data/rows=2");
+        assert_eq!(digests(), before);
+        fill(top, "app/code=2");
+        assert_eq!(
+            Vec::from_iter(before.iter().zip(digests()).map(|(old, new)| *old == new)),
+            [false, false, false, true]
+        );
+        assert!(!top.join("ran").exists());
+    }
+
+    #[test]
+    fn paths_are_ignored_as_git_ignores_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let (top, linked) = (directory.path(), &directory.path().join("linked"));
+        for line in [
+            "init",
+            "commit --allow-empty -m first",
+            "worktree add linked",
+            "config core.excludesFile ../own",
+        ] {
+            git(top, line);
+        }
+        fill(top, ".git/info/exclude=excluded own=global");
+        fill(linked, ".gitignore={a,b}\nforced a=1 {a,b}=1 excluded=1 global=1 forced=1");
+        git(linked, "add --force forced");
+        let role = |path: &str| role_of_path(linked, &linked.join(path)).unwrap();
+        assert_eq!(["a", "forced"].map(role), [PathRole::Source; 2]);
+        assert_eq!(["{a,b}", "excluded", "global"].map(role), [PathRole::Data; 3]);
+    }
+}

@@ -1,0 +1,143 @@
+#!/usr/bin/env bash
+# homes.sh STORY THIS_NODE [OTHER_NODE]: the stories of homes.rs.
+set -euo pipefail
+export SKEIN_CONTEXTS=/mnt/ann.toml
+
+# has PATTERN TEXT
+has() { echo "$2"; grep -qE -- "$1" <<<"$2" || { echo "expected: $1"; return 1; }; }
+# prints PATTERN COMMAND..., refuses PATTERN COMMAND...
+prints() { local text; text="$("${@:2}" 2>&1)" || { echo "failed: ${*:2}: $text"; return 1; }; has "$1" "$text"; }
+refuses() { local text; ! text="$("${@:2}" 2>&1)" || { echo "accepted: ${*:2}: $text"; return 1; }; has "$1" "$text"; }
+eventually() {
+    local deadline=$((SECONDS + 90))
+    until "$@" >/tmp/output 2>&1; do
+        [ "$SECONDS" -lt "$deadline" ] || { cat /tmp/output; return 1; }
+        sleep 0.3
+    done
+}
+up() { skein compose up -d "$@"; }
+inside() { skein compose exec -T app sh -c "$1"; }
+store() { inside "echo $1 | tee /data/rows /single /site/upload"; }
+# The setting, the code, and the three kinds of data.
+sees() { eventually prints "^$*\$" inside 'cat /conf /site/code /data/rows /single /site/upload | xargs'; }
+commit() { git -c user.name=test -c user.email=test@example.org commit -qam change; }
+
+mkdir -p shop/site && cd shop
+cat >compose.yaml <<'END'
+name: shop
+services:
+  app: &app
+    image: box:1
+    pull_policy: never
+    restart: always
+    init: true
+    command: sleep 9999
+    volumes: ['./conf:/conf:ro', './site:/site', './data:/data', './single:/single', /anonymous]
+    deploy: { update_config: { monitor: 0s } }
+    x-skein: { backup: {} }
+  reader:
+    <<: *app
+    volumes: ['./site/code:/code:ro']
+    profiles: [reader]
+    x-skein: {}
+END
+printf '%s\n' data single upload >.gitignore
+echo 1 | tee conf site/code single
+git init -q && git add . && commit
+
+stays() {
+    docker run --name shop-app-1 --network none -v /anonymous -l com.docker.compose.project=shop \
+        -l com.docker.compose.service=app box:1 sh -c 'echo inherited >/anonymous/rows'
+    prints 'data are in /root/shop on' up
+    prints inherited inside 'cat /anonymous/rows'
+    store a
+    prints '^a$' cat data/rows
+    prints 'shop_app unchanged' up
+    prints 'in /root/shop/data' skein volume ls
+
+    # An edit is live. A rollback mounts a snapshot until the next up.
+    echo 2 >conf && sees 2 1 a a a
+    prints 'shop_app updated' up
+    skein compose rollback
+    sees 1 1 a a a
+    prints snapshot inside true
+    prints '^2$' cat conf
+
+    # A restore returns to the data of the backup, but not to its code.
+    skein volume backup shop_app
+    echo 2 >site/code && commit
+    up
+    refuses 'Git tracks' skein compose rollback
+    up reader
+    store b
+    skein volume restore shop_app.1
+    eventually prints '^2$' skein compose exec -T reader cat /code
+    skein compose down reader
+    sees 2 2 a a a
+    prints '^b$' cat .skein-replaced/*/data/rows
+
+    # Another checkout supplies only read-only paths.
+    git clone -q . ../clone && cd ../clone && echo 3 >conf
+    CI=true up
+    sees 3 2 a a a
+    echo 3 >site/code && CI=true refuses 'Git tracks in ./site differ' up
+    cd ../shop
+
+    # Nothing follows a new link.
+    mv data ../data && mkdir ../other && ln -s ../other data
+    refuses 'symbolic link' skein volume backup shop_app
+    refuses 'now leads to /root/other' up
+    docker kill "$(docker ps -q)"
+    eventually prints 'symbolic link' skein service ps shop_app -o json
+
+    skein compose down
+    rm data && refuses './data has vanished' up
+    skein compose down --volumes
+    (cd ../clone && git checkout -q . && CI=true up)
+    prints '^a$' inside 'test ! -e /data/rows && cat /site/upload'
+}
+
+moves() {
+    skein node pause "$2"
+    CI=true up
+    skein node activate "$2"
+    store a
+    test ! -e data
+    skein compose down
+    prints 'the data of ./data is in volume shop_project.data' up
+    has 'the data of shop is in volumes' "$(skein doctor 2>&1)"
+
+    mkdir data && echo stale >data/rows && echo 2 >site/code
+    prints 'shop_app stays on one node, because it can write to ./site' up --move-home
+    sees 1 2 a a a
+    prints stale cat .skein-replaced/*/data/rows
+    store b
+    prints '^b$' cat single
+    skein compose run --rm -T -v ./out:/out app cp /data/rows /out
+    prints '^b$' cat out/rows
+
+    skein compose stop
+    skein volume move shop --to "$2"
+    prints "is in volume shop_project.data on $2" up
+    sees 1 2 b b b
+    store c
+    prints '^b$' cat data/rows
+    skein compose stop
+    skein volume move shop --to "$1"
+    skein compose start
+    sees 1 2 c c c
+    prints '^c$' cat data/rows
+
+    skein compose down
+    mv ../shop ../store && cd ../store
+    refuses 'add --move-home' up
+    up --move-home
+    store d
+    prints '^d$' cat data/rows
+
+    git clone -q . ../next && cd ../next
+    up --move-home
+    sees 1 1 d d d
+}
+
+"$@"
