@@ -427,6 +427,7 @@ fn placement() -> PlacementPolicy {
             models: vec!["T4".into()],
         }],
         tolerations: vec!["gpu".into()],
+        home: None,
     }
 }
 

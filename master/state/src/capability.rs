@@ -161,6 +161,8 @@ capabilities! {
         RestartEvidence,
         /// A scaling decision records why the replica count does not follow the demand.
         ScalingObstacles,
+        /// A project that is deployed from a node mounts its paths in place.
+        ProjectHomes,
     }
 }
 
@@ -202,6 +204,8 @@ pub enum AgentCapability {
     ClientAddresses,
     /// It sends signals to containers.
     Signals,
+    /// Its volume tasks know the paths of projects. An earlier agent would use a volume of the same name.
+    HomeVolumes,
 }
 
 impl AgentCapability {
@@ -214,7 +218,7 @@ impl AgentCapability {
             | Self::StorageSurveys
             | Self::MultiplexedLogs => None,
             Self::ProjectSettings => Some(1..=3),
-            Self::ClientAddresses | Self::Signals => Some(1..=5),
+            Self::ClientAddresses | Self::Signals | Self::HomeVolumes => Some(1..=5),
             // These serve projects, which earlier agents do not run.
             Self::ProcessControl | Self::WritableProjectFiles => Some(4..=4),
         }

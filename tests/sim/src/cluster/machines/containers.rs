@@ -54,7 +54,10 @@ impl SimCluster {
 
     /// Lets an action take effect in the engine, whether or not the agent that requested it is still alive.
     pub(in crate::cluster) fn take_effect(&mut self, node: usize, life: u64, action: EngineAction) {
-        if !self.nodes[node].powered || self.has_died_with_agent(node, life, &action) || self.hangs(node, life, &action) {
+        if !self.nodes[node].powered
+            || self.has_died_with_agent(node, life, &action)
+            || self.hangs(node, life, &action)
+        {
             return;
         }
         self.check_action(node, &action);
