@@ -80,7 +80,7 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
         let (began, before) = (Instant::now(), upgrade.counts());
         compose(&upgrade.cluster, binaries, "up -d --wait").await?;
         upgrade.record(format!("unchanged: {version} CLI"), began, &before, None).await?;
-        upgrade.containers.retain(|container| !container.name.contains("shop_notes"));
+        upgrade.containers.retain(|container| container.label("io.skein.service-name") != "shop_notes");
         check_data(&upgrade.cluster, "first", &mut rows).await?;
     }
 
