@@ -193,7 +193,7 @@ mod tests {
             (Hung, false, true),
         ] {
             verdict.send_replace(found);
-            engine.set_faults(|faults| faults.hang = hangs);
+            engine.set_faults(|faults| faults.version_hangs = hangs);
             let mut reports = is_hung.clone();
             reports.mark_unchanged();
             reports.changed().await.unwrap();

@@ -49,6 +49,8 @@ pub struct Faults {
     pub unavailable: Option<String>,
     /// Every call hangs.
     pub hang: bool,
+    /// The request for the version hangs, as with a stopped containerd.
+    pub version_hangs: bool,
     /// Pulls fail, for this reason.
     pub pull: Option<String>,
     /// The digest that every lookup returns; `None` = lookups fail.
@@ -329,6 +331,10 @@ impl FakeRuntime {
 #[async_trait]
 impl ContainerRuntime for FakeRuntime {
     async fn version(&self) -> Result<String, RuntimeError> {
+        let hangs = self.engine().faults.version_hangs;
+        if hangs {
+            std::future::pending::<()>().await;
+        }
         Ok("fake 1".to_owned())
     }
 

@@ -20,7 +20,6 @@ use skein_common::{
     service::{ContainerSpec, Mount, MountKind, Protocol},
 };
 
-use super::machines::hangs::HungCalls;
 use crate::{
     rng::SimRng,
     story::{CRASHING_IMAGE, NETWORK_SHARE, PORT, SEED_COMMAND, VOLUME_IMAGE},
@@ -91,6 +90,15 @@ pub struct SimEngine {
     /// Whether every pull fails.
     pub registry_away: bool,
     pub slow: bool,
+}
+
+/// The calls that an engine has accepted and not completed.
+#[derive(Debug, Default)]
+pub struct HungCalls {
+    /// The first call for each instance, and since when the cluster could have reacted.
+    pub first: BTreeMap<InstanceId, (EngineAction, u64)>,
+    /// The agent has had a reason to probe containerd.
+    pub is_probed: bool,
 }
 
 impl SimEngine {

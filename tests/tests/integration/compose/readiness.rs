@@ -25,5 +25,7 @@ async fn a_crash_at_startup_fails_the_command() -> Result<()> {
     engine.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(200), 7)));
     shop.fails("compose restart db", "exit code 7").await?;
     shop.write("web: { image: 'a:2' }, db: { image: 'a:1' }")?;
-    shop.fails("compose up -d web", "exit code 7").await
+    shop.fails("compose up -d web", "exit code 7").await?;
+    shop.write("new: { image: 'a:1', restart: 'no' }")?;
+    shop.fails("compose up -d new", "exit code 7").await
 }

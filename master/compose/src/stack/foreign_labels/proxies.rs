@@ -8,11 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value as Json, json};
 use skein_common::{access::htpasswd, service::host_error};
 
-use super::traefik_rule::RequestMatch;
+use super::traefik_rule::{MAX_ROUTES, RequestMatch};
 use crate::service::routes::rules::forward_address;
-
-/// The cluster has the same limit for a service.
-pub(super) const MAX_ROUTES: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct LabelRoute {

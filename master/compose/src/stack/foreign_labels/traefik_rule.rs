@@ -2,8 +2,8 @@
 //!
 //! Invariant: a rule is understood completely or not at all, because omitting a condition would admit more requests.
 
-use super::proxies::MAX_ROUTES;
-
+/// The cluster has the same limit for a service.
+pub(super) const MAX_ROUTES: usize = 64;
 const MAX_DEPTH: usize = 8;
 /// Hosts and paths multiply each other, so their size and their combinations are limited.
 const MAX_LENGTH: usize = 8 << 10;

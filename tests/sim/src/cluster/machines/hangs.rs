@@ -3,10 +3,8 @@
 //! Invariant: a call that has timed out still takes effect when the engine recovers. `check_start` then looks for a
 //! second process.
 
-use std::collections::BTreeMap;
-
 use skein_agent_core::{EngineAction, EngineVerdict, RuntimeError};
-use skein_common::{InstanceId, instance::Instance, node::Availability, service::RestartCondition};
+use skein_common::{instance::Instance, node::Availability, service::RestartCondition};
 use skein_master_state::FeatureLevel;
 
 use crate::{
@@ -18,15 +16,6 @@ use crate::{
 pub(super) const CALL_TIMEOUT: u64 = 30_000;
 /// Two timeouts, the withdrawal of the node, and a periodic pass of the planner.
 const DEADLINE: u64 = 120_000;
-
-/// The calls that an engine has accepted and not completed.
-#[derive(Debug, Default)]
-pub struct HungCalls {
-    /// The first call for each instance, and since when the cluster could have reacted.
-    first: BTreeMap<InstanceId, (EngineAction, u64)>,
-    /// The agent has had a reason to probe containerd.
-    is_probed: bool,
-}
 
 impl SimCluster {
     /// Returns whether the call hangs. With runc, that takes a start, which then blocks its container.

@@ -121,9 +121,9 @@ pub async fn replicas_leave_a_node_whose_runc_hangs() -> Result<()> {
     let cluster = start(2).await?;
     let (one, two) = (cluster.node("n1")?, cluster.node("n2")?);
     two.run(
-        r#"cp "$(command -v runc)" /root/real-runc
-        printf '#!/bin/sh\ncase " $* " in *" create "*) flock /run/gate true;; esac\nexec /root/real-runc "$@"\n' >/root/runc
-        chmod +x /root/runc; mount --bind /root/runc "$(command -v runc)"
+        r#"cp "$(command -v runc)" /var/tmp/real-runc
+        printf '#!/bin/sh\ncase " $* " in *" create "*) flock /run/gate true;; esac\nexec /var/tmp/real-runc "$@"\n' >/var/tmp/runc
+        chmod +x /var/tmp/runc; mount --bind /var/tmp/runc "$(command -v runc)"
         systemd-run --unit gate flock /run/gate tail -f /dev/null"#,
     )
     .await?;
