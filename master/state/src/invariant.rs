@@ -211,6 +211,7 @@ fn check_index(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
     let (kept, told) = (&state.index, recompute(state));
     for (name, equal) in [
         ("services_by_name", kept.services_by_name == told.services_by_name),
+        ("services_by_stack", kept.services_by_stack == told.services_by_stack),
         ("nodes_by_name", kept.nodes_by_name == told.nodes_by_name),
         ("blocks", kept.blocks == told.blocks),
         ("ingress_ports", kept.ingress_ports == told.ingress_ports),
@@ -237,6 +238,7 @@ fn check_index(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
 fn recompute(state: &ClusterState) -> StateIndexes {
     let mut index = StateIndexes {
         services_by_name: state.services().map(|service| (service.spec.name.clone(), service.id)).collect(),
+        services_by_stack: state.services().map(|one| (one.spec.stack().to_owned(), one.id)).collect(),
         nodes_by_name: state.nodes().map(|node| (node.description.name.clone(), node.id)).collect(),
         blocks: state.nodes().flat_map(|node| node.network.blocks.iter().copied()).collect(),
         slots: state.instances().map(|i| (i.service, i.slot, i.id)).collect(),

@@ -193,6 +193,7 @@ pub(crate) struct StateIndexes {
     /// The blocks of instance addresses that nodes have.
     pub(crate) blocks: OrdSet<Ipv4Network>,
     pub(crate) services_by_name: OrdMap<String, ServiceId>,
+    pub(crate) services_by_stack: OrdSet<(String, ServiceId)>,
     pub(crate) nodes_by_name: OrdMap<String, NodeId>,
     pub(crate) configs_by_name: OrdMap<String, ConfigId>,
     /// Published ports on which every node's balancer listens.

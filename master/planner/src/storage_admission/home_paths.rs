@@ -148,7 +148,7 @@ impl<'a> StorageAdmission<'a> {
                 )));
             }
             admitted.recreated.extend((was_used && !found.exists).then(|| (node, mount.source.clone())));
-            if is_known && !found.exists && before.expects_path(node, &mount.source) {
+            if is_known && !found.exists && before.expects_path(spec.stack(), node, &mount.source) {
                 admitted.warnings.push((spec.name.clone(), format!(
                     "{home} has vanished from {}, so {name} would start with an empty directory: put it back, look for a \
                      backup with skein volume backups {name}, or start over with skein compose down --volumes",

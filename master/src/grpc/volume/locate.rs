@@ -135,7 +135,7 @@ impl<'a> ProjectSurvey<'a> {
             Some(_) if !may_add_paths => "you lack the privilege bind-mounts",
             Some(_) => "",
         };
-        let known = volumes.home_mounts().filter(|(.., home)| home.project.stack == *stack);
+        let known = volumes.home_mounts_of(stack);
         let names: BTreeSet<_> =
             known.map(|(_, mount, _)| &mount.source).chain(self.request.paths.keys()).collect();
         Ok(v1::LocateProjectResponse {

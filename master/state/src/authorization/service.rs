@@ -89,8 +89,7 @@ fn denials<'a>(
 ) -> Vec<AuthorizationDenied> {
     let mut granted = current.map(privileged_settings).unwrap_or_default();
     // Like a volume, a path at home belongs to the whole stack.
-    let homes = spec.placement.home.iter().flat_map(|_| state.volumes().home_mounts());
-    let own = homes.filter(|(.., home)| home.project.stack == spec.stack());
+    let own = state.volumes().home_mounts_of(spec.stack());
     granted.extend(own.filter_map(|(_, mount, _)| home_setting(mount)));
     let mut denials: Vec<_> = privileged_settings(spec)
         .into_iter()

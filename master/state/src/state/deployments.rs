@@ -79,7 +79,7 @@ impl ClusterState {
 
     /// The services of a stack, without runs and without those that are being deleted.
     pub fn services_of_stack<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a Arc<Service>> {
-        self.services().filter(move |one| one.owner.is_none() && !one.deleting && one.spec.stack() == stack)
+        self.all_in_stack(stack).filter(|one| one.owner.is_none() && !one.deleting)
     }
 
     /// Whether the stack's files have the meaning that `docker compose` gives them.

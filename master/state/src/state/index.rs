@@ -61,6 +61,7 @@ fn has_same_index(before: &Service, after: &Service) -> bool {
     let (old, new) = (&before.spec, &after.spec);
     own(before) == own(after)
         && old.name == new.name
+        && old.stack() == new.stack()
         && old.ports == new.ports
         && old.routes == new.routes
         && old.balance.proxy_from == new.balance.proxy_from
@@ -86,6 +87,7 @@ impl ClusterState {
 
     fn index_service(&mut self, service: &Service) {
         self.index.services_by_name.insert(service.spec.name.clone(), service.id);
+        self.index.services_by_stack.insert((service.spec.stack().to_owned(), service.id));
         self.index.stopping_services.extend(service.is_stopping().then_some(service.id));
         if let Some(address) = service.address {
             self.index.addresses.insert(address, service.id);
@@ -144,6 +146,7 @@ impl ClusterState {
 
     fn unindex_service(&mut self, service: &Service) {
         self.index.services_by_name.remove(&service.spec.name);
+        self.index.services_by_stack.remove(&(service.spec.stack().to_owned(), service.id));
         self.index.stopping_services.remove(&service.id);
         if let Some(address) = service.address {
             self.index.addresses.remove(&address);

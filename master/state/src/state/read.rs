@@ -92,6 +92,12 @@ impl ClusterState {
         self.index.services_by_name.get(name).and_then(|id| self.services.get(id))
     }
 
+    /// Includes runs, and services that are being deleted.
+    pub(crate) fn all_in_stack(&self, stack: &str) -> impl Iterator<Item = &Arc<Service>> + use<'_> {
+        let [first, last] = [1, u64::MAX].map(|id| (stack.to_owned(), ServiceId::from_random(id)));
+        self.index.services_by_stack.range(first..=last).filter_map(|(_, id)| self.services.get(id))
+    }
+
     /// The service that publishes this port on every node.
     #[must_use]
     pub fn ingress_owner(&self, protocol: Protocol, port: u16) -> Option<ServiceId> {

@@ -3,14 +3,17 @@
 //! Invariant: a path with data stays known after its services are removed, until its volume is deleted. Its replicas
 //! are pinned to another node only if a move or a restore has put the data into a volume there.
 
+use std::sync::Arc;
+
 use skein_common::{
     NodeId,
+    instance::Slot,
     placement::ProjectHome,
     service::{HomePath, Mount, MountKind, MountOptions, ServiceSpec},
 };
 
-use super::{DataRecord, VolumeIndex};
-use crate::state::ClusterState;
+use super::{DataRecord, VolumeIndex, VolumeRecord};
+use crate::state::{ClusterState, Service};
 
 impl ClusterState {
     /// Lets the path of this volume be missing at the next start.
@@ -30,9 +33,25 @@ impl<'a> VolumeIndex<'a> {
 
     /// The mounts that have a home, each with the name of its service. Those of removed services come last.
     pub fn home_mounts(self) -> impl Iterator<Item = (&'a str, &'a Mount, &'a HomePath)> {
-        let services = self.state.services().filter(|one| one.owner.is_none()).map(|one| &one.spec);
+        self.home_mounts_among(self.state.services(), self.store.removed_mounts.iter())
+    }
+
+    /// Like [`Self::home_mounts`], but visits only one stack.
+    pub fn home_mounts_of(self, stack: &str) -> impl Iterator<Item = (&'a str, &'a Mount, &'a HomePath)> {
+        let prefix = format!("{stack}_");
+        let removed = self.store.removed_mounts.range(prefix.clone()..);
+        let removed = removed.take_while(move |(name, _)| name.starts_with(&prefix));
+        self.home_mounts_among(self.state.all_in_stack(stack), removed)
+            .filter(move |(.., home)| home.project.stack == stack)
+    }
+
+    fn home_mounts_among(
+        self,
+        services: impl Iterator<Item = &'a Arc<Service>>,
+        removed: impl Iterator<Item = (&'a String, &'a Vec<Mount>)>,
+    ) -> impl Iterator<Item = (&'a str, &'a Mount, &'a HomePath)> {
+        let services = services.filter(|one| one.owner.is_none()).map(|one| &one.spec);
         let current = services.flat_map(|spec| spec.container.mounts.iter().map(|mount| (&spec.name, mount)));
-        let removed = self.store.removed_mounts.iter();
         let removed = removed.flat_map(|(name, mounts)| mounts.iter().map(move |mount| (name, mount)));
         let with_data = removed.filter(move |(name, mount)| {
             mount.home_volume().is_some()
@@ -47,16 +66,13 @@ impl<'a> VolumeIndex<'a> {
     #[must_use]
     pub fn project_home(self, stack: &'a str) -> Option<&'a ProjectHome> {
         let deployed = self.state.services_of_stack(stack).find_map(|one| one.spec.placement.home.as_deref());
-        deployed
-            .or_else(|| self.home_mounts().map(|(.., home)| &home.project).find(|home| home.stack == stack))
+        deployed.or_else(|| self.home_mounts_of(stack).next().map(|(.., home)| &home.project))
     }
 
     /// The mount through which the stack has a path at home: preferably one with data, and then that of `service`.
     #[must_use]
     pub fn home_mount(self, stack: &str, service: &str, source: &str) -> Option<&'a Mount> {
-        let same = self
-            .home_mounts()
-            .filter(|(_, mount, home)| mount.source == source && home.project.stack == stack);
+        let same = self.home_mounts_of(stack).filter(|(_, mount, _)| mount.source == source);
         let best = same.min_by_key(|(name, mount, _)| {
             (mount.home_volume().is_none(), self.state.service_by_name(name).is_none(), *name != service)
         });
@@ -65,25 +81,40 @@ impl<'a> VolumeIndex<'a> {
 
     /// The nodes to which replicas with this volume are pinned, even if their services were removed.
     pub fn nodes_with(self, volume: &str) -> impl Iterator<Item = NodeId> {
-        let users = self.homes().filter(move |((id, _), _)| {
-            let service = self.state.service(*id).filter(|one| one.owner.is_none());
-            service.is_some_and(|one| one.spec.local_volumes().any(|mount| mount.source == volume))
+        self.nodes_among(self.state.services(), volume)
+    }
+
+    fn nodes_among(
+        self,
+        services: impl Iterator<Item = &'a Arc<Service>>,
+        volume: &str,
+    ) -> impl Iterator<Item = NodeId> {
+        let users = services.filter(move |one| {
+            one.owner.is_none() && one.spec.local_volumes().any(|mount| mount.source == volume)
         });
-        let retained = self.store.retained_volumes.iter().filter(move |one| one.volume == volume);
-        users.map(|(_, node)| node).chain(retained.filter_map(|one| one.home))
+        let pins = users.flat_map(move |one| {
+            self.store.homes.range((one.id, Slot::Number(0))..).take_while(move |((id, _), _)| *id == one.id)
+        });
+        let first = VolumeRecord { volume: volume.to_owned(), ..VolumeRecord::default() };
+        let retained = self.store.retained_volumes.range(first..).take_while(move |one| one.volume == volume);
+        pins.map(|(_, node)| *node).chain(retained.filter_map(|one| one.home))
     }
 
     /// The node whose volume has replaced the mount's path at home.
     #[must_use]
     pub fn moved_to(self, mount: &Mount) -> Option<NodeId> {
-        let home = self.node_of(&mount.home_volume()?.project);
-        self.nodes_with(&mount.source).find(|node| Some(*node) != home)
+        let project = &mount.home_volume()?.project;
+        let home = self.node_of(project);
+        self.nodes_among(self.state.all_in_stack(&project.stack), &mount.source)
+            .find(|node| Some(*node) != home)
     }
 
     /// Whether containers have used the path of this volume, so that an empty one must not take its place.
     #[must_use]
-    pub fn expects_path(self, node: NodeId, volume: &str) -> bool {
-        self.all_data().any(|(_, one)| one.node == node && one.source == volume && one.released.is_none())
+    pub fn expects_path(self, stack: &str, node: NodeId, volume: &str) -> bool {
+        self.data_by_prefix(&format!("{stack}_"))
+            .flat_map(|(_, records)| records)
+            .any(|one| one.node == node && one.source == volume && one.released.is_none())
     }
 
     /// The only node that has the service's project paths. It may have left the cluster.
@@ -113,7 +144,8 @@ impl<'a> VolumeIndex<'a> {
             }
             // The agent of another node refuses the mount. The engine's syntax for creating a path has no escapes.
             let create = is_at_home
-                && !(mount.kind == MountKind::Volume && self.expects_path(node, &mount.source))
+                && !(mount.kind == MountKind::Volume
+                    && self.expects_path(current.stack(), node, &mount.source))
                 && !(home.path.contains(':') || mount.target.contains(':'));
             (mount.kind, mount.source) = (MountKind::Bind, home.path.clone());
             mount.options = MountOptions { create, home: Some(home), ..MountOptions::default() };
