@@ -55,9 +55,17 @@ stays() {
     prints 'shop_app unchanged' up
     prints 'in /root/shop/data' skein volume ls
 
+    # The container is kept, but does not start without its data.
+    inside 'touch /kept'
+    skein compose stop
+    mv data ../data && refuses './data has vanished' skein compose start
+    mv ../data data && skein compose start
+    inside 'test -e /kept'
+
     # An edit is live. A rollback mounts a snapshot until the next up.
     echo 2 >conf && sees 2 1 a a a
     prints 'shop_app updated' up
+    inside 'test ! -e /kept'
     skein compose rollback
     sees 1 1 a a a
     prints snapshot inside true
