@@ -413,7 +413,6 @@ impl InstanceRecord {
 
     /// Begins another attempt, if this cause leads to one.
     fn begin(&mut self, cause: TransitionCause, now: Timestamp) {
-        self.dependency_wait = None;
         let progress = progress::next(self.progress, cause);
         if progress.attempt == self.progress.attempt {
             return;
@@ -428,6 +427,7 @@ impl InstanceRecord {
         self.process = None;
         self.unhealthy_since = None;
         self.has_tried_adoption = false;
+        self.dependency_wait = None;
         self.made.clear();
         self.ending = None;
         self.obstacle.clear();

@@ -28,6 +28,7 @@ async fn run(cluster: &Deployment, skein: &str, part: &str) -> Result<()> {
 pub async fn a_container_keeps_its_name_files_and_log() -> Result<()> {
     let (cluster, skein) = start().await?;
     run(&cluster, skein, "commands").await?;
+    cluster.no_containers(LIMIT).await?;
     cluster.finish(&[]).await
 }
 

@@ -85,6 +85,8 @@ commands() {
     grep -q 'then skein compose restart app' said
     compose up -d --force-recreate app
     eventually serves forge 127.0.0.1 1
+    kill $follower && trap - EXIT
+    compose down
 }
 
 guards() {

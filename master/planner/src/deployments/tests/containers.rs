@@ -38,10 +38,11 @@ fn a_start_and_a_restart_return_to_the_container_and_its_ports() {
             std::collections::BTreeSet::from_iter(all)
         };
         let before = containers(&test);
+        // After two minutes, a replica would move there to restore the spread.
         test.cluster.add_node(node("empty"));
         for action in [StackAction::Stop, start(false), restart(), restart(), restart()] {
             test.control(action);
-            test.run(30);
+            test.run(22);
         }
         assert_eq!(containers(&test), before);
         assert!(live(&test).iter().all(|one| one.generation.0 == 4));
