@@ -22,6 +22,8 @@ const LONG: f64 = 20.0;
 pub const MARGIN: f64 = 1.2;
 /// How long a backlog must grow if the demand has risen: two early reports.
 const CONFIRM_RISE: Duration = Duration::from_millis(900);
+/// The same while no request has ended, because the server may simply be slow.
+const CONFIRM_SILENCE: Duration = Duration::from_millis(2_900);
 /// How long any other shortage must last, because it may be a pause of the server or its database.
 const CONFIRM_OTHER: Duration = Duration::from_secs(5);
 
@@ -86,9 +88,12 @@ impl ShortageDetector {
                 self.behind_since = None;
                 return None;
             }
-            // Until a request has ended, the server may simply be slow.
             let has_outcome = demand.throughput > 0.0 || demand.outcomes.shows_overload();
-            let needed = if has_risen && has_outcome { CONFIRM_RISE } else { CONFIRM_OTHER };
+            let needed = match (has_risen, has_outcome) {
+                (true, true) => CONFIRM_RISE,
+                (true, false) => CONFIRM_SILENCE,
+                (false, _) => CONFIRM_OTHER,
+            };
             return (flow.length >= needed).then_some(Shortage::Backlog);
         }
         self.is_steady |= flow.responses > 0.0 && flow.length.mul_f64(MARGIN) >= WINDOW;

@@ -93,6 +93,10 @@ impl UnservedDemand {
         }
         let since = self.detector.observe(demand, ready, now);
         let flow = since.map(|since| (seen.flow_since)(since.max(self.joined_at))).unwrap_or_default();
+        if self.trial.is_some_and(|trial| trial.is_blind() && demand.fast_latency > trial.flow.length) {
+            // The added instances are as slow, so this is no queue.
+            self.detector.own_latency.get_or_insert(demand.fast_latency.as_secs_f64());
+        }
         let shortage = self.detector.classify(demand, &flow, ready);
         let shortage =
             shortage.filter(|kind| current > 0 && (seen.shortens_queues || *kind == Shortage::Backlog));
@@ -163,6 +167,10 @@ impl UnservedDemand {
         // After a step, the earlier instances may still be busy with requests that have been abandoned.
         let contributing = if self.trial.is_some() { started * UTILIZATION } else { started };
         let capacity = self.capacity(&flow, contributing.max(1.0)).filter(|_| shortage == Shortage::Backlog);
+        // A server that has answered nothing collapses under load, so it needs far fewer instances than it seems to.
+        let has_collapsed = self.trial.is_some_and(|last| last.started > 0 && last.is_blind());
+        let least = if has_collapsed { flow.arrivals / UTILIZATION / (2.0 * started.max(1.0)) } else { 0.0 };
+        let capacity = capacity.map(|each| each.max(least));
         let needed = match (shortage, capacity) {
             (Shortage::Backlog, Some(each)) => flow.arrivals / each / UTILIZATION,
             (Shortage::Backlog, None) => float(seen.demand.unanswered).min(started + started.max(4.0)),
@@ -212,7 +220,7 @@ impl UnservedDemand {
             self.trial = None;
         } else if trial.withdrawn_to.is_some() {
             self.trial.take_if(|_| is_calm && throughput > 0.0);
-        } else if throughput > 0.0 && trial.was_only_a_pause(seen.demand) {
+        } else if throughput > 0.0 && trial.was_needless(seen.demand) {
             self.trial = None;
             self.sufficient.get_or_insert(trial.from);
         } else if throughput > 0.0 || is_calm {
@@ -230,11 +238,17 @@ impl UnservedDemand {
 }
 
 impl GrowthTrial {
-    /// Whether the service does no more work than it did before the backlog.
-    fn was_only_a_pause(&self, demand: &MeasuredDemand) -> bool {
-        self.shortage == Shortage::Backlog
-            && demand.throughput <= self.earlier.throughput * MARGIN
-            && demand.awaited <= self.earlier.awaited * LEAST_STEP
+    /// Whether the step was taken without knowing an instance's capacity.
+    fn is_blind(&self) -> bool {
+        self.shortage == Shortage::Backlog && self.capacity.is_none()
+    }
+
+    /// Whether the backlog was only a pause, or the first responses of a slow server were not due yet.
+    fn was_needless(&self, demand: &MeasuredDemand) -> bool {
+        let is_as_before = demand.throughput <= self.earlier.throughput * MARGIN
+            && demand.awaited <= self.earlier.awaited * LEAST_STEP;
+        (self.shortage == Shortage::Backlog && is_as_before)
+            || (self.is_blind() && demand.fast_latency > self.flow.length)
     }
 
     /// Whether each added instance contributes at least half as much as each earlier one did. Instances that are short

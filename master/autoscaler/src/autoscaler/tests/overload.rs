@@ -211,8 +211,9 @@ fn instances_that_long_pauses_have_added_do_not_stay() {
 }
 
 #[test]
-fn a_slow_server_without_history_gets_at_most_a_small_trial() {
+fn a_slow_server_without_history_gets_one_step_and_loses_it() {
     assert_eq!(Servers::new(defaults(), 3_000, |_| usize::MAX).run(PerSecond(10), 500), [1, 2, 1]);
+    assert_eq!(Servers::new(defaults(), 6_000, |_| usize::MAX).run(PerSecond(10), 500), [1, 5, 1]);
 }
 
 #[test]
