@@ -122,10 +122,10 @@ fn create(
     // The owner's instances must not keep the run from being placed. But a run that creates the volumes also chooses
     // the node of the first replica, so it needs a node that suits the replica.
     if home.is_some() || !has_volumes {
-        let PlacementPolicy { constraints, tolerations, .. } = spec.placement;
+        let PlacementPolicy { constraints, tolerations, home, .. } = spec.placement;
         let affinities = Vec::from_iter(spec.container.options().required_affinity());
         spec.placement =
-            PlacementPolicy { constraints, tolerations, affinities, ..PlacementPolicy::default() };
+            PlacementPolicy { constraints, tolerations, affinities, home, ..PlacementPolicy::default() };
         spec.resources.reservation = Resources::default();
     }
     if let Some(node) = home {
