@@ -52,6 +52,7 @@ stays() {
     prints inherited inside 'cat /anonymous/rows'
     store a
     prints '^a$' cat data/rows
+    prints '^a$' skein compose run --rm -T app cat /data/rows
     prints 'shop_app unchanged' up
     prints 'in /root/shop/data' skein volume ls
 
@@ -121,8 +122,11 @@ moves() {
     prints stale cat .skein-replaced/*/data/rows
     store b
     prints '^b$' cat single
-    skein compose run --rm -T -v ./out:/out app cp /data/rows /out
-    prints '^b$' cat out/rows
+    for _ in 1 2; do
+        skein compose run --rm -T -v ./out:/out app cp /data/rows /out
+        prints '^b$' cat out/rows
+        rm -r out
+    done
 
     skein compose stop
     skein volume move shop --to "$2"
