@@ -293,23 +293,28 @@ async fn perform(
         Task::ListBackups(v1::ListVolumeBackups { service, slot }) => {
             RepositoryOperation::List { service: Some(service).filter(|name| !name.is_empty()), slot }
         }
-        Task::Prune(task) => {
-            let keep = BackupRetentionRules {
-                last: task.keep_last,
-                daily: task.keep_daily,
-                weekly: task.keep_weekly,
-                monthly: task.keep_monthly,
-            };
-            RepositoryOperation::Prune {
-                service: task.service,
-                keep,
-                scope: node.scope(task.scope)?,
-                protected: task.protected_ids,
-            }
-        }
+        Task::Prune(task) => prune_operation(node, task)?,
     };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     Ok(result_with_backups(output.finish(progress).await?))
+}
+
+fn prune_operation(
+    node: &VolumeTaskContext,
+    task: v1::PruneVolumeBackups,
+) -> Result<RepositoryOperation, TaskFailure> {
+    let keep = BackupRetentionRules {
+        last: task.keep_last,
+        daily: task.keep_daily,
+        weekly: task.keep_weekly,
+        monthly: task.keep_monthly,
+    };
+    Ok(RepositoryOperation::Prune {
+        service: task.service,
+        keep,
+        scope: node.scope(task.scope)?,
+        protected: task.protected_ids,
+    })
 }
 
 fn result_with_backups(backups: Vec<Backup>) -> v1::VolumeTaskResult {

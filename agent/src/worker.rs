@@ -254,7 +254,7 @@ impl Worker {
             WorkerEvent::Probed(result) => self.state.probed(result, self.clock.now()),
             WorkerEvent::CheckedEarly(result) => self.state.checked_early(result, self.clock.now()),
             WorkerEvent::CheckedStartup(check, result) => {
-                self.state.checked_startup(&check, result, self.clock.now())
+                self.state.checked_startup(&check, result, self.clock.now());
             }
             WorkerEvent::Request(Some(request)) => self.handle_request(request),
             // `reconcile_and_publish` handles these.

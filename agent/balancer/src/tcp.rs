@@ -264,11 +264,11 @@ impl<'a> TcpRelay<'a> {
         let (from_endpoint, to_endpoint) = endpoint.split();
         let asking =
             copy_direction(from_client, to_endpoint, &mut unsent.to_endpoint, &self.held_up, |bytes| {
-                self.received(bytes)
+                self.received(bytes);
             });
         let answering = async {
             copy_direction(from_endpoint, to_client, &mut unsent.to_client, &self.held_up, |bytes| {
-                self.sent(bytes)
+                self.sent(bytes);
             })
             .await?;
             self.count_open(AttemptResult::Broken);

@@ -583,17 +583,29 @@ impl NodeState {
         let (check, next_check) = lifecycle::check_early(record, &situation);
         plan.early_checks.extend(check);
         plan.wake_at = earliest(plan.wake_at, earliest(next_probe, next_check));
-        match next {
+        let donor = inherited.map(|container| container.instance);
+        self.begin_step(instance, donor, next, now, plan);
+    }
+
+    fn begin_step(
+        &mut self,
+        instance: InstanceId,
+        donor: Option<InstanceId>,
+        step: LifecycleStep,
+        now: Timestamp,
+        plan: &mut ReconcilePlan,
+    ) {
+        match step {
             LifecycleStep::Act(action) => {
                 self.busy.insert(instance);
-                if let Some(container) = inherited {
-                    self.busy.insert(container.instance);
-                    self.donors.insert(instance, container.instance);
+                if let Some(donor) = donor {
+                    self.busy.insert(donor);
+                    self.donors.insert(instance, donor);
                 }
                 plan.actions.push(action);
             }
             LifecycleStep::Pull => {
-                if let InstanceGoal::Run(assignment) = goal {
+                if let Some(assignment) = self.assignments.get(instance) {
                     let image = assignment.container.image.clone();
                     let spares_own =
                         assignment.container.pull != PullPolicy::Always && !self.images.is_missing(&image);

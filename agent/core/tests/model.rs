@@ -112,6 +112,26 @@ impl ModelEngine {
         ports
     }
 
+    fn start(&mut self, container: &str, now: Timestamp) -> Result<ActionOutput, RuntimeError> {
+        self.calls.push("start".to_owned());
+        let outcome = self.fault(|fault| match fault {
+            EngineFault::Start(error) => Some(error.clone()),
+            _ => None,
+        });
+        if matches!(outcome, Err(RuntimeError::Rejected(_))) {
+            self.containers.retain(|id, known| id != container || known.is_reused);
+        }
+        outcome?;
+        let health = self.health_on_start.clone().unwrap_or(ContainerHealth::Unchecked);
+        let Some(known) = self.containers.get_mut(container) else {
+            return Err(RuntimeError::NotFound(container.to_owned()));
+        };
+        if !known.status.is_running() {
+            known.status = ContainerStatus::Running { health, started_at: now };
+        }
+        Ok(ActionOutput::Done)
+    }
+
     pub fn execute_action(
         &mut self,
         action: &EngineAction,
@@ -157,25 +177,7 @@ impl ModelEngine {
                 });
                 Ok(ActionOutput::Created(id))
             }
-            EngineAction::Start { container, .. } => {
-                self.calls.push("start".to_owned());
-                let outcome = self.fault(|fault| match fault {
-                    EngineFault::Start(error) => Some(error.clone()),
-                    _ => None,
-                });
-                if matches!(outcome, Err(RuntimeError::Rejected(_))) {
-                    self.containers.retain(|id, known| id != container || known.is_reused);
-                }
-                outcome?;
-                let health = self.health_on_start.clone().unwrap_or(ContainerHealth::Unchecked);
-                let Some(known) = self.containers.get_mut(container) else {
-                    return Err(RuntimeError::NotFound(container.clone()));
-                };
-                if !known.status.is_running() {
-                    known.status = ContainerStatus::Running { health, started_at: now };
-                }
-                Ok(ActionOutput::Done)
-            }
+            EngineAction::Start { container, .. } => self.start(container, now),
             EngineAction::Stop { container, grace, .. } => {
                 self.calls.push(format!("stop {}s", grace.as_secs()));
                 self.fault(|fault| if let EngineFault::Stop(e) = fault { Some(e.clone()) } else { None })?;

@@ -60,7 +60,7 @@ pub fn decide(question: &DecisionInput<'_>) -> Decision {
         // Waiting requests wake the service, whatever metrics its policy uses.
         CombinedProposal::Unknown if question.has_waiting_requests() => limits.apply(0),
         CombinedProposal::Unknown if question.signals.unserved > question.current => {
-            limits.apply(question.current)
+            limits.apply(question.current);
         }
         CombinedProposal::Unknown => limits.bounds_only(),
     }

@@ -155,7 +155,7 @@ async fn send(address: &str, path: &str, gap: Duration, length: Duration) -> Vec
         let json = body.and_then(|body| serde_json::from_str::<serde_json::Value>(&body).ok());
         Exchange { sent, response: json.map(|json| (begin.elapsed(), json["hostname"].to_string())) }
     };
-    join_all(schedule(gap, length).map(|sent| exchange(sent))).await
+    join_all(schedule(gap, length).map(exchange)).await
 }
 
 /// The values of one round, in the order of the table's rows. What never happened takes infinitely long.

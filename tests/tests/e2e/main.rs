@@ -171,6 +171,23 @@ fn network_mode_tests(suffix: &str, setup: fn() -> DeploymentSetup) -> Vec<Machi
     ]
 }
 
+fn slow_project_tests() -> Vec<MachineTest> {
+    tests![
+        projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
+        projects::every_command_reads_a_project_as_compose_does,
+        projects::docker_compose_prints_the_recorded_session,
+        projects::help_tree::every_command_and_flag_of_docker_compose_is_handled,
+        projects::installer::docker_compose_runs_the_installer,
+        projects::installer::the_installer_runs_and_a_dry_run_changes_nothing,
+        projects::django::an_upgrade_under_load_runs_no_task_or_migration_twice,
+        projects::containers::a_kept_container_passes_every_guard_after_a_reboot,
+        projects::gitea::docker_compose_does_the_chores,
+        projects::gitea::the_chores_work_on_a_server_that_then_grows,
+        projects::homes::data_moves_between_volumes_and_homes,
+        projects::sequences::random_commands_have_the_same_effect_as_with_docker_compose,
+    ]
+}
+
 fn slow_tests() -> Vec<MachineTest> {
     let mut tests = tests![
         outages::clustered::etcd_keeps_its_members_through_short_outages,
@@ -204,20 +221,8 @@ fn slow_tests() -> Vec<MachineTest> {
         images::a_400_mb_image_needs_no_more_memory_or_traffic,
         pools::clouds::hetzner_machines_follow_the_load_despite_faults,
         pools::clouds::aws_machines_follow_the_load_despite_faults,
-        projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
-        projects::every_command_reads_a_project_as_compose_does,
-        projects::docker_compose_prints_the_recorded_session,
         images::a_pull_reaches_runs_first_and_services_with_the_next_up,
-        projects::help_tree::every_command_and_flag_of_docker_compose_is_handled,
-        projects::installer::docker_compose_runs_the_installer,
-        projects::installer::the_installer_runs_and_a_dry_run_changes_nothing,
         history::followed_lines_appear_once_across_restarts_of_all_daemons,
-        projects::django::an_upgrade_under_load_runs_no_task_or_migration_twice,
-        projects::containers::a_kept_container_passes_every_guard_after_a_reboot,
-        projects::gitea::docker_compose_does_the_chores,
-        projects::gitea::the_chores_work_on_a_server_that_then_grows,
-        projects::homes::data_moves_between_volumes_and_homes,
-        projects::sequences::random_commands_have_the_same_effect_as_with_docker_compose,
         history::a_full_disk_and_a_power_loss_harm_neither_raft_nor_containers,
         status::dead_servers_and_crashing_dependencies_are_reported,
         metrics::charts_of_short_runs_and_a_rollout_agree_with_prometheus,
@@ -253,7 +258,7 @@ fn main() -> ExitCode {
     tests.extend(network_mode_tests("", DeploymentSetup::default));
     tests.extend(network_mode_tests("::host_ports", DeploymentSetup::plaintext_with_host_ports));
     tests.extend(example_tests());
-    tests.extend(slow_tests().into_iter().map(slow));
+    tests.extend(slow_tests().into_iter().chain(slow_project_tests()).map(slow));
     for case in ChaosCase::value_variants().iter().copied() {
         for seed in outages::chaos::SEEDS {
             let name = format!("outages::chaos::{case}::seed_{seed}");

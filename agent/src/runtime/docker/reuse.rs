@@ -80,7 +80,7 @@ impl DockerRuntime {
         image: &str,
     ) -> Result<(), RuntimeError> {
         let options = CreateContainerOptions { name: kept.name.clone(), ..CreateContainerOptions::default() };
-        match self.create_with_defaults(&options, body, None).await {
+        match Box::pin(self.create_with_defaults(&options, body, None)).await {
             Err(error) if error.is(409) => Ok(()),
             Err(error) => Err(error.on_create(image)),
             Ok(created) => {

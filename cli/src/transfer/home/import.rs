@@ -130,10 +130,11 @@ impl SettledHome {
                     "run this again, or continue with the volumes: skein compose start",
                 )
             })?;
-            let kept = aside
-                .exists()
-                .then(|| format!("; what it replaced is in {}", aside.display()))
-                .unwrap_or_default();
+            let kept = if aside.exists() {
+                format!("; what it replaced is in {}", aside.display())
+            } else {
+                String::new()
+            };
             app.terminal.note(&printable(&format!(
                 "{} now has the content of {}{kept}",
                 path.key,

@@ -188,13 +188,10 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         | CommandKind::Image(_)
         | CommandKind::Access(AccessCommand::SetSecret { defer_rollout: true, .. }) => FeatureLevel::THIRD,
         CommandKind::WithdrawNode { id: _, cause: _ }
-        | CommandKind::RestartInstance { id: _, instance: _, successor: _ } => FeatureLevel::FOURTH,
-        CommandKind::Sizing(_) => FeatureLevel::FOURTH,
+        | CommandKind::RestartInstance { id: _, instance: _, successor: _ }
+        | CommandKind::Sizing(_) => FeatureLevel::FOURTH,
         CommandKind::ConfigureCluster { expected: _, config } => level_of_config(config),
-        CommandKind::DeployStack(deploy) => {
-            let own = if deploy.controls_stops() { FeatureLevel::FIFTH } else { FeatureLevel::FOURTH };
-            deploy.services.iter().map(|spec| level_of_spec(spec)).fold(own, Ord::max)
-        }
+        CommandKind::DeployStack(deploy) => level_of_deployment(deploy),
         CommandKind::ConcludeDeployment(_)
         | CommandKind::Maintenance(_)
         | CommandKind::ControlPool { .. } => FeatureLevel::FOURTH,
@@ -295,6 +292,11 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     }
     let is_secret = |mount: &ConfigMount| mount.secret;
     second_if(backup.is_some() || !removed_environment.is_empty() || ports.len() > FIRST_PORTS || configs.iter().any(is_secret))
+}
+
+fn level_of_deployment(deploy: &crate::workloads::deployments::DeployStack) -> FeatureLevel {
+    let own = if deploy.controls_stops() { FeatureLevel::FIFTH } else { FeatureLevel::FOURTH };
+    deploy.services.iter().map(|spec| level_of_spec(spec)).fold(own, Ord::max)
 }
 
 fn level_of_decisions(decisions: &[AutoscaleStep]) -> FeatureLevel {

@@ -17,33 +17,16 @@ impl Command {
     /// Adapts the command for masters at this level by stripping optional details that they do not support.
     #[must_use]
     pub fn for_level(mut self, level: FeatureLevel) -> Self {
-        let strip = |observed: &mut ObservedState| {
-            if level < FeatureLevel::SIXTH {
-                (observed.process, observed.has_served) = (None, false);
-            }
-            // The report still has the message.
-            if level < FeatureLevel::SIXTH {
-                observed.stayed_up = None;
-                observed.reported_cause.take_if(|cause| *cause == InstanceCause::Stalled);
-            }
-            if level < FeatureLevel::FIFTH {
-                (observed.has_closed_route, observed.reported_cause, observed.listened) = (false, None, None);
-            }
-            // Sessions report these again when the level has been raised.
-            if level < FeatureLevel::FOURTH {
-                observed.volumes.clear();
-            }
-        };
         if let CommandKind::Observe { reports } = &mut self.kind {
             for report in reports {
                 if let ReportedStatus::Observed(observed) = &mut report.news {
-                    strip(observed);
+                    strip_report(observed, level);
                 }
             }
         }
         if let CommandKind::Recovery(RecoveryCommand::Finish { adopt, .. }) = &mut self.kind {
             for instance in adopt {
-                strip(&mut instance.observed);
+                strip_report(&mut instance.observed, level);
                 instance.lineage.take_if(|_| level < FeatureLevel::SIXTH);
             }
         }
@@ -97,6 +80,21 @@ impl Command {
             _ => {}
         }
         self
+    }
+}
+
+fn strip_report(observed: &mut ObservedState, level: FeatureLevel) {
+    // The report still has the message.
+    if level < FeatureLevel::SIXTH {
+        (observed.process, observed.has_served, observed.stayed_up) = (None, false, None);
+        observed.reported_cause.take_if(|cause| *cause == InstanceCause::Stalled);
+    }
+    if level < FeatureLevel::FIFTH {
+        (observed.has_closed_route, observed.reported_cause, observed.listened) = (false, None, None);
+    }
+    // Sessions report these again when the level has been raised.
+    if level < FeatureLevel::FOURTH {
+        observed.volumes.clear();
     }
 }
 

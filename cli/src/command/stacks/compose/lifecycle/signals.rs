@@ -23,7 +23,7 @@ pub async fn send(app: &App, service: &Service, signal: Signal) -> Result<bool, 
             Ok(stream) if stream.started.is_stop_signal => return Ok(true),
             Ok(_) => app.terminal.note(&format!("{} has received signal {signal}", one.name)),
             Err(failure) => {
-                result = result.and(Err(capabilities::explain_old_masters(failure, "kill --signal", "0.6")))
+                result = result.and(Err(capabilities::explain_old_masters(failure, "kill --signal", "0.6")));
             }
         }
     }
