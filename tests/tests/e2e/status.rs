@@ -18,7 +18,7 @@ services:
 ";
 const CRASHING_DATABASE: &str = "
 services:
-  db: { image: 'skein-sample:v1', command: exit 1, healthcheck: { test: [CMD, /skein-sample, --healthcheck] } }
+  db: { image: 'skein-sample:v1', command: exit 1, restart: on-failure, healthcheck: { test: [CMD, /skein-sample, --healthcheck] } }
   app: { image: 'skein-sample:v1', depends_on: { db: { condition: service_healthy } } }
 ";
 
