@@ -249,7 +249,7 @@ async fn a_failed_script_runs_again_only_with_the_next_command() -> Result<()> {
     let engine = shop.cluster.engine("n1")?;
     engine.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(200), 7)));
     shop.fails("compose up seed", "seed").await?;
-    assert!(shop.succeeds("service ps shop_seed").await?.contains("gave up after 0 restarts"));
+    assert!(shop.succeeds("service ps shop_seed").await?.contains("without a restart key"));
     engine.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(200), 0)));
     shop.succeeds("compose up seed").await?;
     shop.cluster.stop().await
