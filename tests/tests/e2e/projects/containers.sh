@@ -3,7 +3,7 @@
 set -Eeu
 trap '[ $BASH_SUBSHELL != 0 ] || { echo "failed at lines $LINENO ${BASH_LINENO[*]}"; compose ps -a; docker ps -a; }' ERR
 part=$1 skein=("${@:2}")
-mkdir -p /root/shop && cd /root/shop
+mkdir -p /opt/shop && cd /opt/shop
 
 compose() { "${skein[@]}" compose "$@" </dev/null; }
 eventually() { local end=$((SECONDS + 90)); until "$@"; do [ $SECONDS -lt $end ] || return 1; sleep 0.2; done; }
