@@ -41,16 +41,7 @@ pub(super) fn updates_allowed(
     survey: &RolloutSurvey,
 ) -> usize {
     let Some(rollout) = &slots.service.rollout else { return usize::MAX };
-    if rollout.is_waiting_for_user() {
-        return 0;
-    }
-    // The next batch starts when the previous one has been Ready for long enough.
-    let delayed = newest_ready(draft, slots).map(|ready| ready + policy.delay);
-    let monitored = monitored_since(draft, slots, policy).map(|ready| ready + policy.monitoring_period());
-    if let Some(next) = delayed.max(monitored).max(rejoined_at(draft, slots, policy))
-        && next > draft.now
-    {
-        draft.wake(next);
+    if rollout.is_waiting_for_user() || awaits_previous_batch(draft, slots, policy) {
         return 0;
     }
     if rollout.has_canaries(policy) {
@@ -58,6 +49,20 @@ pub(super) fn updates_allowed(
         return canaries.saturating_sub(survey.updated);
     }
     usize::MAX
+}
+
+/// Whether the previous batch has not been Ready for long enough. The planner is woken when it has.
+pub(super) fn awaits_previous_batch(
+    draft: &mut PlanDraft<'_>,
+    slots: &ServiceSlots<'_>,
+    policy: &UpdatePolicy,
+) -> bool {
+    let delayed = newest_ready(draft, slots).map(|ready| ready + policy.delay);
+    let monitored = monitored_since(draft, slots, policy).map(|ready| ready + policy.monitoring_period());
+    let next = delayed.max(monitored).max(rejoined_at(draft, slots, policy));
+    let Some(next) = next.filter(|next| *next > draft.now) else { return false };
+    draft.wake(next);
+    true
 }
 
 /// Adds a verdict to the plan if there is one, and returns whether there is. It takes effect in the next pass.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use skein_common::{instance::Slot, service::rollout::RolloutPhase};
 
-use super::is_chosen_move;
-use crate::orchestrator::{draft::PlanDraft, pulls, slots::ServiceSlots, stranded};
+use super::{is_chosen_move, policy};
+use crate::orchestrator::{draft::PlanDraft, pulls, rollout_outcome, slots::ServiceSlots, stranded};
 
 /// How long a successor waits for a node that a pool may add.
 const POOL_TIMEOUT: Duration = Duration::from_mins(3);
@@ -41,7 +41,7 @@ pub(super) fn of_update<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<
             && !state.is_current(&holder)
             && state.is_serving(&holder)
             && stranded::has_no_room(draft, slots, &successor);
-        if !is_stuck {
+        if !is_stuck || rollout_outcome::awaits_previous_batch(draft, slots, &policy(slots.service)) {
             continue;
         }
         let due = successor.created_at + POOL_TIMEOUT;
@@ -156,5 +156,13 @@ mod tests {
             assert_eq!((updated, fewest), (0, serving), "{plan}");
             assert!(plan.starts_with("Pending ") && plan.contains("insufficient memory"), "{plan}");
         }
+    }
+
+    #[test]
+    fn a_predecessor_stays_while_the_new_version_is_monitored() {
+        let (updated, ..) = update(2, large, |spec| {
+            (spec.update.parallelism, spec.update.monitor) = (2, Duration::from_hours(1));
+        });
+        assert_eq!(updated, 1);
     }
 }
