@@ -270,7 +270,7 @@ async fn perform(
             return Ok(result_with_backups(copy::save(node, repository, task, progress).await?));
         }
         Task::RestoreCopy(task) if node.home(&task.volume).is_some() => {
-            let task = home_volumes::return_home(node, task)?;
+            let task = copy::return_home(node, task)?;
             Box::pin(restore::restore(node, repository, task, permit, progress)).await?;
             return Ok(v1::VolumeTaskResult::default());
         }

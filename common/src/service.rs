@@ -55,12 +55,14 @@ pub use self::data::{
     ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, FOREIGN_WRITERS_LABEL, is_system_path, sources_overlap,
 };
 pub use self::depends_on::{Dependency, DependencyCondition};
-pub use self::home::{HomePath, HomeTie};
+pub use self::home::HomeTie;
 pub use self::host_access::{HostAccess, HostDevice};
 pub use self::image::image_reference_error;
 pub use self::job::{DEFAULT_BACKOFF_LIMIT, JobPhase, JobPolicy, JobRun, ScheduleState};
 pub use self::logging::LoggingConfig;
-pub use self::mount::{Mount, MountKind, MountOptions, PROPAGATIONS, is_tmpfs_flag, is_volume_name};
+pub use self::mount::{
+    HomePath, Mount, MountKind, MountOptions, PROPAGATIONS, is_tmpfs_flag, is_volume_name,
+};
 pub use self::networking::{NetworkAttachment, ServiceNetworking, ServicePath, network_name_error};
 pub use self::probe::{
     DEFAULT_PROBE_INTERVAL, DEFAULT_PROBE_RETRIES, DEFAULT_PROBE_START_INTERVAL, DEFAULT_PROBE_TIMEOUT,

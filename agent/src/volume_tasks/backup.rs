@@ -23,6 +23,7 @@ use super::{
     home_volumes, pause,
     process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
     survey,
+    volumes::list_all,
 };
 use crate::runtime::VolumeView;
 
@@ -126,7 +127,7 @@ async fn check_origins(node: &VolumeTaskContext, replica: &str, origins: &[Strin
 
 /// The IDs of our running containers that can write to these volumes.
 async fn writers(node: &VolumeTaskContext, names: &[String]) -> Result<BTreeSet<String>, String> {
-    let volumes = home_volumes::list_all(node).await?;
+    let volumes = list_all(node).await?;
     let users =
         volumes.into_iter().filter(|volume| names.contains(&volume.name)).flat_map(|volume| volume.users);
     Ok(users

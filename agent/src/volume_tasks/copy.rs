@@ -23,17 +23,14 @@ use tokio::sync::watch;
 
 use super::{
     VolumeTaskContext, backup,
-    directories::{self, STAGING, blocking, remove},
-    home_volumes,
+    directories::{self, CONTENT, STAGING, blocking, remove},
     on_drop::OnDrop,
     process,
-    volumes::list_engine_volumes,
+    volumes::{list_all, list_engine_volumes},
 };
 use crate::runtime::{ContainerRuntime, VolumeUser, VolumeView};
 
 const UNFINISHED: &str = "copying";
-/// The subdirectory of [`UNFINISHED`] that becomes the volume's content.
-pub(super) const CONTENT: &str = "content";
 
 /// A volume that is being created.
 #[derive(Debug, Clone)]
@@ -142,6 +139,18 @@ pub(super) async fn create(node: &VolumeTaskContext, name: String) -> Result<(Ne
     }
 }
 
+/// A volume that moves back to its home replaces the stale path there.
+pub(super) fn return_home(
+    node: &VolumeTaskContext,
+    task: v1::RestoreVolumeCopy,
+) -> Result<v1::RestoreVolumes, String> {
+    let v1::RestoreVolumeCopy { backup_id, source, volume } = task;
+    if source != volume || node.home(&volume).is_none_or(|home| !home.stale) {
+        return Err(already_exists(node, &volume));
+    }
+    Ok(v1::RestoreVolumes { backup_id, volumes: vec![volume], ..Default::default() })
+}
+
 pub(super) fn already_exists(node: &VolumeTaskContext, volume: &str) -> String {
     format!(
         "node {} already has a volume {volume}: choose another name, or delete that volume first",
@@ -203,7 +212,7 @@ pub(super) async fn recover_at_start(node: Arc<VolumeTaskContext>) {
 }
 
 async fn users(node: &VolumeTaskContext, name: &str) -> Result<Vec<VolumeUser>, String> {
-    let volume = home_volumes::list_all(node).await?.into_iter().find(|volume| volume.name == name);
+    let volume = list_all(node).await?.into_iter().find(|volume| volume.name == name);
     Ok(volume.map(|volume| volume.users).unwrap_or_default())
 }
 

@@ -10,6 +10,8 @@ use tokio::task;
 /// The staging directory of an existing volume, next to its content. It is used for nothing else, so the leftovers of
 /// an interrupted restore can be deleted.
 pub(super) const STAGING: &str = "restoring";
+/// The subdirectory of an unfinished copy or restore that becomes the volume's content.
+pub(super) const CONTENT: &str = "content";
 
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,

@@ -3,58 +3,17 @@
 //! Invariant: such a path hides the engine's volume of the same name. It is never deleted, and never reached through a
 //! link.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, io, path::PathBuf};
 
-use skein_common::{Timestamp, service::is_system_path};
+use skein_common::Timestamp;
 use skein_project_files::{HomeRestore, PhysicalPath, Rename};
 use skein_proto::v1;
 
 use super::{
     VolumeTaskContext,
-    copy::{self, CONTENT},
-    directories::blocking,
+    directories::{CONTENT, blocking},
     journal::{Replacement, RestoreJournal},
-    volumes::list_engine_volumes,
 };
-use crate::runtime::{VolumeUser, VolumeView};
-
-/// The volumes of the engine, and the paths at homes.
-pub(super) async fn list_all(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {
-    let (owner, mut volumes) = (node.owner()?, list_engine_volumes(node).await?);
-    if node.homes.is_empty() {
-        return Ok(volumes);
-    }
-    let binds = node.runtime.path_users(owner).await.map_err(|error| error.to_string())?;
-    volumes.retain(|volume| node.home(&volume.name).is_none());
-    for home in &node.homes {
-        let users = binds.iter().filter(|(source, user)| uses(source, user, home));
-        volumes.push(VolumeView {
-            name: home.name.clone(),
-            folder: PathBuf::from(&home.path),
-            created_at: None,
-            mounts: None,
-            owner: Some(owner),
-            origin: String::new(),
-            moved_from: None,
-            users: users.map(|(_, user)| user.clone()).collect(),
-        });
-    }
-    Ok(volumes)
-}
-
-/// A mount around the path counts if it is writable, unless it is that of a tool which sees more than the project.
-fn uses(source: &Path, user: &VolumeUser, home: &v1::HomeVolume) -> bool {
-    let is_tool = || {
-        is_system_path(&source.to_string_lossy())
-            || (user.instance.is_none() && !source.starts_with(&home.project_directory))
-    };
-    source.starts_with(&home.path)
-        || (Path::new(&home.path).starts_with(source) && user.can_write && !is_tool())
-}
 
 /// The path to read for a backup or a copy.
 pub(super) fn content(home: &v1::HomeVolume) -> Result<PathBuf, String> {
@@ -70,18 +29,6 @@ pub(super) fn content(home: &v1::HomeVolume) -> Result<PathBuf, String> {
             home.path
         )),
     }
-}
-
-/// A volume that moves back to its home replaces the stale path there.
-pub(super) fn return_home(
-    node: &VolumeTaskContext,
-    task: v1::RestoreVolumeCopy,
-) -> Result<v1::RestoreVolumes, String> {
-    let v1::RestoreVolumeCopy { backup_id, source, volume } = task;
-    if source != volume || node.home(&volume).is_none_or(|home| !home.stale) {
-        return Err(copy::already_exists(node, &volume));
-    }
-    Ok(v1::RestoreVolumes { backup_id, volumes: vec![volume], ..Default::default() })
 }
 
 pub(super) async fn begin_restore(

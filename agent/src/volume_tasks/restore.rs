@@ -25,14 +25,14 @@ use skein_volumes_protocol::{
 use tokio::{sync::watch, task};
 
 use super::{
-    TaskFailure, VolumeTaskContext,
-    copy::{self, CONTENT},
-    directories::{STAGING, blocking, discard, remove},
+    TaskFailure, VolumeTaskContext, copy,
+    directories::{CONTENT, STAGING, blocking, discard, remove},
     home_volumes,
     journal::{Replacement, RestoreJournal, exists},
     on_drop::OnDrop,
     process,
     queue::TaskPermit,
+    volumes::list_all,
 };
 use crate::runtime::VolumeView;
 
@@ -116,7 +116,7 @@ async fn check_all(
     names: &[String],
     only_new: bool,
 ) -> Result<Vec<VolumeView>, String> {
-    let volumes = home_volumes::list_all(node).await?;
+    let volumes = list_all(node).await?;
     for volume in volumes.iter().filter(|volume| names.contains(&volume.name)) {
         let (name, content) = (&volume.name, volume.folder.clone());
         if only_new

@@ -6,15 +6,16 @@
 use std::{
     fs, io,
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
+use skein_common::service::is_system_path;
 use skein_proto::{convert::timestamp_to_wire, v1};
 use tokio::task;
 
-use super::{VolumeTaskContext, home_volumes};
-use crate::runtime::VolumeView;
+use super::VolumeTaskContext;
+use crate::runtime::{VolumeUser, VolumeView};
 
 /// The time limit for computing the sizes of all volumes.
 const SIZES_WITHIN: Duration = Duration::from_secs(5);
@@ -28,7 +29,7 @@ pub(super) async fn list(
     adopted: &[String],
 ) -> Result<Vec<v1::NodeVolume>, String> {
     let owner = node.owner()?;
-    let mut volumes = home_volumes::list_all(node).await?;
+    let mut volumes = list_all(node).await?;
     // A search by name asks whether the name is taken.
     let is_listed =
         |home: &v1::HomeVolume| !home.stale && (name.is_empty() || Path::new(&home.path).exists());
@@ -116,4 +117,38 @@ pub(super) async fn remove(node: &VolumeTaskContext, name: &str, is_adopted: boo
 
 pub(super) async fn list_engine_volumes(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {
     node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())
+}
+
+/// The volumes of the engine, and the paths at homes.
+pub(super) async fn list_all(node: &VolumeTaskContext) -> Result<Vec<VolumeView>, String> {
+    let (owner, mut volumes) = (node.owner()?, list_engine_volumes(node).await?);
+    if node.homes.is_empty() {
+        return Ok(volumes);
+    }
+    let binds = node.runtime.path_users(owner).await.map_err(|error| error.to_string())?;
+    volumes.retain(|volume| node.home(&volume.name).is_none());
+    for home in &node.homes {
+        let users = binds.iter().filter(|(source, user)| uses(source, user, home));
+        volumes.push(VolumeView {
+            name: home.name.clone(),
+            folder: PathBuf::from(&home.path),
+            created_at: None,
+            mounts: None,
+            owner: Some(owner),
+            origin: String::new(),
+            moved_from: None,
+            users: users.map(|(_, user)| user.clone()).collect(),
+        });
+    }
+    Ok(volumes)
+}
+
+/// A mount around the path counts if it is writable, unless it is that of a tool which sees more than the project.
+fn uses(source: &Path, user: &VolumeUser, home: &v1::HomeVolume) -> bool {
+    let is_tool = || {
+        is_system_path(&source.to_string_lossy())
+            || (user.instance.is_none() && !source.starts_with(&home.project_directory))
+    };
+    source.starts_with(&home.path)
+        || (Path::new(&home.path).starts_with(source) && user.can_write && !is_tool())
 }

@@ -14,7 +14,7 @@ use std::{
 
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 
-use crate::packed_files::join;
+use crate::physical_path::join;
 
 pub(crate) const REPOSITORY: &str = ".git";
 
@@ -132,7 +132,6 @@ pub(crate) fn exclude_files(top: &Path) -> io::Result<Vec<PathBuf>> {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::{PathRole, role_of_path};
 
     pub fn git(top: &Path, line: &str) {
         let mut command = Command::new("git");
@@ -173,25 +172,5 @@ pub(crate) mod tests {
             [false, false, false, true]
         );
         assert!(!top.join("ran").exists());
-    }
-
-    #[test]
-    fn paths_are_ignored_as_git_ignores_them() {
-        let directory = tempfile::tempdir().unwrap();
-        let (top, linked) = (directory.path(), &directory.path().join("linked"));
-        for line in [
-            "init",
-            "commit --allow-empty -m first",
-            "worktree add linked",
-            "config core.excludesFile ../own",
-        ] {
-            git(top, line);
-        }
-        fill(top, ".git/info/exclude=excluded own=global");
-        fill(linked, ".gitignore={a,b}\nforced a=1 {a,b}=1 excluded=1 global=1 forced=1");
-        git(linked, "add --force forced");
-        let role = |path: &str| role_of_path(linked, &linked.join(path)).unwrap();
-        assert_eq!(["a", "forced"].map(role), [PathRole::Source; 2]);
-        assert_eq!(["{a,b}", "excluded", "global"].map(role), [PathRole::Data; 3]);
     }
 }

@@ -16,8 +16,8 @@ use skein_images::if_exists;
 
 use crate::{
     git::{self, REPOSITORY},
-    packed_files::{MARK_NANOS, SINGLE_FILE, VOLUME_RECORD, join},
-    physical_path::PhysicalPath,
+    packed_files::{MARK_NANOS, SINGLE_FILE, VOLUME_RECORD},
+    physical_path::{PhysicalPath, join},
 };
 
 /// Next to the outermost writable path: has a directory for each restore.

@@ -204,6 +204,7 @@ fn stem(name: &OsStr) -> &OsStr {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::git::tests::{fill, git};
 
     #[test]
     fn a_path_is_source_only_if_git_provides_its_content() {
@@ -228,5 +229,25 @@ mod tests {
         write("data/ssl/.gitkeep", "");
         assert_eq!(["data/ssl", "missing.db"].map(lacks), [true; 2]);
         assert_eq!(["data/media", "a.db", "empty", "missing"].map(lacks), [false; 4]);
+    }
+
+    #[test]
+    fn paths_are_ignored_as_git_ignores_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let (top, linked) = (directory.path(), &directory.path().join("linked"));
+        for line in [
+            "init",
+            "commit --allow-empty -m first",
+            "worktree add linked",
+            "config core.excludesFile ../own",
+        ] {
+            git(top, line);
+        }
+        fill(top, ".git/info/exclude=excluded own=global");
+        fill(linked, ".gitignore={a,b}\nforced a=1 {a,b}=1 excluded=1 global=1 forced=1");
+        git(linked, "add --force forced");
+        let role = |path: &str| role_of_path(linked, &linked.join(path)).unwrap();
+        assert_eq!(["a", "forced"].map(role), [PathRole::Source; 2]);
+        assert_eq!(["{a,b}", "excluded", "global"].map(role), [PathRole::Data; 3]);
     }
 }

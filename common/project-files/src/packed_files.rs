@@ -21,7 +21,7 @@ use skein_images::{
 };
 use tar::{EntryType, Header};
 
-use crate::{git, ignore_rules::IgnoreRules, pack_cache::PackCache};
+use crate::{git, ignore_rules::IgnoreRules, pack_cache::PackCache, physical_path::join};
 
 pub const MAX_PROJECT_BYTES: u64 = 1 << 30;
 pub const MAX_PROJECT_FILES: usize = 200_000;
@@ -106,11 +106,6 @@ pub struct PackedFiles {
 
 /// Relative paths; `None` = a mount point that does not exist.
 type Entries = BTreeMap<PathBuf, Option<Metadata>>;
-
-/// Unlike `Path::join`, this adds no trailing slash for an empty path.
-pub(crate) fn join(base: &Path, relative: &Path) -> PathBuf {
-    base.components().chain(relative.components()).collect()
-}
 
 fn size(metadata: Option<&Metadata>) -> u64 {
     metadata.filter(|one| one.is_file()).map_or(0, Metadata::len)

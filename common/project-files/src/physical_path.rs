@@ -47,6 +47,11 @@ pub fn file_identity(path: &Path) -> Option<String> {
     path.metadata().ok().map(|found| format!("{}:{}", found.dev(), found.ino()))
 }
 
+/// Unlike `Path::join`, this adds no trailing slash for an empty path.
+pub(crate) fn join(base: &Path, relative: &Path) -> PathBuf {
+    base.components().chain(relative.components()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;

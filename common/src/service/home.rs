@@ -6,25 +6,10 @@
 
 use std::{fmt, path::Path};
 
-use serde::{Deserialize, Serialize};
-
-use super::{Mount, MountKind, ServiceSpec};
+use super::{HomePath, Mount, MountKind, ServiceSpec};
 use crate::{Violations, placement::ProjectHome};
 
 const MAX_TEXT_BYTES: usize = 4_096;
-
-/// Where a path of a project is at its home.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HomePath {
-    pub project: ProjectHome,
-    /// Absolute, and without symbolic links.
-    pub path: String,
-    /// Other nodes may mount the snapshot in [`super::MountOptions::files`].
-    pub travels: bool,
-    /// For a path that does not travel: a digest of the files that Git tracks in it; empty = there are none.
-    pub tracked: String,
-}
 
 /// What keeps a service at its project's home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{HomePath, image_reference_error};
-use crate::{Violations, image::is_pushed};
+use super::image_reference_error;
+use crate::{Violations, image::is_pushed, placement::ProjectHome};
 
 /// The kernel's kinds of mount propagation, as Docker spells them.
 pub const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
@@ -70,6 +70,19 @@ pub struct MountOptions {
     /// With `files`: the path that the project's home mounts in place of a copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub home: Option<Box<HomePath>>,
+}
+
+/// Where a path of a project is at its home.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HomePath {
+    pub project: ProjectHome,
+    /// Absolute, and without symbolic links.
+    pub path: String,
+    /// Other nodes may mount the snapshot in [`MountOptions::files`].
+    pub travels: bool,
+    /// For a path that does not travel: a digest of the files that Git tracks in it; empty = there are none.
+    pub tracked: String,
 }
 
 impl Mount {

@@ -2,6 +2,5 @@
 
 pub(super) mod data_locations;
 pub(super) mod lost_data;
-pub(super) mod project_homes;
 pub(super) mod volume_backups;
 pub(super) mod volume_tasks;

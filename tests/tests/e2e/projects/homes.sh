@@ -48,13 +48,13 @@ git init -q && git add . && commit
 stays() {
     docker run --name shop-app-1 --network none -v /anonymous -l com.docker.compose.project=shop \
         -l com.docker.compose.service=app box:1 sh -c 'echo inherited >/anonymous/rows'
-    prints 'data are in /root/shop on' up
+    prints "data are in $PWD on" up
     prints inherited inside 'cat /anonymous/rows'
     store a
     prints '^a$' cat data/rows
     prints '^a$' skein compose run --rm -T app cat /data/rows
     prints 'shop_app unchanged' up
-    prints 'in /root/shop/data' skein volume ls
+    prints "in $PWD/data" skein volume ls
 
     # The container is kept, but does not start without its data.
     inside 'touch /kept'
@@ -95,7 +95,7 @@ stays() {
     # Nothing follows a new link.
     mv data ../data && mkdir ../other && ln -s ../other data
     refuses 'symbolic link' skein volume backup shop_app
-    refuses 'now leads to /root/other' up
+    refuses "now leads to ${PWD%/*}/other" up
     docker kill "$(docker ps -q)"
     eventually prints 'symbolic link' skein service ps shop_app -o json
 

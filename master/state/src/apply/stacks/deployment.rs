@@ -21,8 +21,7 @@ use skein_common::{
 use crate::{
     apply::{
         ApplyCommandResult, ApplyContext, precondition, restart,
-        volumes::project_homes,
-        workloads::{completions, generation::SpecOrigin, history, rollout, service, stops},
+        workloads::{completions, generation::SpecOrigin, history, project_homes, rollout, service, stops},
     },
     capability::Capability,
     command::{CommandOutcome, Precondition, Rejection, validation},

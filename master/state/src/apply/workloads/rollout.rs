@@ -151,7 +151,7 @@ fn roll_back_to(
             keep_certificates(&service.spec, &mut spec);
         }
     }
-    let (spec, conflict) = crate::apply::volumes::project_homes::complete(step.state, &Arc::new(spec), true);
+    let (spec, conflict) = super::project_homes::complete(step.state, &Arc::new(spec), true);
     // After a failure, the earlier image and settings are the best that is left.
     conflict.filter(|_| failure.is_none()).map_or(Ok(()), Err)?;
     check_republished(step, service, &spec)?;

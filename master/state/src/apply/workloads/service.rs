@@ -47,7 +47,7 @@ pub(in crate::apply) fn resolve(
     state: &ClusterState,
     spec: &Arc<ServiceSpec>,
 ) -> Result<Arc<ServiceSpec>, Rejection> {
-    let spec = &crate::apply::volumes::project_homes::resolve(state, spec, false)?;
+    let spec = &super::project_homes::resolve(state, spec, false)?;
     crate::apply::images::check_files(state, spec)?;
     networks::resolve(state, &config::resolve(state, spec)?)
 }
