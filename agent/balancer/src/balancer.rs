@@ -53,7 +53,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     certificates::{CertificateCache, FetchCertificate},
     endpoint_feed::{EndpointFeed, EndpointSnapshot},
-    load_meter::{LoadMeter, PortKey},
+    load_meter::LoadMeter,
     saved_endpoints::{EndpointsToSave, SavedEndpoints},
     served_port::ServedPort,
     service_names::ServiceNames,
@@ -75,6 +75,7 @@ use crate::{
         port_holders::{PortConflicts, PortHolders},
         socket_store::{ListeningPart, SocketStore},
     },
+    port_key::PortKey,
     transport::lost_nodes::LostAddresses,
 };
 

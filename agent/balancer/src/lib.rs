@@ -16,6 +16,7 @@ mod headers;
 mod host;
 mod http;
 mod http1;
+mod port_key;
 mod port_listeners;
 mod request_body;
 mod response_body;

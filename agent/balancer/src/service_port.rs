@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{client_affinity::ClientAffinity, client_filter::ClientFilter};
 use super::access_log::{AccessLog, AccessLogRecord};
-use crate::balancer::load_meter::PortKey;
+use crate::port_key::PortKey;
 
 thread_local! {
     /// One for each thread.

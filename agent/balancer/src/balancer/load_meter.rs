@@ -19,11 +19,10 @@ use tokio::sync::Notify;
 
 use crate::{
     host::file_descriptors::{FileDescriptors, MeasuredDescriptors},
+    port_key::PortKey,
     service_port::{MeasuredInstance, ServicePort},
 };
 
-/// Service, container port and published port. A container port can be published more than once.
-pub(crate) type PortKey = (ServiceId, u16, Option<u16>);
 /// A port number can be served for both protocols.
 pub(crate) type MeteredPort = (PortKey, Protocol);
 

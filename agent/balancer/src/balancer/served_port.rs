@@ -14,8 +14,8 @@ use skein_common::{
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
-use super::load_meter::PortKey;
 use crate::{
+    port_key::PortKey,
     port_listeners::OpenPort,
     service_port::{PortSignals, ServicePort, client_filter::ClientFilter},
 };

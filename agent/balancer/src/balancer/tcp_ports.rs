@@ -17,11 +17,11 @@ use tokio::time::Instant;
 
 use super::{
     Balancer, CLOSED_PORT_GRACE, TRY_AGAIN, health_checks,
-    load_meter::PortKey,
     served_port::{ServedPort, key},
 };
 use crate::{
-    port_listeners::OpenPort, service_port::ServicePort, shared_port::PortOwner, tcp::ResumedSession,
+    port_key::PortKey, port_listeners::OpenPort, service_port::ServicePort, shared_port::PortOwner,
+    tcp::ResumedSession,
 };
 
 impl Balancer {

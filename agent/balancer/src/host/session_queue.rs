@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use skein_common::InstanceId;
 use skein_os::systemd::ServiceManager;
 
-use crate::balancer::load_meter::PortKey;
+use crate::port_key::PortKey;
 
 /// The name of the queues in systemd's store.
 pub(super) const NAME: &str = "sessions";

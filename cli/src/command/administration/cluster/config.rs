@@ -49,7 +49,7 @@ Keys (skein cluster config shows their current values):
   networking.instance_addresses          address ranges for instances, separated by commas
   networking.encryption                  encryption of routed traffic between nodes: on or off
   networking.mtu                         MTU of the network between the nodes
-  networking.route_keys_on_disk          let nodes store the keys of routes, for a boot without masters
+  networking.route_keys_on_disk          keep HTTPS working after a boot without masters
   networking.mode                        read-only: see skein network switch
   api.public_addresses                   HOST:PORT,... of the masters, for access through NAT
   pools.max_hourly_cost                  limit on the hourly cost of all node pools together
