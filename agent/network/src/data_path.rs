@@ -76,8 +76,9 @@ impl DataPath {
             ClientTag::check_permission().map_err(failed_to("set IP options, which needs CAP_NET_RAW"));
         // The rest of the network does not need conntrack zones. The second attempt rules out a transient failure.
         let handle = load(&table).or_else(|_| load(&table)).or_else(|error| {
-            clients =
-                Err(io::Error::other(format!("the kernel may lack CONFIG_NF_CONNTRACK_ZONES: {error}")));
+            clients = Err(io::Error::other(format!(
+                "their rules, which need conntrack zones, were rejected: {error}"
+            )));
             plan.translates_clients = false;
             table = Table::new(&plan, &bridges);
             load(&table)

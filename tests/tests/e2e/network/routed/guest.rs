@@ -55,6 +55,8 @@ pub async fn the_package_and_the_tarball_run_stacks_on_debian_13() -> Result<()>
         succeeds(node, "skein doctor | grep 'reaches every other'").await
     };
     check_traffic().await?;
+    // A newer nft has stricter types, and the agent omits the rules for client addresses if it rejects them.
+    guest.run("nft list chain ip skein client_source").await?;
     guest.run("ip -details link show skein0 | grep wireguard; ip link | grep 'alias probe'").await?;
 
     let keys = "(wg show skein0 public-key; wg show skein0 peers)";
