@@ -153,7 +153,7 @@ async fn an_old_master_is_pruned_only_with_the_flag() {
     );
     assert_eq!(
         ended.err.replace(super::ONE_BY_ONE, ""),
-        "shop_web: the file changes the number of instances from 1 to 0\nshop_web 0/0 ready\nshop_new 0/0 ready\n"
+        "shop_web: this changes the number of instances from 1 to 0\nshop_web 0/0 ready\nshop_new 0/0 ready\n"
     );
     let ended = run("stack deploy -c compose.yaml shop --prune -o name").await;
     assert_eq!((ended.code, ended.out.as_str()), (0, "shop_web\nshop_new\nshop_old\n"), "{}", ended.err);

@@ -25,7 +25,7 @@ fn reverted_changes(before: &Service, applied: &Service) -> Vec<String> {
     if let (Some(before), Some(now)) = (replicas(before), replicas(applied))
         && before != now
     {
-        found.push(format!("the file changes the number of instances from {before} to {now}"));
+        found.push(format!("this changes the number of instances from {before} to {now}"));
     }
     match (suspended(before), suspended(applied)) {
         (Some(true), Some(false)) => {
@@ -51,7 +51,7 @@ mod tests {
             Service { spec: Some(ServiceSpec { mode, schedule, ..Default::default() }), ..Default::default() }
         };
         for (before, applied, changes) in [
-            ((5, false), (3, false), vec!["the file changes the number of instances from 5 to 3"]),
+            ((5, false), (3, false), vec!["this changes the number of instances from 5 to 3"]),
             ((3, true), (3, false), vec!["the file resumes the schedule, which was suspended"]),
             ((3, false), (3, true), vec!["the file suspends the schedule"]),
             ((3, true), (3, true), vec![]),
