@@ -16,6 +16,7 @@ mod alert;
 mod certificates;
 mod cluster;
 mod config;
+mod handover;
 mod idempotent_requests;
 mod images;
 mod instances;
@@ -85,7 +86,7 @@ impl ClusterState {
         }
         let mut step = ApplyContext { state: self, actor: &command.actor, changes: Vec::new() };
         let outcome = step.dispatch(&command.kind);
-        deployment::handover::end_stale(&mut step);
+        handover::end_stale(&mut step);
         stack_commands::advance(&mut step);
         let changes = last_of_each(step.changes);
         idempotent_requests::record(self, command, &outcome);
@@ -167,9 +168,9 @@ impl ApplyContext<'_> {
     }
 
     fn remove_service(&mut self, id: ServiceId, expected: Option<Revision>) -> ApplyCommandResult {
-        deployment::handover::check_removal(self.state, id)?;
+        handover::check_removal(self.state, id)?;
         service::delete(self, id, expected).inspect(|_| {
-            deployment::handover::cancel(self, id);
+            handover::cancel(self, id);
             history::forget_removed_stack(self.state, id);
         })
     }

@@ -56,7 +56,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandRes
     plan.schedules.iter().for_each(|due| scheduled_jobs::conclude(step, due));
     plan.addresses.iter().for_each(|service| address(step, *service));
     plan.rollouts.iter().for_each(|conclusion| rollout::conclude(step, conclusion));
-    plan.handovers.iter().for_each(|ready| super::stacks::deployment::handover::complete(step, *ready));
+    plan.handovers.iter().for_each(|ready| super::handover::complete(step, *ready));
     plan.rebalance.iter().for_each(|conclusion| rebalance::conclude(step, conclusion));
     Ok(CommandOutcome::Done)
 }

@@ -4,7 +4,6 @@
 //! Ports, routes and dependencies are checked against the final specs, so their order does not matter.
 
 pub(in crate::apply) mod files;
-pub(in crate::apply) mod handover;
 mod rollback_order;
 
 use std::sync::Arc;
@@ -20,7 +19,7 @@ use skein_common::{
 
 use crate::{
     apply::{
-        ApplyCommandResult, ApplyContext, precondition, restart,
+        ApplyCommandResult, ApplyContext, handover, precondition, restart,
         workloads::{completions, generation::SpecOrigin, history, project_homes, rollout, service, stops},
     },
     capability::Capability,

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use skein_common::{config::DEPLOYED_LABEL, image::with_tag, service::Mount};
 
-use super::deployment::handover;
 use crate::{
     access::AccessCommand,
     apply::{
-        ApplyCommandResult, ApplyContext, access, config, images,
+        ApplyCommandResult, ApplyContext, access, config, handover, images,
         workloads::{history, service, stops},
     },
     authorization::stack_of,

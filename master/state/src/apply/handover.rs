@@ -130,14 +130,14 @@ pub(super) fn begin(step: &mut ApplyContext<'_>, before: &ClusterState, services
 }
 
 /// Gives a service its frontends.
-pub(in crate::apply) fn complete(step: &mut ApplyContext<'_>, ready: HandoverStep) {
+pub(super) fn complete(step: &mut ApplyContext<'_>, ready: HandoverStep) {
     if step.state.service(ready.service).is_some_and(|service| service.generation == ready.generation) {
         end(step, |_, _, handover| handover.to == ready.service);
     }
 }
 
 /// Rejects the removal of a service if that would also stop the service that still serves its clients.
-pub(in crate::apply) fn check_removal(state: &ClusterState, id: ServiceId) -> Result<(), Rejection> {
+pub(super) fn check_removal(state: &ClusterState, id: ServiceId) -> Result<(), Rejection> {
     let mut held = state.handovers_to(id).filter(|(_, handover)| handover.holds);
     let Some((frontend, old)) =
         held.find_map(|(frontend, one)| Some((frontend, &state.service(one.from)?.spec)))
@@ -152,12 +152,12 @@ pub(in crate::apply) fn check_removal(state: &ClusterState, id: ServiceId) -> Re
 }
 
 /// Ends the handovers from a service that a user removes.
-pub(in crate::apply) fn cancel(step: &mut ApplyContext<'_>, from: ServiceId) {
+pub(super) fn cancel(step: &mut ApplyContext<'_>, from: ServiceId) {
     end(step, |_, _, handover| handover.from == from);
 }
 
 /// Ends the handovers that a command has made pointless.
-pub(in crate::apply) fn end_stale(step: &mut ApplyContext<'_>) {
+pub(super) fn end_stale(step: &mut ApplyContext<'_>) {
     end(step, |state, frontend, handover| {
         let receiver = state.service(handover.to).filter(|service| !service.deleting);
         let Some(receiver) = receiver.filter(|one| handovers::container_port(&one.spec, frontend).is_some())
