@@ -21,7 +21,7 @@ use skein_output::{
 use skein_project_files::{PathRole, PhysicalPath, file_identity, role_of_path, tracked_digest};
 use skein_proto::v1::{LocalFile, LocateProjectRequest, LocateProjectResponse, Service};
 
-pub use self::notices::tie_notice;
+pub use self::notices::{tie_notice, warn_of_snapshots};
 use self::plan::{HomeFacts, PathUse};
 use crate::{app::App, failure::Failure, images::spec_of};
 

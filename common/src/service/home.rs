@@ -127,7 +127,7 @@ impl fmt::Display for HomeTie<'_> {
         match self {
             Self::Writable(path) => write!(
                 f,
-                "it can write to {path}; to let it run on other nodes, add :ro, or list the mount in x-skein.data.disposable"
+                "it can write to {path}; to let it run on other nodes, add :ro, or give up its data with x-skein.data.disposable"
             ),
             Self::NoSnapshot(path) => write!(
                 f,

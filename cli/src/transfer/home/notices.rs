@@ -1,15 +1,38 @@
 //! Tells the user where a project's data is, and what keeps a service at its home.
 
-use skein_common::service::ServiceSpec;
+use skein_common::{placement::ProjectHome, service::ServiceSpec};
 use skein_compose::{ProjectPath, Stack};
-use skein_output::text::printable;
+use skein_output::{
+    instance::{has_terminated, is_wanted},
+    text::printable,
+};
+use skein_proto::v1::Service;
 
 use super::{PathUse, SettledHome};
-use crate::{app::App, failure::Failure};
+use crate::{app::App, failure::Failure, images::spec_of};
 
 /// Why the service runs on only one node, and the remedy.
 pub fn tie_notice(spec: &ServiceSpec) -> Option<String> {
     Some(printable(&format!("{} stays on one node, because {}", spec.name, spec.home_tie()?)))
+}
+
+/// Names the replicas to which a start or a restart has not brought the edits at home.
+pub async fn warn_of_snapshots(app: &App, services: &[Service]) -> Result<(), Failure> {
+    for spec in services.iter().filter_map(spec_of) {
+        let mut paths = spec.container.mounts.iter().filter_map(|mount| mount.options.home.as_deref());
+        let Some(path) = paths.find(|path| path.travels) else { continue };
+        let instances = app.api.instances(&spec.name, "").await?;
+        let placed =
+            instances.iter().filter(|one| is_wanted(one) && !has_terminated(one) && !one.node_id.is_empty());
+        let away = placed.filter(|one| !path.project.is_on(&one.node_id, &one.node_name));
+        let names = Vec::from_iter(away.map(|one| one.name.as_str())).join(", ");
+        if !names.is_empty() {
+            app.terminal.print_stderr(&printable(&format!(
+                "warning: edits since the last up, as in {path}, do not reach {names} on other nodes: run skein compose up -d"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn most_replicas(spec: &ServiceSpec) -> Option<u32> {
@@ -17,7 +40,7 @@ fn most_replicas(spec: &ServiceSpec) -> Option<u32> {
 }
 
 impl SettledHome {
-    /// Call it after the files were sent. Only the warnings about unused local files recur.
+    /// Call it after the files were sent. Only the notices about unused local files recur.
     pub async fn report(&self, app: &App, stack: &Stack) -> Result<(), Failure> {
         let cluster = &self.facts.cluster;
         let is_in_place = |how: &PathUse| matches!(how, PathUse::InPlace { .. } | PathUse::Import);
@@ -26,6 +49,14 @@ impl SettledHome {
         {
             app.terminal.note(&printable(&format!(
                 "the project's files and data are in {home}, so keep that directory (x-skein.send_files: true copies a new path instead)"
+            )));
+        } else if let Some(home) =
+            cluster.home.clone().filter(|_| self.here.is_none() && !self.uses.is_empty())
+        {
+            app.terminal.note(&printable(&format!(
+                "the project's home remains {}, so keep that directory; this checkout supplies only snapshots (--move-home \
+                 on a node moves the home)",
+                ProjectHome::from(home)
             )));
         } else if self.here.is_none()
             && self.deployed.is_empty()

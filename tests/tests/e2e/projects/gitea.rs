@@ -76,6 +76,7 @@ pub async fn the_chores_work_on_a_server_that_then_grows() -> Result<()> {
     }
     run(home, "cd forge && skein compose up -d --scale proxy=3").await?;
     prints(home, &format!("{PROXIES} | grep -c snapshot"), "2").await?;
+    ensure!(home.run("cd forge && skein compose restart proxy 2>&1").await?.contains("do not reach"));
     prints(home, "skein explain instance forge_db.1", "it can write to ./postgres").await?;
     run(home, "cd forge && skein compose up -d --wait").await?;
 

@@ -87,7 +87,7 @@ stays() {
 
     # Another checkout supplies only read-only paths.
     git clone -q . ../clone && cd ../clone && echo 3 >conf
-    CI=true up
+    CI=true prints 'home remains .*/shop on' up
     sees 3 2 a a a
     echo 3 >site/code && CI=true refuses 'Git tracks in ./site differ' up
     cd ../shop

@@ -112,6 +112,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
     let others = services.iter().filter(|one| args.wait && started.iter().all(|new| new.id != one.id));
     progress::wait(app, others.map(WaitGoal::running).collect(), &wait).await?;
     Box::pin(transfer::check_source_files(app, &stack)).await?;
+    Box::pin(transfer::warn_of_snapshots(app, &started)).await?;
     edited_files::check(&stack, &started, &edited)
 }
 
@@ -200,6 +201,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     let wait = WaitArgs { until_ready: true, ..wait_for_stops(&services, args.timeout) };
     follow_start(app, project, &restarted, "restarting", &wait).await?;
     Box::pin(transfer::check_source_files(app, &stack)).await?;
+    Box::pin(transfer::warn_of_snapshots(app, &restarted)).await?;
     edited_files::check(&stack, &restarted, &edited)
 }
 

@@ -55,7 +55,7 @@ pub(in crate::apply) fn begin(
         let index = step.state.volumes();
         match index.home_mount(&command.stack, "", volume).and_then(Mount::home_volume) {
             Some(home) => {
-                removal.kept.push(format!("{home} stays in {}, with all its files", home.project));
+                removal.kept.push(format!("nothing is deleted from {home} in {}", home.project));
                 step.state.release_path(volume);
             }
             None => removal.volumes.extend([volume.clone()]),
