@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use skein_common::{
     Timestamp,
+    cause::recorded::STOPPED_IN_DOCKER,
     image::is_pushed,
     instance::{
         DesiredState, InstanceCause, InstancePhase, OUT_OF_MEMORY, PortBinding, assignment::Assignment,
@@ -314,6 +315,10 @@ fn launch(
     need: impl FnOnce(&str, bool) -> ImageRequirement,
 ) -> LifecycleStep {
     let now = situation.now;
+    if reuse::is_left_stopped(record, situation, assignment) {
+        record.set_obstacle(STOPPED_IN_DOCKER, now);
+        return LifecycleStep::Wait(None);
+    }
     if let Some(until) = dependencies::wait(record, situation.awaits_dependencies, now) {
         return LifecycleStep::Wait(Some(until));
     }

@@ -56,6 +56,9 @@ pub struct InstanceRecord {
     /// The attempt has tried to continue with a container that was already running.
     #[serde(skip)]
     pub(crate) has_tried_adoption: bool,
+    /// The previous attempt ended with `docker stop`. The engine soon forgets that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) follows_stop: bool,
     /// While the attempt waits for its dependencies.
     #[serde(skip)]
     pub(crate) dependency_wait: Option<std::ops::Range<Timestamp>>,
@@ -172,6 +175,7 @@ impl InstanceRecord {
             has_served: false,
             unhealthy_since: None,
             has_tried_adoption: false,
+            follows_stop: false,
             dependency_wait: None,
             exposed: Vec::new(),
             volumes: Vec::new(),
@@ -427,6 +431,7 @@ impl InstanceRecord {
         self.process = None;
         self.unhealthy_since = None;
         self.has_tried_adoption = false;
+        self.follows_stop = false;
         self.dependency_wait = None;
         self.made.clear();
         self.ending = None;

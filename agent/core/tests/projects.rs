@@ -221,3 +221,19 @@ fn a_worker_with_one_try_waits_for_its_dependency_after_a_reboot_but_not_forever
         assert_eq!(node.progress(2), (2, Ready));
     }
 }
+
+#[test]
+fn docker_stop_lasts_until_the_engine_restarts() {
+    let mut node = started(Assignment { container_name: Some("db".to_owned()), ..member(1, Run) });
+    let stopped_at = node.now;
+    for (verdict, expected) in [
+        (Some(Interruption::Stopped), "1:exited"),
+        (None, "1:exited"),
+        (Some(Interruption::Shutdown), "2:running"),
+    ] {
+        change_status(&mut node, |status| *status = interrupted(0, stopped_at, verdict));
+        node.pass_time(60 * MINUTE);
+        assert_eq!(node.shown(1), [expected]);
+        node.restart_agent(true);
+    }
+}

@@ -81,6 +81,23 @@ pub(super) fn awaited_restart(
     period.contains(&situation.now).then_some(period.end)
 }
 
+/// Whether a user has stopped the container, for example to copy its data. A restart of the engine ends that, because its
+/// shutdown sends the same signal.
+pub(super) fn is_left_stopped(
+    record: &InstanceRecord,
+    situation: &LifecycleInput<'_>,
+    own: &Assignment,
+) -> bool {
+    record.follows_stop
+        && own.container_name.is_some()
+        && situation.kept.is_some_and(|kept| {
+            matches!(
+                kept.status,
+                ContainerStatus::Exited { interruption: None | Some(Interruption::Stopped), .. }
+            )
+        })
+}
+
 /// Whether the container awaits its start, but this run of the agent has not checked that it may start.
 pub(crate) fn is_unchecked(record: &InstanceRecord, container: &SeenContainer) -> bool {
     container.is_reused && container.status == ContainerStatus::Created && !record.is_own(&container.id)

@@ -142,6 +142,7 @@ impl InstanceRecord {
         }
         self.restarts.interrupted = self.restarts.interrupted.saturating_add(1);
         self.begin(TransitionCause::Restart, now);
+        self.follows_stop = interruption == Interruption::Stopped;
     }
 
     /// Counts a process that has started at another time than the attempt's as the next attempt, whatever the policy.

@@ -4,7 +4,8 @@
 //! signal that it sent. It also recreates its default network at each start, so the network's age is the engine's
 //! uptime. See `earlier_runs` for an exit before that start.
 //!
-//! Invariant: no conclusion is drawn while the engine is unresponsive. The verdict for a given exit never changes.
+//! Invariant: no conclusion is drawn while the engine is unresponsive. The verdict for a given exit never changes,
+//! except that a stop becomes a shutdown when the engine restarts.
 //!
 //! See `agent_core::interruption` for how these facts are interpreted.
 
@@ -88,6 +89,11 @@ impl DockerRuntime {
         let known = self.ends.lock().get(&view.id).copied();
         *interruption = match known {
             Some(CachedExitCause::Ours) => None,
+            Some(CachedExitCause::Known(at, Some(Interruption::Stopped))) if at == *finished_at => {
+                let has_restarted =
+                    engine_started_at(&self.connection).await?.is_some_and(|started| at <= started);
+                Some(if has_restarted { Interruption::Shutdown } else { Interruption::Stopped })
+            }
             Some(CachedExitCause::Known(at, verdict)) if at == *finished_at => verdict,
             Some(CachedExitCause::Known(..)) | None => {
                 let end = ExitEvidence {

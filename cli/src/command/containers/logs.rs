@@ -80,6 +80,9 @@ pub struct LogOptions {
     /// Show timestamps
     #[arg(long, short)]
     pub timestamps: bool,
+    /// A project keeps its containers, so a restart hides no output.
+    #[arg(skip)]
+    pub is_project: bool,
 }
 
 impl LogOptions {

@@ -285,13 +285,11 @@ fn instances(
         .filter(|i| i.desired == DesiredState::Run && !state.is_out_of_reach(i) && state.is_current(i))
         .collect();
     if let Some(instance) = current.iter().find(|instance| has_exhausted_restarts(state, instance)) {
+        let has_limit = state.spec_of(instance).is_some_and(|spec| spec.restart.max_attempts.is_some());
+        let outcome = if has_limit { "reached its restart limit" } else { "failed" };
         return obstacle(
             ObstacleCause::RestartsExhausted,
-            format!(
-                "{} has reached its restart limit{}",
-                state.instance_name(instance),
-                because(state, instance)
-            ),
+            format!("{} has {outcome}{}", state.instance_name(instance), because(state, instance)),
         );
     }
     let (ready, wanted) = match service.spec.mode {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use skein_common::{
     ServiceId,
+    cause::recorded::STOPPED_IN_DOCKER,
     instance::{DesiredState, Instance, InstancePhase, Slot},
     service::{Generation, RestartPolicy},
 };
@@ -41,21 +42,24 @@ impl ClusterState {
         })
     }
 
-    /// The replicas that stay down without a `restart` key while others run.
+    /// The replicas that stay down without a `restart` key while others run, and those that a user has stopped in Docker.
     pub(crate) fn failed_replicas<'a>(
         &'a self,
         service: &'a Service,
     ) -> impl Iterator<Item = &'a Arc<Instance>> {
-        let runs = service.spec.restart.only_servers
+        let runs = service.spec.container.is_kept()
+            && self.supports(Capability::KeptContainers)
             && !service.is_stopped()
             && !service.is_waiting()
             && !self.has_exited(service);
         self.instances_of(service.id).filter(move |one| {
-            runs && one.observed.progress.phase == InstancePhase::Failed
+            let has_failed =
+                service.spec.restart.only_servers && one.observed.progress.phase == InstancePhase::Failed;
+            runs && (has_failed || one.observed.message == STOPPED_IN_DOCKER)
                 && one.desired == DesiredState::Run
                 && !one.lost
                 && self.is_current(one)
-                && !self.instances_in(service.id, one.slot).any(|other| other.is_live())
+                && !self.instances_in(service.id, one.slot).any(|other| other.id != one.id && other.is_live())
         })
     }
 

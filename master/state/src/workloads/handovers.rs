@@ -3,7 +3,7 @@
 //!
 //! Invariant: a frontend belongs to its new service from the start. Only its endpoints are those of the old service.
 //!
-//! See `apply/stacks/deployment/handover.rs` for when a handover starts and ends.
+//! See `apply/handover.rs` for when a handover starts and ends.
 
 use std::{fmt, sync::Arc};
 

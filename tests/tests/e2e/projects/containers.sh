@@ -48,6 +48,7 @@ END
     is_run 1
     eventually has_served
 }
+stop_in_docker() { docker stop forge && eventually shows app '^Exited.*stopped in Docker'; }
 has_served() { compose ps -o json app | grep -qE '"has_?[sS]erved": true'; }
 
 commands() {
@@ -75,6 +76,14 @@ commands() {
     has_lines <(compose logs app) '| run ' 5
     "${skein[@]}" service restart shop_app
     is_run 6
+    stop_in_docker
+    docker start forge
+    is_run 7
+    compose logs app 2>&1 | has_lines - 'not shown' 0
+    stop_in_docker
+    compose start app
+    is_run 8
+    compose scale app=2 2>&1 | grep -q 'has a container_name'
 
     docker kill shop-worker-1
     eventually shows worker '^Exited .137.*without a restart key'
@@ -105,6 +114,7 @@ guards() {
     mv /srv/away /srv/forge
     docker rm -f twin
     is_run 3
+    stop_in_docker
     systemctl restart docker
     is_run 4
     sync

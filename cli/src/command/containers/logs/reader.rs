@@ -205,7 +205,7 @@ impl<'a> LogStreamReader<'a> {
                 self.app.terminal.note("no matching lines in current or archived logs");
             }
         }
-        if self.has_restarted && !self.args.follow && !self.args.reads_archives() {
+        if self.has_restarted && !self.args.is_project && !self.args.follow && !self.args.reads_archives() {
             self.app.terminal.note("the output from before a restart is not shown: add --all to include it");
         }
         // Unreachable nodes have been reported, but a mistyped name is the more likely cause of an empty result.

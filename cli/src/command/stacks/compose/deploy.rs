@@ -9,7 +9,7 @@ use std::{
 };
 
 use skein_common::service::{
-    AutoscaleMode, DependencyCondition, ProjectMembership, ServiceMode, ServiceSpec,
+    AutoscaleMode, CONTAINER_NAME_LABEL, DependencyCondition, ProjectMembership, ServiceMode, ServiceSpec,
 };
 use skein_compose::{
     RESTARTED, Stack, StackService,
@@ -127,16 +127,21 @@ impl DeployArgs {
     }
 
     /// A deployment keeps the number of replicas that the autoscaler has chosen, so it would ignore `--scale`.
+    /// As with Docker Compose, `container_name` marks a service that must not run twice.
     pub fn check_scale(&self, stack: &Stack, deployed: &[Service]) -> Result<(), Failure> {
         let is_autoscaled = |spec: &ServiceSpec| {
             spec.autoscale.as_ref().is_some_and(|policy| policy.mode != AutoscaleMode::Off)
         };
         for (key, count) in &self.scale {
-            let Some(own) = stack.services.iter().find(|one| one.key == *key && is_autoscaled(&one.spec))
-            else {
-                continue;
-            };
-            if find(deployed, &own.spec.name).and_then(spec_of).is_some_and(|spec| is_autoscaled(&spec)) {
+            let Some(own) = stack.services.iter().find(|one| one.key == *key) else { continue };
+            let before = find(deployed, &own.spec.name).and_then(spec_of);
+            let is_single = before.as_ref().and_then(ServiceSpec::replicas) <= Some(1);
+            if *count > 1 && is_single && own.spec.labels.contains_key(CONTAINER_NAME_LABEL) {
+                return Err(Failure::Usage(format!(
+                    "cannot scale {key}, because it has a container_name\nnext: remove that key if several replicas can run together"
+                )));
+            }
+            if is_autoscaled(&own.spec) && before.is_some_and(|spec| is_autoscaled(&spec)) {
                 return Err(Failure::Usage(format!(
                     "the autoscaler sets the replicas of {key}\nnext: change x-skein.autoscale, or run skein service scale {}={count}",
                     own.spec.name

@@ -30,6 +30,7 @@ pub async fn run(
     project: &Project,
     LogsArgs { names, index, options }: LogsArgs,
 ) -> Result<(), Failure> {
+    let options = LogOptions { is_project: true, ..options };
     match (index, names.as_slice()) {
         (None, _) => show(app, project, &names, &options).await,
         (Some(index), [key]) => {

@@ -29,7 +29,7 @@ pub async fn run(app: &App, project: &Project, args: &WaitForExitArgs) -> Result
     for mut service in project.deployed(app, &args.names).await? {
         let exited = loop {
             let found = ps::containers(app, &service).await?;
-            let has_exited = |one: &Instance| has_terminated(one) || ps::state(one) == "restarting";
+            let has_exited = |one: &Instance| matches!(ps::state(one), "exited" | "restarting");
             if !found.is_empty()
                 && found.iter().all(has_exited)
                 && (!is_active(&service) || !found.iter().all(has_terminated))
