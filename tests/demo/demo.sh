@@ -205,13 +205,16 @@ all_answered() {
 }
 all_succeeded() { [ "$(sort -u "$home/answers")" = 200 ]; }
 
-# send_slow_requests GAP COUNT: sends a request every GAP seconds without waiting for the previous response. An
+# send_slow_requests GAP COUNT: sends a request every GAP ms without waiting for the previous response. An
 # instance serves one of them at a time.
 send_slow_requests() (
+    due="$(now_ms)"
     for _ in $(seq "$2"); do
         curl --silent --max-time 60 --output /dev/null --write-out '%{http_code}\n' \
-            "http://$(ingress_of n1):$WEB_PORT/serial?ms=300" >>"$home/answers" &
-        sleep "$1"
+            "http://$(ingress_of n1):$WEB_PORT/serial?ms=700" >>"$home/answers" &
+        # By the clock, because a busy machine takes long to start curl.
+        due=$((due + $1)) && left=$((due - ${EPOCHREALTIME/[.,]/} / 1000))
+        [ "$left" -le 0 ] || sleep "${left}e-3"
     done
     wait
 )
@@ -291,9 +294,10 @@ follow_the_load() {
     local clients
     run skein stack deploy -c "$compose" -c tests/demo/autoscale.yaml "$stack"
     : >"$home/answers"
-    send_slow_requests 0.5 6
+    # Until the quick requests of the previous step have left the autoscaler's window.
+    send_slow_requests 1000 20
     begin
-    send_slow_requests 0.05 300 &
+    send_slow_requests 100 100 &
     clients=$!
     verify "ten times the requests take web to 6 instances within TIME" within 60 has_grown
     wait "$clients"

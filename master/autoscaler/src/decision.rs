@@ -52,6 +52,7 @@ impl fmt::Display for ReplicaProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let metric = &self.metric;
         let wish = match (&self.replicas, self.source) {
+            _ if self.awaits_start() => return write!(f, "{metric}: the instances are still warming up"),
             (Err(broken), _) => return write!(f, "{metric}: {broken}"),
             (Ok(wish), ProposalSource::Forecast) => {
                 let unused = if self.moves { "" } else { " (not used)" };
@@ -61,7 +62,7 @@ impl fmt::Display for ReplicaProposal {
         };
         write!(f, "{metric} {} of {} → {wish}", Milli(self.value_milli), Milli(self.target_milli))?;
         if self.unready > 0 {
-            write!(f, ", {} not ready", self.unready)?;
+            write!(f, ", {} not ready or warming up", self.unready)?;
         }
         if self.missing > 0 {
             write!(f, ", {} without a reading", self.missing)?;
@@ -91,7 +92,11 @@ impl fmt::Display for Decision {
             write!(f, "; {proposal}")?;
         }
         for limit in &self.limits {
-            write!(f, "; {limit}")?;
+            if limit.kind == LimitKind::Unserved {
+                write!(f, "; unserved requests need {} instances", limit.to)?;
+            } else {
+                write!(f, "; {limit}")?;
+            }
         }
         self.obstacle.map_or(Ok(()), |obstacle| write!(f, "; {obstacle}"))
     }

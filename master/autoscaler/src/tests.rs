@@ -251,7 +251,7 @@ fn a_decision_explains_itself() {
     let decision = decide(&DecisionInput::new(&policy, 3, &signals, &memory, NOW));
     assert_eq!(
         decision.to_string(),
-        "3 → 6; queue 6.667 of 1 → 20; cpu 140 of 70 → 4, 1 not ready; \
+        "3 → 6; queue 6.667 of 1 → 20; cpu 140 of 70 → 4, 1 not ready or warming up; \
          the rate for growing: 7 instead of 20; the maximum: 6 instead of 7"
     );
     let alternatives = decision.alternatives(&policy);

@@ -199,6 +199,8 @@ impl UnservedDemand {
         // A service that was almost idle has not shown what it can do.
         let earlier =
             Some(self.detector.earlier.throughput).filter(|rate| rate * 2.0 * LARGEST_STEP > flow.arrivals);
+        // If requests have become slower, this keeps only the first step small.
+        let earlier = earlier.filter(|rate| self.trial.is_none() || rate * MARGIN < flow.arrivals);
         // This applies only if the CPU is a bottleneck.
         let by_cpu = self
             .rate_at_cpu_target

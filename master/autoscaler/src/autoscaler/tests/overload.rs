@@ -137,6 +137,15 @@ fn a_tenfold_load_gets_its_instances_in_one_step_and_keeps_them() {
 }
 
 #[test]
+fn slower_requests_get_a_small_step_and_then_one_for_their_demand() {
+    let mut servers = Servers::new(defaults(), 50, |ready| ready);
+    servers.run(PerSecond(16), 60);
+    servers.work = Duration::from_millis(500);
+    let counts = servers.run(PerSecond(16), 20);
+    assert!(matches!(counts[..], [1, 2, 7..=16, ..]), "{counts:?}");
+}
+
+#[test]
 fn a_new_leader_needs_neither_history_nor_cpu_readings() {
     let mut servers = Servers { usage: |_| None, ..Servers::serial(defaults()) };
     (0..8).for_each(|_| drop(servers.serve(PerSecond(24))));
