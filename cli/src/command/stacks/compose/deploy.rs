@@ -127,7 +127,7 @@ impl DeployArgs {
     }
 
     /// A deployment keeps the number of replicas that the autoscaler has chosen, so it would ignore `--scale`.
-    /// As with Docker Compose, `container_name` marks a service that must not run twice.
+    /// As with Docker Compose, `container_name` keeps a second replica away from the data of the first.
     pub fn check_scale(&self, stack: &Stack, deployed: &[Service]) -> Result<(), Failure> {
         let is_autoscaled = |spec: &ServiceSpec| {
             spec.autoscale.as_ref().is_some_and(|policy| policy.mode != AutoscaleMode::Off)
@@ -136,9 +136,10 @@ impl DeployArgs {
             let Some(own) = stack.services.iter().find(|one| one.key == *key) else { continue };
             let before = find(deployed, &own.spec.name).and_then(spec_of);
             let is_single = before.as_ref().and_then(ServiceSpec::replicas) <= Some(1);
-            if *count > 1 && is_single && own.spec.labels.contains_key(CONTAINER_NAME_LABEL) {
+            let writes_data = own.spec.exclusive_mounts().next().is_some();
+            if *count > 1 && is_single && writes_data && own.spec.labels.contains_key(CONTAINER_NAME_LABEL) {
                 return Err(Failure::Usage(format!(
-                    "cannot scale {key}, because it has a container_name\nnext: remove that key if several replicas can run together"
+                    "cannot scale {key}, because it has a container_name and writes data\nnext: remove that key if several replicas can run together"
                 )));
             }
             if is_autoscaled(&own.spec) && before.is_some_and(|spec| is_autoscaled(&spec)) {
