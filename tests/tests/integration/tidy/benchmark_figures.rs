@@ -14,6 +14,7 @@ const REBUILD: &str = "| `up -d --build`";
 const SOURCES: &[(&str, &[SourceCell])] = &[
     ("| First `compose up -d`", &[("| First `compose up -d`", 4)]),
     ("| `compose up -d --build`", &[(REBUILD, 2), ("| | the command returns", 2), (REBUILD, 3)]),
+    ("| Tenfold load", &[("| CPU-bound server", 1), ("| CPU-bound server", 3)]),
     ("| CPU per HTTP request", &[("| `http`", 2), ("| `http`", 3)]),
     ("| Leader lost", &[("| The leader's process is killed", 3), ("| The leader's machine goes silent", 3)]),
     ("| One of three machines", &[("| A follower's machine loses power", 3)]),
