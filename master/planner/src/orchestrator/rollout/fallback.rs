@@ -76,7 +76,7 @@ fn can_spare(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot) -> boo
 mod tests {
     use skein_common::{
         placement::{Affinity, AffinityKind, TopologyKey},
-        service::{DisruptionBudget, Mount, MountKind, MountOptions, ServiceSpec, UpdateOrder},
+        service::{DisruptionBudget, Mount, MountKind, MountOptions, ServiceMode, ServiceSpec, UpdateOrder},
     };
 
     use super::*;
@@ -160,7 +160,12 @@ mod tests {
 
     #[test]
     fn a_predecessor_stays_while_the_new_version_is_monitored() {
-        let (updated, ..) = update(2, large, |spec| {
+        // The second successor of a replicated service would take the node that the first fallback frees.
+        let on_each_node = |spec: &mut ServiceSpec| {
+            spec.mode = ServiceMode::Global;
+            large(spec);
+        };
+        let (updated, ..) = update(2, on_each_node, |spec| {
             (spec.update.parallelism, spec.update.monitor) = (2, Duration::from_hours(1));
         });
         assert_eq!(updated, 1);
