@@ -29,6 +29,8 @@ use crate::{
 const MAX_NODES_TRIED: usize = 3;
 /// An agent takes a port up to 15 seconds after it was freed, and withdraws its warning only then.
 const PORT_FREED_WITHIN: Duration = Duration::from_secs(22);
+/// A stall can precede the deployment, and a user may just have repaired Docker. The agent gets this long to retry.
+const STOP_RETRIED_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgressState {
@@ -366,7 +368,10 @@ fn overdue_stop(
     let unwanted = state.instances_of(service.id).filter(|one| one.desired > DesiredState::Run);
     unwanted.filter(|one| one.occupies().is_some() && !state.is_out_of_reach(one)).find_map(|one| {
         let (name, node) = (state.instance_name(one), state.node_name(one.node?));
-        if one.observed.is_stalled() && one.observed.progress.phase == InstancePhase::Stopping {
+        if now.since(deployment.created_at) >= STOP_RETRIED_WITHIN
+            && one.observed.is_stalled()
+            && one.observed.progress.phase == InstancePhase::Stopping
+        {
             return Some(format!(
                 "{name} cannot be stopped: {}; check Docker on {node}",
                 one.observed.message

@@ -70,12 +70,14 @@ fn a_predecessor_that_cannot_be_stopped_fails_the_deployment() {
     let old = test.cluster.live(test.service("web").id)[0].id;
     test.deploy(stack([service("web", "v2")])).unwrap();
     test.cluster.plan_out();
-    let [patient, failed] = [InstanceCause::Other, InstanceCause::Stalled].map(|cause| {
+    let steps = [(0, InstanceCause::Stalled), (60, InstanceCause::Other), (1, InstanceCause::Stalled)];
+    let [early, patient, failed] = steps.map(|(seconds, cause)| {
+        test.cluster.pass(Duration::from_secs(seconds));
         test.cluster.report_change(old, |observed| {
             (observed.progress.phase, observed.reported_cause) = (InstancePhase::Stopping, Some(cause));
         });
         test.judge.pass(&test.cluster.state, test.cluster.now, 0).pop().map(|draft| draft.verdict.result)
     });
-    assert_eq!(patient, None);
+    assert_eq!((early, patient), (None, None));
     assert!(failed.is_some_and(|one| one.outcome == Failed && one.reason.contains("cannot be stopped")));
 }
