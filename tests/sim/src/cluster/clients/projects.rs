@@ -278,7 +278,17 @@ impl SimCluster {
             let with_tools = state.service_by_name(&Part::Tools.service()).is_some();
             let known = self.project.checkout;
             let files = Checkout { version: known.version + 3, crashes: false, ..known };
-            let line = self.compose(files, ComposeCommand::Up { with_tools, accepts_change: true });
+            // `up` rightly refuses once the only node with the paths has left, and this user has no copy of them.
+            let is_lost = state
+                .services_of_stack(PROJECT)
+                .filter_map(|one| state.volumes().node_with_paths(&one.spec))
+                .any(|node| state.node(node).is_none());
+            let command = if is_lost {
+                ComposeCommand::Down { volumes: false }
+            } else {
+                ComposeCommand::Up { with_tools, accepts_change: true }
+            };
+            let line = self.compose(files, command);
             self.narrate(&line.unwrap_or_default());
             self.wait(10_000);
         }
