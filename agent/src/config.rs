@@ -88,6 +88,9 @@ enum AgentSubcommand {
     /// Serve as Docker's network driver (started by skein-network.socket).
     #[command(hide = true)]
     NetworkDriver,
+    /// Resume the containers that a killed agent had paused for a backup (run by skein-agent.service).
+    #[command(hide = true)]
+    Thaw(Box<RunAgentArgs>),
     /// Write the man pages to a directory (used for packaging).
     #[command(hide = true)]
     Manual {
@@ -234,6 +237,9 @@ pub enum AgentCommand {
     Run(Box<AgentRunConfig>),
     ProbeNamespace,
     NetworkDriver,
+    Thaw {
+        data_dir: PathBuf,
+    },
     /// Clean up after the decommissioned agent that used this data directory.
     Uninstall {
         data_dir: PathBuf,
@@ -257,6 +263,12 @@ impl AgentCommand {
             }
             AgentSubcommand::ProbeNamespace => Ok(Self::ProbeNamespace),
             AgentSubcommand::NetworkDriver => Ok(Self::NetworkDriver),
+            AgentSubcommand::Thaw(run) => {
+                // The file may have become invalid since the agent started.
+                let in_file = || settings::read::<RawAgentSettings>(run.config.clone()?).ok()?.data_dir;
+                let data_dir = run.settings.data_dir.clone().or_else(in_file);
+                Ok(Self::Thaw { data_dir: data_dir.unwrap_or_else(|| DEFAULT_DATA_DIR.into()) })
+            }
             AgentSubcommand::Manual { folder } => Err(settings::write_manual(CommandLine::command(), folder)),
         }
     }

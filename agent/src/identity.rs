@@ -62,12 +62,7 @@ impl PersistentIdentity {
     pub fn open(folder: &Path, bits: u64) -> Result<Self, OpenIdentityError> {
         let failed = |source| OpenIdentityError::Io { path: folder.to_owned(), source };
         fs::create_dir_all(folder).map_err(failed)?;
-        let lock = File::create(folder.join(LOCK)).map_err(failed)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(OpenIdentityError::InUse(folder.to_owned())),
-            Err(TryLockError::Error(source)) => return Err(failed(source)),
-        }
+        let lock = Self::lock(folder)?;
         let path = folder.join(FILE);
         let mut identity = match fs::read_to_string(&path) {
             Ok(text) => {
@@ -82,6 +77,17 @@ impl PersistentIdentity {
         identity.home = Some(LockedDataDir { folder: folder.to_owned(), _lock: lock });
         identity.save().map_err(failed)?;
         Ok(identity)
+    }
+
+    /// Excludes other agents from the data directory until the file is closed.
+    pub(crate) fn lock(folder: &Path) -> Result<File, OpenIdentityError> {
+        let failed = |source| OpenIdentityError::Io { path: folder.to_owned(), source };
+        let lock = File::create(folder.join(LOCK)).map_err(failed)?;
+        match lock.try_lock() {
+            Ok(()) => Ok(lock),
+            Err(TryLockError::WouldBlock) => Err(OpenIdentityError::InUse(folder.to_owned())),
+            Err(TryLockError::Error(source)) => Err(failed(source)),
+        }
     }
 
     /// Returns the directory for the checkpoint.

@@ -21,3 +21,5 @@ mod session;
 pub mod usage;
 mod volume_tasks;
 pub mod worker;
+
+pub use volume_tasks::thaw_abandoned;

@@ -40,6 +40,9 @@ fn main() -> ExitCode {
         Ok(AgentCommand::Uninstall { data_dir, secrets_dir, docker_host }) => {
             uninstall(&data_dir, &secrets_dir, &docker_host)
         }
+        Ok(AgentCommand::Thaw { data_dir }) => {
+            skein_agent::thaw_abandoned(&data_dir).map_err(|error| (1, error))
+        }
         Ok(AgentCommand::ProbeNamespace) => {
             skein_agent_network::probe::hand_over().map_err(|error| (1, error.into()))
         }

@@ -18,6 +18,7 @@ mod pause;
 mod process;
 mod queue;
 mod restore;
+mod staging;
 mod survey;
 mod volumes;
 
@@ -42,6 +43,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Streaming, transport::Channel};
 
 pub(crate) use self::journal::complete_interrupted_restore;
+pub use self::staging::thaw_abandoned;
 use self::{journal::RestoreJournal, pause::PausedContainers, queue::TaskQueues};
 use crate::{
     connection::{
@@ -129,6 +131,7 @@ impl VolumeTaskServer {
         stop: CancellationToken,
     ) -> Self {
         let NodeSettings { id, name, program, data_dir } = settings;
+        data_dir.as_deref().into_iter().for_each(staging::recover);
         let paused = PausedContainers::load(data_dir.clone(), stop.clone());
         paused.recover(&runtime, &tracker);
         let (has_recovered_copies, tasks) = (Arc::default(), tracker.clone());

@@ -6360,7 +6360,7 @@ pub struct BackUpVolumes {
     pub origins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// How the data is kept consistent during the backup. If unset, volumes are copied while in use. If the instance must
     /// be stopped, the masters stop it themselves.
-    #[prost(oneof = "back_up_volumes::Consistency", tags = "5, 6, 7")]
+    #[prost(oneof = "back_up_volumes::Consistency", tags = "5, 6, 7, 11")]
     pub consistency: ::core::option::Option<back_up_volumes::Consistency>,
 }
 /// Nested message and enum types in `BackUpVolumes`.
@@ -6379,6 +6379,10 @@ pub mod back_up_volumes {
         /// Freezes the container's processes during the copy.
         #[prost(message, tag = "7")]
         Pause(super::PauseContainer),
+        /// Freezes all writers of the volumes for at most 5 seconds to refresh a local copy, and then saves that copy.
+        /// `instance_id` may be empty. Agents before version 0.6 would copy the volumes while in use.
+        #[prost(message, tag = "11")]
+        Stage(super::StageVolumes),
     }
 }
 /// A command that runs in the container.
@@ -6394,6 +6398,10 @@ pub struct ContainerProgram {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct PauseContainer {}
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StageVolumes {}
 /// Restores a backup into volumes on the node. Existing volumes with the same names are moved aside first.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -16,6 +16,7 @@ mod events;
 mod exec;
 mod exit_cause;
 mod exposed;
+mod freezer;
 mod image;
 mod inspection;
 mod labels;
@@ -51,6 +52,7 @@ use tokio::{
 
 pub use self::body::devices::DevicePaths;
 pub use self::connection::{EngineTimeouts, InvalidHost};
+pub(crate) use self::freezer::thaw;
 pub use self::image::login::DockerCredentialStore;
 use self::{
     connection::EngineConnection,

@@ -88,6 +88,12 @@ pub trait VolumeRuntime: Send + Sync + 'static {
     /// Resumes the processes. It is not an error if the container is not paused or no longer exists.
     async fn unpause(&self, container: &str) -> Result<(), RuntimeError>;
 
-    /// Whether the container was paused through this runtime. A paused container does not respond to probes.
+    /// Like [`Self::pause`] for a few seconds: the engine is not involved, and execs wait. The caller must call
+    /// [`Self::thaw`], even after an error or a cancellation.
+    async fn freeze(&self, container: &str) -> Result<(), RuntimeError>;
+
+    fn thaw(&self, container: &str);
+
+    /// Whether the container was paused or frozen through this runtime. It then does not respond to probes.
     fn is_paused(&self, container: &str) -> bool;
 }

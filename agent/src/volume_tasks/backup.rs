@@ -22,7 +22,7 @@ use super::{
     container_command::ConsistencyCommand,
     home_volumes, pause,
     process::{self, VolumeProcessEvent, VolumeProcessInput, VolumeProcessOutput},
-    survey,
+    staging, survey,
     volumes::list_all,
 };
 use crate::runtime::VolumeView;
@@ -44,16 +44,15 @@ pub(super) async fn back_up(
     };
     check_origins(node, &name, &origins).await?;
     let saved: Vec<_> = volumes.iter().map(|volume| volume.name.clone()).collect();
-    let options = BackupOptions { excludes, waits_for_start: true };
+    let is_staged = matches!(consistency, Some(Consistency::Stage(_)));
+    let staging = if is_staged { staging::directories(node, &volumes) } else { Vec::new() };
+    let options = BackupOptions { excludes, waits_for_start: true, staging };
     let work = RepositoryOperation::BackUp { replica, volumes, options };
     let (mut input, mut output) = process::open(&node.program, repository, work, progress).await?;
     let container = node.container(&instance_id).await;
     let container = container.as_deref();
     match consistency {
-        None => {
-            input.start().await;
-            wait_until_copied(&mut output, progress).await?;
-        }
+        None => copy(&mut input, &mut output, progress).await?,
         Some(Consistency::Dump(program)) => {
             let program = ConsistencyCommand::start(node, container, program, false).await?;
             input.start().await;
@@ -61,21 +60,14 @@ pub(super) async fn back_up(
         }
         Some(Consistency::Pause(v1::PauseContainer {})) => {
             let container = container.ok_or("the instance has no container to pause")?;
-            let (mut writers, mut pauses) = (writers(node, &saved).await?, Vec::new());
-            writers.insert(container.to_owned());
-            // In sorted order, so that two backups cannot wait for each other.
-            for writer in &writers {
-                pauses.push(pause::pause(node, writer).await?);
-            }
-            input.start().await;
-            wait_until_copied(&mut output, progress).await?;
-            let latecomers = !self::writers(node, &saved).await?.is_subset(&writers);
-            for pause in pauses {
-                pause.end().await;
-            }
-            if latecomers {
-                return Err("another container started to use the volumes during the backup".to_owned());
-            }
+            while_paused(node, container, &saved, copy(&mut input, &mut output, progress)).await?;
+        }
+        Some(Consistency::Stage(v1::StageVolumes {})) => {
+            let (writers, refresh) = (writers(node, &saved).await?, copy(&mut input, &mut output, progress));
+            let paused =
+                staging::while_frozen(&*node.runtime, node.data_dir.as_deref(), &writers, refresh).await?;
+            tracing::info!(replica = name, paused_ms = paused.as_millis(), "staged volumes for a backup");
+            check_writers(node, &saved, &writers).await?;
         }
         Some(Consistency::Hold(program)) => {
             let mut program = ConsistencyCommand::start(node, container, program, true).await?;
@@ -97,6 +89,46 @@ pub(super) async fn back_up(
     // If this fails, the process has exited, and its output contains the reason.
     let _ = input.end().await;
     output.finish(progress).await
+}
+
+async fn copy(
+    input: &mut VolumeProcessInput,
+    output: &mut VolumeProcessOutput,
+    progress: &watch::Sender<TransferProgress>,
+) -> Result<(), String> {
+    input.start().await;
+    wait_until_copied(output, progress).await
+}
+
+async fn while_paused(
+    node: &VolumeTaskContext,
+    container: &str,
+    volumes: &[String],
+    copy: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
+    let (mut writers, mut pauses) = (writers(node, volumes).await?, Vec::new());
+    writers.insert(container.to_owned());
+    // In sorted order, so that two backups cannot wait for each other.
+    for writer in &writers {
+        pauses.push(pause::pause(node, writer).await?);
+    }
+    copy.await?;
+    let checked = check_writers(node, volumes, &writers).await;
+    for pause in pauses {
+        pause.end().await;
+    }
+    checked
+}
+
+async fn check_writers(
+    node: &VolumeTaskContext,
+    volumes: &[String],
+    paused: &BTreeSet<String>,
+) -> Result<(), String> {
+    if writers(node, volumes).await?.is_subset(paused) {
+        return Ok(());
+    }
+    Err("another container started to use the volumes during the backup".to_owned())
 }
 
 pub(super) fn check_homes(node: &VolumeTaskContext, names: &[String]) -> Result<(), String> {

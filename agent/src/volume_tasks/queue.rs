@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use skein_proto::v1::volume_task::Task;
+use skein_proto::v1::{back_up_volumes::Consistency, volume_task::Task};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Concurrent backups and copies. Each uses a disk at full speed.
@@ -12,6 +12,8 @@ const TRANSFERS: usize = 2;
 
 pub(super) struct TaskQueues {
     transfers: Arc<Semaphore>,
+    /// One at a time, because each may use half of the free disk space, and another would prolong its pause.
+    staged: Arc<Semaphore>,
     /// One at a time, because they share a journal.
     restores: Arc<Semaphore>,
     maintenance: Arc<Semaphore>,
@@ -26,11 +28,12 @@ pub(super) struct TaskPermit {
 impl TaskQueues {
     pub(super) fn new() -> Self {
         let queue = |permits| Arc::new(Semaphore::new(permits));
-        Self { transfers: queue(TRANSFERS), restores: queue(1), maintenance: queue(1) }
+        Self { transfers: queue(TRANSFERS), staged: queue(1), restores: queue(1), maintenance: queue(1) }
     }
 
     pub(super) async fn wait(&self, task: &Task) -> TaskPermit {
         let queue = match task {
+            Task::BackUp(task) if matches!(task.consistency, Some(Consistency::Stage(_))) => &self.staged,
             Task::BackUp(_) | Task::SaveCopy(_) | Task::RestoreCopy(_) => &self.transfers,
             Task::Restore(_) => &self.restores,
             Task::Prune(_) | Task::Verify(_) => &self.maintenance,

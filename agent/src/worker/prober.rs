@@ -60,13 +60,16 @@ impl Prober {
     }
 
     pub(crate) async fn run(self, run: ProbeRun) -> ProbeResult {
+        let was_paused = self.runtime.is_paused(&run.container);
         let outcome = match run.probe() {
             Some(probe) => self.run_check(probe, &run).await,
             None => self.check_listening(&run).await,
         };
         let outcome = match outcome {
             // A container that is paused for a backup must not be restarted for failing its probe.
-            ProbeOutcome::Failed(_) if self.runtime.is_paused(&run.container) => ProbeOutcome::Unknown,
+            ProbeOutcome::Failed(_) if was_paused || self.runtime.is_paused(&run.container) => {
+                ProbeOutcome::Unknown
+            }
             ProbeOutcome::Failed(cause) => ProbeOutcome::Failed(truncate_cause(&cause)),
             outcome => outcome,
         };

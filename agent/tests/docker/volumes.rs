@@ -5,7 +5,7 @@ use std::time::Duration;
 use skein_agent::runtime::{ContainerHealth, ContainerRuntime, VolumeRuntime, VolumeView};
 use skein_common::service::{Mount, MountKind, MountOptions};
 
-use super::sandbox::{Sandbox, published, sample, try_http_get, wait_for_http_ok};
+use super::sandbox::{Sandbox, daemon, published, sample, try_http_get, wait_for, wait_for_http_ok};
 
 async fn find(sandbox: &Sandbox, name: &str) -> Option<VolumeView> {
     let volumes = sandbox.runtime.volumes(sandbox.owner).await.expect("a list");
@@ -90,4 +90,34 @@ async fn pause_does_not_make_a_container_unhealthy() {
     sandbox.runtime.pause(&id).await.expect("paused");
     sandbox.runtime.unpause(&id).await.expect("resumed");
     assert_eq!(sandbox.health(&id).await, Some(ContainerHealth::Starting));
+}
+
+#[tokio::test]
+#[ignore = "needs Docker"]
+async fn a_freeze_delays_execs_fails_no_health_check_and_keeps_a_users_pause() {
+    let (sandbox, docker) = (Sandbox::new().await, daemon().await);
+    let (id, runtime) = (sandbox.run(&super::lifecycle::with_health(sample())).await, &sandbox.runtime);
+    let is_healthy = || async { (sandbox.health(&id).await? == ContainerHealth::Healthy).then_some(()) };
+    wait_for("a passed check", is_healthy).await;
+    runtime.freeze(&id).await.expect("frozen");
+    let thaw = async {
+        wait_for("rejected checks", || async {
+            let state = docker.inspect_container(&id, None).await.ok()?.state?;
+            (state.health?.failing_streak? > 2).then_some(())
+        })
+        .await;
+        let health = sandbox.health(&id).await;
+        runtime.thaw(&id);
+        assert_eq!(health, Some(ContainerHealth::Starting));
+    };
+    let words = ["/skein-sample", "exit", "0"].map(str::to_owned);
+    let exec = async { runtime.run_exec(&runtime.prepare_exec(&id, &words).await?).await };
+    assert_eq!(tokio::join!(exec, thaw).0.expect("it runs").exit_code, 0);
+    wait_for("a passed check", is_healthy).await;
+
+    let id = sandbox.run(&sample()).await;
+    docker.pause_container(&id).await.expect("paused");
+    runtime.freeze(&id).await.expect("frozen");
+    runtime.thaw(&id);
+    docker.unpause_container(&id).await.expect("it was still paused");
 }

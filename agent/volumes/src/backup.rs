@@ -29,6 +29,7 @@ use crate::{
     problems::BackupErrors,
     repository::{Repository, RepositoryOpener},
     snapshots,
+    staging::{BackupTimes, StagingCopy},
     volume_source::{ErrorRecordingReader, VolumeSource},
 };
 
@@ -58,7 +59,25 @@ impl NewBackup {
         }
         let paths: Vec<_> = volumes.iter().map(|volume| Path::new("/").join(&volume.name)).collect();
         let source = VolumeSource::new(volumes, &self.options.excludes, problems, progress)?;
-        self.save(source, &paths, ParentOptions::default())
+        if self.options.staging.is_empty() {
+            return self.save(&paths, ParentOptions::default(), |this, _, _| this.start(source));
+        }
+        self.save(&paths, ParentOptions::default(), |this, repository, current| {
+            let previous = snapshots::latest_start(repository, &this.replica.node, &paths, current);
+            let times =
+                BackupTimes { previous: previous.map_err(|error| this.access.explain(&error))?, current };
+            let copy = StagingCopy::prepare(source, &this.options.staging, times)?;
+            let staged = this.start(copy)?.refresh(&this.access.problems)?;
+            this.agent.wait_for_end().map(|()| staged)
+        })
+    }
+
+    /// Returns the source once it may be read.
+    fn start<S>(&self, source: S) -> Result<S, String> {
+        if self.options.waits_for_start {
+            self.agent.wait_for_start()?;
+        }
+        Ok(source)
     }
 
     /// Saves the data that the agent streams as a single file.
@@ -67,27 +86,32 @@ impl NewBackup {
         let path = snapshots::content_path(&self.replica);
         let source = ContentSource { path: path.clone(), problems: self.access.problems.clone() };
         // Do not use a parent snapshot: rustic detects changes by size and timestamps, and streamed data has neither.
-        self.save(source, &[path], ParentOptions::default().force(true))
+        self.save(&[path], ParentOptions::default().force(true), |this, _, _| this.start(source))
     }
 
-    fn save<S>(self, source: S, paths: &[PathBuf], parent: ParentOptions) -> Result<Backup, String>
+    /// `open` receives the open repository and the time of the backup.
+    fn save<S>(
+        self,
+        paths: &[PathBuf],
+        parent: ParentOptions,
+        open: impl FnOnce(&Self, &Repository, Timestamp) -> Result<S, String>,
+    ) -> Result<Backup, String>
     where
         S: ReadSource<Open: Send, Iter: Send> + 'static,
     {
-        let Self { access, agent, tags, replica, options } = self;
+        let access = self.access.clone();
         let explain = |error: Box<RusticError>| access.explain(&error);
         let repository = access.writable()?;
         let (indexed, before) = index::for_backup(&access, &repository).map_err(explain)?;
-        if options.waits_for_start {
-            agent.wait_for_start()?;
-        }
         let snapshot =
-            SnapshotOptions::default().host(replica.node.clone()).command("skein-volumes".to_owned());
-        let snapshot = SnapshotFile { tags, ..snapshot.to_snapshot().map_err(explain)? };
+            SnapshotOptions::default().host(self.replica.node.clone()).command("skein-volumes".to_owned());
+        let snapshot = SnapshotFile { tags: self.tags.clone(), ..snapshot.to_snapshot().map_err(explain)? };
+        let source = open(&self, &repository, snapshot.time.timestamp())?;
+        let agent = self.options.staging.is_empty().then_some(self.agent);
         let source = CheckedSource { source, access: access.clone(), agent, repository, before };
         let options = rustic_core::BackupOptions::default().parent_opts(parent);
         let saved = indexed.archive(&options, &source, snapshot, paths).map_err(explain)?;
-        Ok(snapshots::describe_as(replica, &saved))
+        Ok(snapshots::describe_as(self.replica, &saved))
     }
 }
 
@@ -95,7 +119,8 @@ impl NewBackup {
 struct CheckedSource<S> {
     source: S,
     access: RepositoryOpener,
-    agent: AgentSignals,
+    /// `None` = it has already confirmed the backup.
+    agent: Option<AgentSignals>,
     repository: Repository,
     before: Inventory,
 }
@@ -125,7 +150,7 @@ impl<S: ReadSource> ReadSource for CheckedSource<S> {
         access.problems.check().map_err(reject)?;
         source.before_save(snapshot, Vec::new())?;
         // The container resumes here, so that it does not wait for the check.
-        agent.wait_for_end().map_err(reject)?;
+        agent.iter().try_for_each(AgentSignals::wait_for_end).map_err(reject)?;
         if let Some(path) =
             completeness::first_missing_in_new(access, repository, snapshot.tree, before, new_blobs)?
         {

@@ -22,6 +22,8 @@ mod repository;
 mod restore;
 mod retention;
 mod snapshots;
+mod staging;
+mod staging_file;
 mod tree_writer;
 mod verify;
 mod volume_source;

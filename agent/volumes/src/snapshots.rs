@@ -6,9 +6,12 @@
 //!
 //! Invariant: snapshots without these tags do not belong to Skein, and are neither listed nor deleted.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use rustic_core::{RusticResult, StringList, repofile::SnapshotFile};
+use rustic_core::{RusticResult, StringList, jiff::Timestamp, repofile::SnapshotFile};
 use skein_volumes_protocol::{Backup, Replica};
 
 use crate::repository::{Repository, retry_if_deleted};
@@ -101,6 +104,18 @@ pub(crate) fn dump_name(snapshot: &SnapshotFile) -> Option<&str> {
 
 pub(crate) fn all(repository: &Repository) -> RusticResult<Vec<SnapshotFile>> {
     retry_if_deleted(|| repository.get_all_snapshots())
+}
+
+/// When this node started its latest snapshot of these paths, with which rustic compares a new one.
+pub(crate) fn latest_start(
+    repository: &Repository,
+    node: &str,
+    paths: &[PathBuf],
+    now: Timestamp,
+) -> RusticResult<Option<Timestamp>> {
+    let mut all = all(repository)?;
+    all.retain(|one| one.hostname == node && one.paths.iter().map(Path::new).eq(paths));
+    Ok(all.iter().map(|one| one.time.timestamp()).filter(|time| *time <= now).max())
 }
 
 /// Returns the backups, most recent first.

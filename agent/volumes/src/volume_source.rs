@@ -56,9 +56,13 @@ impl VolumeSource {
         Walk { open: vec![root], excludes: self.excludes.clone() }
     }
 
+    /// The local path and the metadata of each regular file.
+    pub(crate) fn files(&self) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
+        self.walk(&self.volumes).files()
+    }
+
     fn file_sizes(&self, volumes: &[VolumeDirectory]) -> impl Iterator<Item = u64> {
-        let files =
-            self.walk(volumes).filter_map(|(_, found)| found.ok().filter(|(_, found)| found.is_file()));
+        let files = self.walk(volumes).files();
         files.filter(|(path, _)| !path.ends_with(VOLUME_RECORD)).map(|(_, found)| found.len())
     }
 }
@@ -100,6 +104,10 @@ struct Walk {
 }
 
 impl Walk {
+    fn files(self) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
+        self.filter_map(|(_, found)| found.ok().filter(|(_, found)| found.is_file()))
+    }
+
     fn is_excluded(&self, saved_as: &Path, is_directory: bool) -> bool {
         // Volumes themselves are never excluded.
         let volume = self.open.get(1).filter(|_| !self.excludes.is_empty());
@@ -216,29 +224,32 @@ impl Iterator for Entries {
     }
 }
 
+/// Returns `None` if the path is not a regular file.
+pub(crate) fn open_regular(path: &Path) -> io::Result<Option<(File, fs::Metadata)>> {
+    // Do not follow a link out of the volume, or wait for the writer of a pipe.
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+    let opened = match rustix::fs::open(path, flags | OFlags::NONBLOCK, Mode::empty()) {
+        // Another process, such as Samba, holds a lease. The kernel limits this wait.
+        Err(Errno::WOULDBLOCK) => rustix::fs::open(path, flags, Mode::empty()),
+        opened => opened,
+    };
+    let file = match opened {
+        Err(Errno::LOOP | Errno::NXIO) => return Ok(None),
+        opened => File::from(opened?),
+    };
+    let found = file.metadata()?;
+    Ok(found.is_file().then_some((file, found)))
+}
+
 pub(crate) struct VolumeFile {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     problems: BackupErrors,
 }
 
 impl VolumeFile {
     /// The file may have been replaced since it was listed. Returns `None` if it is no longer a regular file.
     fn open_current(&self, node: Option<&mut Node>) -> io::Result<Option<Take<File>>> {
-        // Do not follow a link out of the volume, or wait for the writer of a pipe.
-        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        let opened = match rustix::fs::open(&self.path, flags | OFlags::NONBLOCK, Mode::empty()) {
-            // Another process, such as Samba, holds a lease. The kernel limits this wait.
-            Err(Errno::WOULDBLOCK) => rustix::fs::open(&self.path, flags, Mode::empty()),
-            opened => opened,
-        };
-        let file = match opened {
-            Err(Errno::LOOP | Errno::NXIO) => return Ok(None),
-            opened => File::from(opened?),
-        };
-        let found = file.metadata()?;
-        if !found.is_file() {
-            return Ok(None);
-        }
+        let Some((file, found)) = open_regular(&self.path)? else { return Ok(None) };
         if let Some(node) = node.filter(|node| !file_metadata::is_current(node, &found)) {
             *node = file_metadata::describe(&self.path, &node.name(), &found, &self.problems)?;
         }

@@ -31,6 +31,8 @@ pub enum EngineCause {
     NotPaused,
     /// Docker considers the container paused, but runc finds its cgroup thawed.
     NotFrozen,
+    /// runc rejects an exec, because it finds the cgroup frozen.
+    Frozen,
 }
 
 impl EngineCause {
@@ -77,6 +79,7 @@ impl EngineCause {
             Self::Paused => &["is paused, unpause"],
             Self::NotPaused => &["is not paused"],
             Self::NotFrozen => &["container not paused"],
+            Self::Frozen => &["cannot exec in a paused container"],
         }
     }
 }

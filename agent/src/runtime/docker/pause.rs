@@ -14,7 +14,10 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{super::RuntimeError, call_error::CallError, connection::EngineConnection, usage::cgroup};
+use super::{
+    super::RuntimeError, call_error::CallError, connection::EngineConnection, freezer::FrozenContainers,
+    usage::cgroup,
+};
 
 const ATTEMPTS: usize = 3;
 const POLL: Duration = Duration::from_millis(20);
@@ -27,11 +30,14 @@ const CORRECTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Containers that this agent has paused or is about to pause. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct PausedContainerIds(Arc<Mutex<BTreeSet<String>>>);
+pub(super) struct PausedContainerIds {
+    ids: Arc<Mutex<BTreeSet<String>>>,
+    pub(super) frozen: FrozenContainers,
+}
 
 impl PausedContainerIds {
     pub(super) fn contains(&self, container: &str) -> bool {
-        self.0.lock().contains(container)
+        self.ids.lock().contains(container)
     }
 
     /// Creates an exec unless the container is paused. Any later pause finds the exec in the engine, and waits for it.
@@ -40,8 +46,10 @@ impl PausedContainerIds {
         container: &str,
         create: impl Future<Output = Result<String, RuntimeError>>,
     ) -> Result<String, RuntimeError> {
+        self.frozen.wait_for_thaw(container).await;
         if !self.contains(container) {
             let created = create.await;
+            self.frozen.wait_for_thaw(container).await;
             if !self.contains(container) {
                 return created;
             }
@@ -57,17 +65,11 @@ impl PausedContainerIds {
         connection: &EngineConnection,
         container: &str,
     ) -> Result<(), RuntimeError> {
-        self.0.lock().insert(container.to_owned());
+        self.ids.lock().insert(container.to_owned());
         let failed = |error: CallError| error.on_change(container);
         for _ in 0..ATTEMPTS {
-            let began = Instant::now();
-            while began.elapsed() < connection.limits.start
-                && has_starting_exec(connection, container, began.elapsed() < STARTED_WITHIN)
-                    .await
-                    .map_err(failed)?
-            {
-                time::sleep(POLL).await;
-            }
+            self.frozen.wait_for_thaw(container).await;
+            wait_for_starting_execs(connection, container).await.map_err(failed)?;
             let limit = connection.limits.change;
             connection
                 .call(limit, |docker| async move { docker.pause_container(container).await })
@@ -94,7 +96,7 @@ impl PausedContainerIds {
         container: &str,
     ) -> Result<(), RuntimeError> {
         resume(connection, container).await.map_err(|error| error.on_change(container))?;
-        self.0.lock().remove(container);
+        self.ids.lock().remove(container);
         Ok(())
     }
 }
@@ -114,6 +116,19 @@ where
         }
         time::sleep(POLL).await;
     }
+}
+
+pub(super) async fn wait_for_starting_execs(
+    connection: &EngineConnection,
+    container: &str,
+) -> Result<(), CallError> {
+    let began = Instant::now();
+    while began.elapsed() < connection.limits.start
+        && has_starting_exec(connection, container, began.elapsed() < STARTED_WITHIN).await?
+    {
+        time::sleep(POLL).await;
+    }
+    Ok(())
 }
 
 /// Whether an exec has no process yet. `or_created` includes those whose start has not been requested.

@@ -12,7 +12,7 @@ use bollard::models::{
     ContainerInspectResponse, ContainerState, ContainerStateStatusEnum as Status, Health as EngineHealth,
     HealthStatusEnum, NetworkSettings, PortMap,
 };
-use skein_common::{Timestamp, instance::PortBinding, signal::Signal};
+use skein_common::{Timestamp, cause::EngineCause, instance::PortBinding, signal::Signal};
 
 use super::{
     super::{ContainerHealth, ContainerStatus, ContainerView, Owner},
@@ -149,12 +149,21 @@ fn status(state: ContainerState, created_at: Timestamp) -> ContainerStatus {
     }
 }
 
-/// Docker reports a container as unhealthy from a pause until its next successful check. Only failed checks count here,
-/// or a backup with `pause` would restart the container.
+/// Docker reports a container as unhealthy from a pause until its next successful check, and cannot start checks in a
+/// frozen one. Only checks that ran count here, or a backup would restart the container.
 fn discount_pause(health: &mut EngineHealth, retries: Option<i64>) {
     let retries = retries.filter(|retries| *retries > 0).unwrap_or(DEFAULT_RETRIES);
+    let failed = health.log.iter().flatten().rev().take_while(|check| check.exit_code != Some(0));
+    let ran: Vec<_> = failed
+        .map(|check| !EngineCause::Frozen.matches(check.output.as_deref().unwrap_or_default()))
+        .collect();
+    let failures = if ran.first() == Some(&false) {
+        Some(ran.into_iter().map(i64::from).sum())
+    } else {
+        health.failing_streak
+    };
     if health.status == Some(HealthStatusEnum::UNHEALTHY)
-        && health.failing_streak.is_some_and(|failures| failures < retries)
+        && failures.is_some_and(|failures| failures < retries)
     {
         health.status = Some(HealthStatusEnum::STARTING);
     }

@@ -180,8 +180,16 @@ impl VolumeRuntime for DockerRuntime {
         self.paused.unpause(&self.connection, container).await
     }
 
+    async fn freeze(&self, container: &str) -> Result<(), RuntimeError> {
+        self.paused.frozen.freeze(&self.connection, container).await
+    }
+
+    fn thaw(&self, container: &str) {
+        self.paused.frozen.thaw(container);
+    }
+
     fn is_paused(&self, container: &str) -> bool {
-        self.paused.contains(container)
+        self.paused.contains(container) || self.paused.frozen.contains(container)
     }
 }
 

@@ -137,9 +137,17 @@ impl VolumeRuntime for FakeRuntime {
 
     async fn unpause(&self, container: &str) -> Result<(), RuntimeError> {
         self.call(|_| std::time::Duration::ZERO, |_| {}).await?;
+        self.thaw(container);
+        Ok(())
+    }
+
+    async fn freeze(&self, container: &str) -> Result<(), RuntimeError> {
+        self.pause(container).await
+    }
+
+    fn thaw(&self, container: &str) {
         self.engine().volumes.paused.remove(container);
         self.changed();
-        Ok(())
     }
 
     fn is_paused(&self, container: &str) -> bool {

@@ -106,6 +106,9 @@ pub struct BackupOptions {
     pub excludes: Vec<String>,
     /// Send [`FromProcess::Opened`], and read nothing before [`ToProcess::Start`].
     pub waits_for_start: bool,
+    /// Unless this is empty, changed files are copied to one of these directories before [`FromProcess::Opened`], and
+    /// [`FromProcess::Copied`] follows as soon as that copy has been refreshed.
+    pub staging: Vec<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ fn excludes_and_paths_are_relative_to_the_volume() {
         fs::write(path, name).unwrap();
     }
     let excludes = ["/cache/", "*.log", "!keep.log", "shop_*"].map(str::to_owned).to_vec();
-    let options = BackupOptions { excludes, waits_for_start: false };
+    let options = BackupOptions { excludes, ..BackupOptions::default() };
     let backup = site.run(RepositoryOperation::BackUp {
         replica: replica(),
         volumes: vec![site.volume("data")],
@@ -67,7 +67,7 @@ fn a_backup_starts_only_after_the_repository_has_proved_writable() {
     let site = RepositoryFixture::new();
     let replica = Replica { cluster: "c1".to_owned(), stack: "shop".to_owned(), ..replica() };
     let start = |volumes| {
-        let options = BackupOptions { waits_for_start: true, excludes: Vec::new() };
+        let options = BackupOptions { waits_for_start: true, ..BackupOptions::default() };
         site.start(RepositoryOperation::BackUp { replica: replica.clone(), volumes, options })
     };
     let mut process = start(vec![site.volume("data")]);
@@ -87,4 +87,37 @@ fn a_backup_starts_only_after_the_repository_has_proved_writable() {
     let probe = site.repository().join("skein.write-test");
     fs::remove_file(&probe).and_then(|()| fs::create_dir(&probe)).unwrap();
     assert!(matches!(start(vec![site.volume("data")]).next(), FromProcess::Failed(_)));
+}
+
+#[test]
+fn a_staged_backup_has_the_files_as_they_were_during_the_pause() {
+    let site = RepositoryFixture::new();
+    let data = site.path("data");
+    fill(&data);
+    fs::remove_file(data.join("sparse")).unwrap();
+    let options = BackupOptions { waits_for_start: true, staging: vec![site.path("")], excludes: Vec::new() };
+    let mut process = site.start(RepositoryOperation::BackUp {
+        replica: replica(),
+        volumes: vec![site.volume("data")],
+        options,
+    });
+    assert_eq!(process.next(), FromProcess::Opened);
+
+    let large = File::options().write(true).open(data.join("large")).unwrap();
+    large.write_all_at(&vec![0; MIB], 5).unwrap();
+    large.write_all_at(b"appended", 3 * MIB as u64).unwrap();
+    fs::write(data.join("a.txt"), noise(20_000)).unwrap();
+    fs::write(data.join("z"), "in").unwrap();
+    fs::rename(data.join("a"), data.join("renamed")).unwrap();
+    fs::remove_file(data.join("empty")).unwrap();
+    let paused = contents(&data);
+    process.line(&ToProcess::Start);
+    assert_eq!(process.next(), FromProcess::Copied);
+    assert!(entries(&site.repository().join("index")).is_empty(), "nothing is uploaded during the pause");
+
+    large.write_all_at(b"later", 0).unwrap();
+    fs::remove_dir_all(&data).unwrap();
+    process.line(&ToProcess::End);
+    site.restore(&process.finish().0.unwrap()[0], "restored").unwrap();
+    assert_eq!(contents(&site.path("restored")), paused);
 }

@@ -71,7 +71,7 @@ pub(crate) fn processes(id: &str) -> Vec<i32> {
     members.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
 }
 
-/// Freezes or thaws a container without the engine. See `pause` for when that is necessary.
+/// Freezes or thaws a container without the engine. See `freezer` and `pause` for when that is necessary.
 pub(crate) fn set_frozen(id: &str, is_frozen: bool) -> io::Result<()> {
     let (v1, v2) = if is_frozen { ("FROZEN", "1") } else { ("THAWED", "0") };
     let mut files = groups(id).into_iter().flatten().flat_map(|group| {
@@ -79,6 +79,15 @@ pub(crate) fn set_frozen(id: &str, is_frozen: bool) -> io::Result<()> {
     });
     let (file, state) = files.find(|(file, _)| Path::new(file).exists()).ok_or(io::ErrorKind::NotFound)?;
     fs::write(file, state)
+}
+
+/// Whether all processes of the container have stopped.
+pub(crate) fn is_frozen(id: &str) -> io::Result<bool> {
+    let mut files = groups(id).into_iter().flatten().flat_map(|group| {
+        [format!("{ROOT}/freezer/{group}/freezer.state"), format!("{ROOT}/{group}/cgroup.events")]
+    });
+    let state = files.find_map(|file| read(file.into())).ok_or(io::ErrorKind::NotFound)?;
+    Ok(state.lines().any(|line| matches!(line, "FROZEN" | "frozen 1")))
 }
 
 fn sample_below(root: &Path, processes: &Path, id: &str) -> Option<ContainerSample> {

@@ -1,0 +1,128 @@
+//! Freezes the writers of volumes while `skein-volumes` refreshes its staging copy.
+//!
+//! Invariant: they are thawed within [`LIMIT`], and neither Docker nor a disk is needed for that. If the agent dies
+//! first, systemd runs [`thaw_abandoned`].
+
+use std::{
+    collections::BTreeSet,
+    error::Error,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use futures_util::future::try_join_all;
+use skein_os::durable_file;
+use skein_volumes_protocol::VolumeDirectory;
+use tokio::time::{Instant, timeout};
+
+use super::{VolumeTaskContext, directories::blocking};
+use crate::{
+    identity::PersistentIdentity,
+    runtime::{ContainerRuntime, docker},
+};
+
+const LIMIT: Duration = Duration::from_secs(5);
+/// The containers that may be frozen, one id per line. Only one staged backup runs at a time.
+const FILE: &str = "frozen-containers";
+
+/// Where the staging copy may be, in order of preference. The volumes may be on a larger disk than the agent's data.
+pub(super) fn directories(node: &VolumeTaskContext, volumes: &[VolumeDirectory]) -> Vec<PathBuf> {
+    node.data_dir
+        .iter()
+        .cloned()
+        .chain(volumes.iter().map(|volume| volume.folder.with_file_name("")))
+        .collect()
+}
+
+/// Runs `refresh` while the writers are frozen, and returns how long they were.
+pub(super) async fn while_frozen(
+    runtime: &dyn ContainerRuntime,
+    data_dir: Option<&Path>,
+    writers: &BTreeSet<String>,
+    refresh: impl Future<Output = Result<(), String>>,
+) -> Result<Duration, String> {
+    if writers.is_empty() {
+        return refresh.await.map(|()| Duration::ZERO);
+    }
+    let _guard = ThawOnDrop { runtime, data_dir, writers };
+    if let Some(directory) = data_dir.map(Path::to_owned) {
+        let list = Vec::from_iter(writers.iter().cloned()).join("\n");
+        let saved = blocking(move || durable_file::replace(&directory, FILE, list.as_bytes())).await;
+        saved.map_err(|error| format!("failed to write to the agent's data directory: {error}"))?;
+    }
+    let began = Instant::now();
+    let pause = timeout(LIMIT, async {
+        let frozen = try_join_all(writers.iter().map(|writer| runtime.freeze(writer))).await;
+        frozen.map_err(|error| format!("failed to pause a container: {error}"))?;
+        refresh.await
+    });
+    pause.await.map_err(|_| {
+        format!(
+            "a consistent copy needs a pause of over {LIMIT:?}, so none was made: set `dump` or `stop` in the \
+             service's x-skein.backup, or only `cron` if its files can be copied while in use"
+        )
+    })??;
+    Ok(began.elapsed())
+}
+
+struct ThawOnDrop<'a> {
+    runtime: &'a dyn ContainerRuntime,
+    data_dir: Option<&'a Path>,
+    writers: &'a BTreeSet<String>,
+}
+
+impl Drop for ThawOnDrop<'_> {
+    fn drop(&mut self) {
+        self.writers.iter().for_each(|writer| self.runtime.thaw(writer));
+        if let Some(directory) = self.data_dir {
+            // An outdated list only thaws containers that are running.
+            let _ = fs::remove_file(directory.join(FILE));
+        }
+    }
+}
+
+/// Thaws the containers that a dead agent has left frozen.
+///
+/// # Errors
+/// An agent is using the data directory, or it cannot be opened.
+pub fn thaw_abandoned(data_dir: &Path) -> Result<(), Box<dyn Error>> {
+    if data_dir.join(FILE).exists() {
+        let _lock = PersistentIdentity::lock(data_dir)?;
+        recover(data_dir);
+    }
+    Ok(())
+}
+
+/// The caller must have locked the data directory.
+pub(super) fn recover(data_dir: &Path) {
+    let file = data_dir.join(FILE);
+    fs::read_to_string(&file).unwrap_or_default().lines().for_each(docker::thaw);
+    let _ = fs::remove_file(file);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fake::FakeRuntime;
+
+    #[tokio::test(start_paused = true)]
+    async fn all_writers_are_thawed_after_success_the_limit_and_cancellation() {
+        let (engine, writers) = (FakeRuntime::new(), BTreeSet::from(["a", "b"].map(str::to_owned)));
+        for (needed, canceled_at, paused, outcome) in
+            [(4, 99, 4, Some(true)), (60, 99, 5, Some(false)), (4, 1, 1, None)]
+        {
+            let refresh = async {
+                assert_eq!(engine.paused(), ["a", "b"]);
+                tokio::time::sleep(Duration::from_secs(needed)).await;
+                Ok(())
+            };
+            let began = Instant::now();
+            let done =
+                timeout(Duration::from_secs(canceled_at), while_frozen(&engine, None, &writers, refresh))
+                    .await;
+            assert_eq!((began.elapsed().as_secs(), done.ok().map(|done| done.is_ok())), (paused, outcome));
+            assert!(engine.paused().is_empty());
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Captures volumes as they are at one moment, so that their writers are paused only briefly.
+//!
+//! The files that have changed since the last backup are copied while they are in use. During the pause, all files are
+//! listed, and the copies are refreshed. rustic takes the content of the other files from the last backup.
+//!
+//! Invariant: a file's `ctime` proves that it is unchanged only if it predates a sync of its file system. A write to a
+//! memory mapping updates it only if the page was clean.
+
+use std::{
+    collections::{HashMap, HashSet},
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    vec,
+};
+
+use parking_lot::Mutex;
+use rustic_core::{
+    BlobId, ErrorKind, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
+    jiff::Timestamp,
+    repofile::{BlobType, Node, SnapshotFile},
+};
+use skein_project_files::VOLUME_RECORD;
+
+use crate::{
+    file_metadata::is_current,
+    problems::BackupErrors,
+    snapshots,
+    staging_file::{FileSlice, StagingFile, disk_usage},
+    volume_source::{ErrorRecordingReader, VolumeSource, open_regular},
+};
+
+/// File timestamps come from a coarse clock, and some file systems round them down.
+const TIMESTAMP_LAG_SECONDS: i64 = 2;
+
+/// When the backups started.
+#[derive(Clone, Copy)]
+pub(crate) struct BackupTimes {
+    pub(crate) previous: Option<Timestamp>,
+    pub(crate) current: Timestamp,
+}
+
+/// Whether a file may have changed since `start`. `ctime` is in seconds.
+fn is_newer(ctime: i64, start: Option<Timestamp>) -> bool {
+    start.is_none_or(|start| ctime >= start.as_second() - TIMESTAMP_LAG_SECONDS)
+}
+
+/// Copies of files that are still in use.
+pub(crate) struct StagingCopy {
+    source: VolumeSource,
+    times: BackupTimes,
+    file: StagingFile,
+    /// Each copy, and the metadata that its original had before.
+    copies: HashMap<PathBuf, (fs::Metadata, FileSlice)>,
+}
+
+impl StagingCopy {
+    pub(crate) fn prepare(
+        source: VolumeSource,
+        directories: &[PathBuf],
+        times: BackupTimes,
+    ) -> Result<Self, String> {
+        let changed: Vec<_> =
+            source.files().filter(|(_, found)| is_newer(found.ctime(), times.previous)).collect();
+        let mut file =
+            StagingFile::create(directories, changed.iter().map(|(_, found)| disk_usage(found)).sum())?;
+        let (mut synced, mut copies) = (HashSet::new(), HashMap::new());
+        for (path, _) in changed {
+            // If it cannot be opened during the pause either, the backup fails then.
+            let Ok(Some((original, found))) = open_regular(&path) else { continue };
+            if synced.insert(found.dev()) {
+                rustix::fs::syncfs(&original).map_err(|error| not_copied(&path, &error.into()))?;
+            }
+            let copy = file.copy(&path, original, found.len()).map_err(|error| not_copied(&path, &error))?;
+            copies.insert(path, (found, copy));
+        }
+        Ok(Self { source, times, file, copies })
+    }
+
+    /// Must run while the writers are paused.
+    pub(crate) fn refresh(mut self, problems: &BackupErrors) -> Result<StagedVolumes, String> {
+        let (mut entries, mut refreshed, read_in_place) = (Vec::new(), Vec::new(), Arc::default());
+        for ReadSourceEntry { path: saved_as, mut node, open } in self.source.entries().flatten() {
+            let Some(path) = open.filter(|_| node.is_file()).map(|file| file.path) else {
+                entries.push(ReadSourceEntry { path: saved_as, node, open: None });
+                continue;
+            };
+            let ctime = node.meta.ctime.map_or(i64::MAX, Timestamp::as_second);
+            let is_active = is_newer(ctime, Some(self.times.current));
+            let copy = match self.copies.remove(&path) {
+                Some((found, copy)) if !is_active && is_current(&node, &found) => Some(copy),
+                None if !is_newer(ctime, self.times.previous) => None,
+                _ => {
+                    let copy = open_unchanged(&path, &node)
+                        .and_then(|file| self.file.copy(&path, file, node.meta.size));
+                    refreshed.push((path.clone(), node.clone()));
+                    // With its real `ctime`, this backup or the next could mistake the file for unchanged.
+                    node.meta.ctime = Some(self.times.current);
+                    Some(copy.map_err(|error| not_copied(&path, &error))?)
+                }
+            };
+            let file = StagedFile {
+                path,
+                copy,
+                read_in_place: Arc::clone(&read_in_place),
+                problems: problems.clone(),
+            };
+            entries.push(ReadSourceEntry { path: saved_as, node, open: Some(file) });
+        }
+        problems.check()?;
+        match first_changed(&refreshed) {
+            Some(path) => Err(format!(
+                "{path:?} changed while Skein's containers were paused: stop the other writer, or choose another \
+                 method in x-skein.backup"
+            )),
+            None => Ok(StagedVolumes { entries, read_in_place, problems: problems.clone() }),
+        }
+    }
+}
+
+fn not_copied(path: &Path, error: &io::Error) -> String {
+    format!("failed to make a temporary copy of {path:?}: {error}")
+}
+
+fn open_unchanged(path: &Path, node: &Node) -> io::Result<fs::File> {
+    let opened = open_regular(path)?.filter(|(_, found)| is_current(node, found));
+    opened.map(|(file, _)| file).ok_or_else(|| io::Error::other("another process has changed it"))
+}
+
+fn first_changed(files: &[(PathBuf, Node)]) -> Option<&PathBuf> {
+    let mut files = files.iter();
+    let changed =
+        files.find(|(path, node)| !path.symlink_metadata().is_ok_and(|found| is_current(node, &found)));
+    changed.map(|(path, _)| path)
+}
+
+/// The volumes as they were during the pause.
+pub(crate) struct StagedVolumes {
+    entries: Vec<ReadSourceEntry<StagedFile>>,
+    /// Old files that the last backup turned out to lack, such as those in a renamed directory.
+    read_in_place: Arc<Mutex<Vec<(PathBuf, Node)>>>,
+    problems: BackupErrors,
+}
+
+impl ReadSource for StagedVolumes {
+    type Open = StagedFile;
+    type Iter = vec::IntoIter<RusticResult<ReadSourceEntry<StagedFile>>>;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(Some(self.entries.iter().map(|entry| entry.node.meta.size).sum()))
+    }
+
+    fn entries(&self) -> Self::Iter {
+        Vec::from_iter(self.entries.iter().cloned().map(Ok)).into_iter()
+    }
+
+    fn before_save(&self, snapshot: &mut SnapshotFile, _: Vec<(BlobType, BlobId)>) -> RusticResult<()> {
+        if let Some(path) = first_changed(&self.read_in_place.lock()) {
+            let reason = format!("no backup was saved because {path:?} changed while it was read: retry");
+            self.problems.note(reason.clone());
+            return Err(RusticError::new(ErrorKind::Other, reason));
+        }
+        for volume in self.entries.chunk_by(|_, next| next.path.parent() != Some(Path::new("/"))) {
+            if volume.iter().all(|entry| entry.node.meta.size == 0 || entry.path.ends_with(VOLUME_RECORD)) {
+                snapshots::mark_empty(snapshot, &volume[0].node.name().to_string_lossy());
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct StagedFile {
+    path: PathBuf,
+    copy: Option<FileSlice>,
+    read_in_place: Arc<Mutex<Vec<(PathBuf, Node)>>>,
+    problems: BackupErrors,
+}
+
+impl ReadSourceOpen for StagedFile {
+    type Reader = ErrorRecordingReader<FileSlice>;
+
+    fn open(self) -> RusticResult<Self::Reader> {
+        let Self { path, copy, problems, .. } = self;
+        let Some(reader) = copy else {
+            // rustic would omit the file.
+            problems.note(format!("no backup was saved because {path:?} changed or is unreadable: retry"));
+            return Err(RusticError::new(ErrorKind::InputOutput, "the file cannot be opened"));
+        };
+        Ok(ErrorRecordingReader { reader, path, problems })
+    }
+
+    fn open_node(mut self, node: &mut Node) -> RusticResult<Self::Reader> {
+        if self.copy.is_none() {
+            self.read_in_place.lock().push((self.path.clone(), node.clone()));
+            let original = open_unchanged(&self.path, node).ok();
+            self.copy = original.map(|file| FileSlice { file: file.into(), range: 0..node.meta.size });
+        }
+        self.open()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_volumes_protocol::VolumeDirectory;
+    use tempfile::TempDir;
+
+    use super::*;
+
+    /// Prepares a copy of a volume that has one file.
+    fn prepare(previous: Option<Timestamp>, current: Timestamp) -> (TempDir, PathBuf, StagingCopy) {
+        let directory = tempfile::tempdir().unwrap();
+        let (folder, file) = (directory.path().to_owned(), directory.path().join("file"));
+        fs::write(&file, "old").unwrap();
+        let volume = VolumeDirectory { name: "data".to_owned(), folder: folder.clone() };
+        let source =
+            VolumeSource::new(vec![volume], &[], BackupErrors::default(), Default::default()).unwrap();
+        (directory, file, StagingCopy::prepare(source, &[folder], BackupTimes { previous, current }).unwrap())
+    }
+
+    fn read(staged: &StagedVolumes) -> Option<String> {
+        let ReadSourceEntry { mut node, open, .. } = staged.entries().last()?.ok()?;
+        io::read_to_string(open?.open_node(&mut node).ok()?).ok()
+    }
+
+    #[test]
+    fn a_timestamp_is_trusted_only_if_it_predates_the_backup() {
+        for (start, expected, is_trusted) in [(Timestamp::now(), "new", false), (Timestamp::MAX, "old", true)]
+        {
+            let (_directory, file, mut copy) = prepare(None, start);
+            // Like a write to a dirty page of a memory mapping, which leaves the metadata as it was.
+            fs::write(&file, "new").unwrap();
+            copy.copies.get_mut(&file).unwrap().0 = file.metadata().unwrap();
+            let staged = copy.refresh(&BackupErrors::default()).unwrap();
+            assert_eq!(read(&staged).unwrap(), expected);
+            assert_eq!(is_current(&staged.entries[1].node, &file.metadata().unwrap()), is_trusted);
+        }
+    }
+
+    #[test]
+    fn an_old_file_is_not_copied_and_must_stay_unchanged_if_it_is_read() {
+        for is_read_first in [true, false] {
+            let (directory, file, copy) = prepare(Some(Timestamp::MAX), Timestamp::MAX);
+            assert!(copy.copies.is_empty());
+            let staged = copy.refresh(&BackupErrors::default()).unwrap();
+            let save = || staged.before_save(&mut SnapshotFile::default(), Vec::new());
+            assert!(!is_read_first || read(&staged).unwrap() == "old" && save().is_ok());
+            tempfile::NamedTempFile::new_in(&directory).unwrap().persist(file).unwrap();
+            assert!(is_read_first || read(&staged).is_none());
+            assert!(save().is_err());
+        }
+    }
+
+    #[test]
+    fn emptiness_is_judged_at_the_pause() {
+        for (paused, later) in [("", "rows"), ("rows", "")] {
+            let (_directory, file, copy) = prepare(None, Timestamp::now());
+            fs::write(&file, paused).unwrap();
+            let (staged, mut snapshot) =
+                (copy.refresh(&BackupErrors::default()).unwrap(), SnapshotFile::default());
+            fs::write(&file, later).unwrap();
+            staged.before_save(&mut snapshot, Vec::new()).unwrap();
+            assert_eq!(snapshot.tags.contains("empty=/data"), paused.is_empty());
+        }
+    }
+}
