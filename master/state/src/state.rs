@@ -254,7 +254,7 @@ pub struct Service {
     pub lifecycle: Lifecycle,
     /// A deployment is deleting the service, and has released its ports and routes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub pruned: bool,
+    pub(crate) pruned: bool,
     /// Read it through [`Service::handover_version`] or [`Service::wanted_replicas`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) held_as: Option<HeldVersion>,

@@ -99,7 +99,7 @@ impl PlanScope {
         let known = || services.iter().filter_map(|id| state.service(*id));
         let schedules = known().filter_map(|s| s.owner.or_else(|| s.spec.schedule.as_ref().map(|_| s.id)));
         let runs: Vec<_> = schedules.flat_map(|owner| state.runs_of(owner)).map(|run| run.id).collect();
-        let has_pruned = known().any(|service| service.pruned && service.spec.data_mounts().next().is_some());
+        let has_pruned = known().any(|service| service.is_releasing_data());
         if nodes.is_empty() && runs.is_empty() && !has_pruned && !state.does_anything_wait() {
             return Cow::Borrowed(self);
         }

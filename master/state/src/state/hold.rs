@@ -128,6 +128,12 @@ impl Service {
         self.held_as.map(|held| held.generation).filter(is_kept).or(fallback.filter(is_kept))
     }
 
+    /// Whether a deployment is deleting the service, and other services may have to wait for its data.
+    #[must_use]
+    pub fn is_releasing_data(&self) -> bool {
+        self.pruned && self.spec.data_mounts().next().is_some()
+    }
+
     /// Whether the service is neither stopped nor being deleted.
     #[must_use]
     pub const fn is_active(&self) -> bool {
