@@ -41,6 +41,23 @@ async fn the_next_request_goes_to_another_instance_when_one_leaves() {
 }
 
 #[tokio::test]
+async fn the_next_request_goes_to_the_service_that_took_over_the_port() {
+    let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
+    let mut rig = TestBalancer::start(tcp(), &[&one]).await;
+    let mut kept = KeepAliveClient::connect(rig.port).await;
+    assert_eq!(kept.get("web", "/who").await, (200, "1".to_owned()));
+    let mut applied = rig.handle.begin_session().await;
+    let mut update = rig.update(&[&two]);
+    update.services[0].service = skein_common::ServiceId::from_random(2);
+    rig.handle.apply_fully(update).await.unwrap();
+    timeout(SOON, applied.wait_for(|now| now.busy.is_empty())).await.unwrap().unwrap();
+    for client in [&mut KeepAliveClient::connect(rig.port).await, &mut kept] {
+        assert_eq!(client.get("web", "/who").await, (200, "2".to_owned()));
+    }
+    rig.stop().await;
+}
+
+#[tokio::test]
 async fn in_flight_request_finishes_on_its_original_instance() {
     let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
     let mut rig = TestBalancer::start(tcp(), &[&one]).await;
