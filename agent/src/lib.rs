@@ -3,6 +3,7 @@
 //! Invariant: decisions are made in `skein-agent-core`; this crate executes them.
 
 pub mod agent;
+mod backup_files;
 pub mod config;
 pub mod configs_and_secrets;
 mod connection;

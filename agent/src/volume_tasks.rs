@@ -17,6 +17,7 @@ mod open;
 mod pause;
 mod process;
 mod queue;
+mod relay;
 mod restore;
 mod staging;
 mod survey;
@@ -25,13 +26,13 @@ mod volumes;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
-use skein_common::{NodeId, Timestamp};
+use skein_common::{NodeId, Timestamp, cluster::VolumeBackupConfig};
 use skein_proto::{
     convert::{duration_to_wire, timestamp_from_wire, timestamp_to_wire},
     v1::{self, agent_service_client::AgentServiceClient, volume_task::Task},
 };
 use skein_volumes_protocol::{
-    Backup, BackupRetentionRules, BackupScope, RepositoryOperation, TransferProgress,
+    Backup, BackupRetentionRules, BackupScope, RepositoryOperation, TransferProgress, relay::RelayAccess,
 };
 use tokio::{
     sync::{OnceCell, mpsc, watch},
@@ -44,7 +45,7 @@ use tonic::{Streaming, transport::Channel};
 
 pub(crate) use self::journal::complete_interrupted_restore;
 pub use self::staging::thaw_abandoned;
-use self::{journal::RestoreJournal, pause::PausedContainers, queue::TaskQueues};
+use self::{journal::RestoreJournal, pause::PausedContainers, queue::TaskQueues, relay::FileRelay};
 use crate::{
     connection::{
         MasterTarget,
@@ -164,7 +165,7 @@ impl VolumeTaskServer {
 
 async fn serve(
     node: &Arc<VolumeTaskContext>,
-    mut client: AgentServiceClient<Channel>,
+    client: AgentServiceClient<Channel>,
     start: v1::StartVolumeTask,
     admission: Admission,
 ) {
@@ -173,6 +174,8 @@ async fn serve(
     if messages.send(first).await.is_err() {
         return;
     }
+    // A listing of the repository in the cluster is one message.
+    let mut client = client.max_decoding_message_size(skein_proto::MAX_MESSAGE_BYTES);
     let answer = client.serve_volume_task(ReceiverStream::new(outgoing)).await;
     let Ok(mut orders) = answer.map(tonic::Response::into_inner) else { return };
     let done = match admission {
@@ -209,11 +212,24 @@ async fn run(
     let first = timeout(SAID_WITHIN, orders.message()).await.ok()?.ok()??;
     let task = first.task?;
     let progress = watch::Sender::default();
+    let is_relayed =
+        task.repository.as_ref().is_some_and(|one| one.location == VolumeBackupConfig::IN_CLUSTER);
+    let relay = match is_relayed.then(|| FileRelay::bind(messages.clone())).transpose() {
+        Ok(relay) => relay,
+        Err(reason) => return Some(Err(reason.into())),
+    };
+    let access = relay.as_ref().map(|relay| relay.access.clone());
+    let closed = async {
+        match &relay {
+            Some(relay) => _ = relay.run(orders).await,
+            // The task is the only message.
+            None => _ = orders.message().await,
+        }
+    };
     tokio::select! {
-        done = Box::pin(perform(node, task, &progress)) => Some(done),
+        done = Box::pin(perform(node, task, access, &progress)) => Some(done),
         () = report(&progress, messages) => None,
-        // The task is the only message.
-        _ = orders.message() => None,
+        () = closed => None,
     }
 }
 
@@ -237,6 +253,7 @@ async fn report(
 async fn perform(
     node: &Arc<VolumeTaskContext>,
     task: v1::VolumeTask,
+    relay: Option<RelayAccess>,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
     const UNKNOWN: &str = "the master requested a task that this agent does not support: upgrade the agent";
@@ -244,7 +261,7 @@ async fn perform(
     let node = &Arc::new(VolumeTaskContext { homes, ..VolumeTaskContext::clone(node) });
     let task = task.ok_or_else(|| UNKNOWN.to_owned())?;
     let repository = match repository {
-        Some(repository) => process::repository(repository)?,
+        Some(repository) => process::repository(repository, relay)?,
         None if matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_)) => {
             process::no_repository()
         }

@@ -77,6 +77,11 @@ enum MasterSubcommand {
     ///
     /// Pass the same file to every master with --cluster-key-file.
     NewKey { file: PathBuf },
+    /// Print the password with which restic opens the volume backups that are stored in the cluster.
+    VolumeBackupPassword {
+        /// The file with the cluster key. It must not be locked.
+        key_file: PathBuf,
+    },
     /// Write the man pages to a directory (used for packaging).
     #[command(hide = true)]
     Manual {
@@ -247,6 +252,7 @@ pub enum MasterInvocation {
     Recover { data_dir: PathBuf, cause: RecoverCause },
     Restore(Box<RestoreOptions>),
     NewKey { file: PathBuf },
+    VolumeBackupPassword { key_file: PathBuf },
 }
 
 impl MasterInvocation {
@@ -269,6 +275,9 @@ impl MasterInvocation {
             }
             MasterSubcommand::Restore(options) => return Ok(Self::Restore(options)),
             MasterSubcommand::NewKey { file } => return Ok(Self::NewKey { file }),
+            MasterSubcommand::VolumeBackupPassword { key_file } => {
+                return Ok(Self::VolumeBackupPassword { key_file });
+            }
             MasterSubcommand::Manual { folder } => {
                 return Err(settings::write_manual(CommandLine::command(), folder));
             }
@@ -568,6 +577,7 @@ mod tests {
             MasterInvocation::Run(config) => Ok(*config),
             MasterInvocation::Recover { .. }
             | MasterInvocation::Restore(_)
+            | MasterInvocation::VolumeBackupPassword { .. }
             | MasterInvocation::NewKey { .. } => {
                 panic!("this is another command")
             }

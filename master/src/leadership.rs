@@ -54,7 +54,7 @@ use crate::{
         registry::SessionRegistry,
     },
     term_task_group::TermTaskGroup,
-    volumes::{LeaderVolumes, VolumeStreams},
+    volumes::{HolderLinks, LeaderVolumes, VolumeStreams},
 };
 
 /// Delay before an operation that needs a quorum is retried.
@@ -283,11 +283,14 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
         stored: config.stored_metrics.clone(),
     };
     let volumes = VolumeStreams::new("volume tasks", dispatch.registry.clone(), tasks.clone());
-    let volumes = LeaderVolumes::new(config.store.clone(), config.security.clone(), Arc::new(volumes));
+    let images = LeaderImages::new(&sessions);
+    let holders = HolderLinks::new(images.clone(), sessions.term);
+    let volumes =
+        LeaderVolumes::new(config.store.clone(), config.security.clone(), Arc::new(volumes), holders);
     let logs = Arc::new(LogStreams::new("logs", dispatch.registry.clone(), tasks.clone()));
     LeaderServices {
         volumes: Arc::new(volumes),
-        images: LeaderImages::new(&sessions),
+        images,
         log_reads: LogReads::new(config.store.clone(), logs.clone()),
         log_transfers: LogTransfers::new(config.store.clone(), logs.clone()),
         logs,

@@ -51,6 +51,11 @@ fn main() -> ExitCode {
             logs::init(LogFormat::Text, "warn,openraft=off", None);
             restore(&options)
         }
+        Ok(MasterInvocation::VolumeBackupPassword { key_file }) => {
+            skein_security::ClusterKey::load(&key_file)
+                .map(|key| println!("{}", key.volume_backup_password()))
+                .map_err(|error| (74, error.into()))
+        }
         Ok(MasterInvocation::NewKey { file }) => joining::new_key(&file).map_err(|error| (74, error.into())),
         Err(error) => return error.print_and_exit_code("skein-master").into(),
     };

@@ -1,4 +1,4 @@
-//! Executes volume tasks on the leader, and queries agents about volumes and backups. Only agents read and write the
+//! Executes volume tasks on the leader, and queries agents about volumes and backups. Only agents decrypt the
 //! repository.
 //!
 //! See `volume_tasks` in `master/planner`, which makes all decisions about tasks.
@@ -6,6 +6,7 @@
 mod agent_task;
 mod driver;
 mod locations;
+mod relay;
 mod removals;
 mod repository;
 mod step;
@@ -29,9 +30,9 @@ use tokio::{
 };
 
 use self::driver::{AgentCall, TaskNews};
-pub use self::{agent_task::VolumeStreams, driver::TaskOutcome, step::snapshot};
-use crate::security::Security;
+pub use self::{agent_task::VolumeStreams, driver::TaskOutcome, relay::HolderLinks, step::snapshot};
 pub use crate::status::VolumeError;
+use crate::{legacy, security::Security};
 
 /// How long agents may take to find a new leader. They notice a powered-off one only by its missing heartbeats.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(20);
@@ -44,6 +45,7 @@ pub struct LeaderVolumes {
     store: Store,
     security: Security,
     pub streams: Arc<VolumeStreams>,
+    holders: HolderLinks,
     /// Held from a decision until it is committed.
     deciding: tokio::sync::Mutex<()>,
     tasks: Mutex<VolumeLoop<AgentCall>>,
@@ -53,9 +55,9 @@ pub struct LeaderVolumes {
 
 impl LeaderVolumes {
     #[must_use]
-    pub fn new(store: Store, security: Security, streams: Arc<VolumeStreams>) -> Self {
+    pub fn new(store: Store, security: Security, streams: Arc<VolumeStreams>, holders: HolderLinks) -> Self {
         let (deciding, tasks, followers, wake) = Default::default();
-        Self { store, security, streams, deciding, tasks, followers, wake }
+        Self { store, security, streams, holders, deciding, tasks, followers, wake }
     }
 
     /// Checks that a backup repository is configured.
@@ -101,7 +103,9 @@ impl LeaderVolumes {
         let state = self.store.snapshot();
         let mut nodes: Vec<_> = state.nodes().collect();
         nodes.sort_by_key(|node| {
-            (node.liveness != Liveness::Ready, !self.is_current(node.id), Some(node.id) != near)
+            let is_unable = state.settings().config.volume_backups.is_in_cluster()
+                && legacy::agent_lacks(node, AgentCapability::ClusterRepository);
+            (is_unable, node.liveness != Liveness::Ready, !self.is_current(node.id), Some(node.id) != near)
         });
         self.reach(&nodes.iter().map(|node| node.id).collect::<Vec<_>>()).await
     }

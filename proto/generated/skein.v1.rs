@@ -1819,6 +1819,118 @@ impl ChangeType {
         }
     }
 }
+/// An idempotent operation on the backup repository that the cluster's nodes store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupFileRequest {
+    /// Echoed in the response.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// What to do.
+    #[prost(enumeration = "BackupFileAction", tag = "2")]
+    pub action: i32,
+    /// Relative to the repository, in restic's layout.
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+    /// Where a read or write starts.
+    #[prost(uint64, tag = "4")]
+    pub offset: u64,
+    /// For a read, the number of bytes, at most 1 MiB. For a write, the size of the complete file.
+    #[prost(uint64, tag = "5")]
+    pub size: u64,
+    /// The chunk to write.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub data: ::prost::bytes::Bytes,
+}
+/// The result of a BackupFileRequest.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackupFileResponse {
+    /// As in the request.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Why the request failed.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    /// The file to read does not exist.
+    #[prost(bool, tag = "3")]
+    pub missing: bool,
+    /// The bytes that were read.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: ::prost::bytes::Bytes,
+    /// Sizes by path.
+    #[prost(map = "string, uint64", tag = "5")]
+    pub files: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// The size that the repository may reach, given its budget and the free space.
+    #[prost(uint64, tag = "6")]
+    pub limit_bytes: u64,
+}
+/// A request for one node's copy of the repository.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackupFileTask {
+    /// The operation.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<BackupFileRequest>,
+    /// Selects the repository.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// As in VolumeBackupConfig.
+    #[prost(uint32, tag = "3")]
+    pub disk_percent: u32,
+    /// The leader's term.
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+    /// Increases within a term before and after each exclusive task. The node rejects an earlier turn than the latest that
+    /// it has seen. 0 for a task that may only read.
+    #[prost(uint64, tag = "5")]
+    pub turn: u64,
+    /// The task prunes or replicates the repository, and may use the part of the budget that backups leave free.
+    #[prost(bool, tag = "6")]
+    pub exclusive: bool,
+}
+/// The kind of a BackupFileRequest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupFileAction {
+    /// Rejected.
+    Unspecified = 0,
+    /// Returns the `files` at or below a top-level path. An empty path returns all of them, and `limit_bytes`.
+    List = 1,
+    /// Returns `data`, which is shorter than requested at the end of the file.
+    Read = 2,
+    /// Writes the next chunk. The file appears once its last chunk is on disk.
+    Write = 3,
+    /// Deletes a file if it exists.
+    Remove = 4,
+}
+impl BackupFileAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BACKUP_FILE_ACTION_UNSPECIFIED",
+            Self::List => "BACKUP_FILE_ACTION_LIST",
+            Self::Read => "BACKUP_FILE_ACTION_READ",
+            Self::Write => "BACKUP_FILE_ACTION_WRITE",
+            Self::Remove => "BACKUP_FILE_ACTION_REMOVE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BACKUP_FILE_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "BACKUP_FILE_ACTION_LIST" => Some(Self::List),
+            "BACKUP_FILE_ACTION_READ" => Some(Self::Read),
+            "BACKUP_FILE_ACTION_WRITE" => Some(Self::Write),
+            "BACKUP_FILE_ACTION_REMOVE" => Some(Self::Remove),
+            _ => None,
+        }
+    }
+}
 /// When machines are rebooted automatically.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2288,7 +2400,8 @@ pub struct ClusterConfig {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeBackupConfig {
-    /// The absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX. If empty, volume backups are disabled.
+    /// `cluster` for two of the nodes, the absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX. If
+    /// empty, volume backups are disabled.
     #[prost(string, tag = "1")]
     pub location: ::prost::alloc::string::String,
     /// Name of the secret that contains the encryption password. Default: volume-backup-password.
@@ -2300,6 +2413,9 @@ pub struct VolumeBackupConfig {
     /// S3 region. Default: us-east-1.
     #[prost(string, tag = "4")]
     pub s3_region: ::prost::alloc::string::String,
+    /// For the location `cluster`: the percentage of a node's file system that backups may use, 1 to 90. Default: 25.
+    #[prost(uint32, optional, tag = "11")]
+    pub disk_percent: ::core::option::Option<u32>,
     /// Name of the secret that contains ACCESS_KEY_ID:SECRET_ACCESS_KEY. Default: volume-backup-s3.
     #[prost(string, tag = "5")]
     pub s3_secret: ::prost::alloc::string::String,
@@ -4397,6 +4513,8 @@ pub enum DataKind {
     BindMount = 3,
     /// The last copy of a pushed image.
     PushedImage = 4,
+    /// The last copy of the volume backups that are stored in the cluster.
+    BackupRepository = 5,
 }
 impl DataKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4410,6 +4528,7 @@ impl DataKind {
             Self::AnonymousVolume => "DATA_KIND_ANONYMOUS_VOLUME",
             Self::BindMount => "DATA_KIND_BIND_MOUNT",
             Self::PushedImage => "DATA_KIND_PUSHED_IMAGE",
+            Self::BackupRepository => "DATA_KIND_BACKUP_REPOSITORY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4420,6 +4539,7 @@ impl DataKind {
             "DATA_KIND_ANONYMOUS_VOLUME" => Some(Self::AnonymousVolume),
             "DATA_KIND_BIND_MOUNT" => Some(Self::BindMount),
             "DATA_KIND_PUSHED_IMAGE" => Some(Self::PushedImage),
+            "DATA_KIND_BACKUP_REPOSITORY" => Some(Self::BackupRepository),
             _ => None,
         }
     }
@@ -6192,8 +6312,8 @@ impl RunState {
         }
     }
 }
-/// A task that a master asks an agent to run on its node's volumes. The agent accesses the repository directly, so
-/// volume data never passes through a master. The master cancels a task, also at its deadline, by closing the stream.
+/// A task that a master asks an agent to run on its node's volumes. The agent accesses a directory or a bucket
+/// directly. The master cancels a task, also at its deadline, by closing the stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeTask {
     /// The backup repository. Unset only for ListNodeVolumes, RemoveNodeVolume and SurveyNodeStorage.
@@ -6273,7 +6393,7 @@ pub struct HomeVolume {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeRepository {
-    /// The absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX.
+    /// `cluster`, the absolute path of a directory shared by all nodes, or s3://BUCKET/PREFIX.
     #[prost(string, tag = "1")]
     pub location: ::prost::alloc::string::String,
     /// The encryption password. If the repository does not exist, it is created with this password.
@@ -10607,7 +10727,7 @@ pub struct StartImageTasks {
 pub struct ServeImageTasksResponse {
     #[prost(
         oneof = "serve_image_tasks_response::Task",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10"
     )]
     pub task: ::core::option::Option<serve_image_tasks_response::Task>,
 }
@@ -10642,6 +10762,9 @@ pub mod serve_image_tasks_response {
         /// Deletes the blob if it does not match its digest.
         #[prost(message, tag = "9")]
         VerifyBlob(super::ImageBlob),
+        /// Accesses the node's copy of the backup repository. Returns `backup_file`.
+        #[prost(message, tag = "10")]
+        BackupFile(super::BackupFileTask),
     }
 }
 /// An image, and the credentials for its registry.
@@ -10683,6 +10806,9 @@ pub struct ServeImageTasksRequest {
     /// Whether the agent has pulled another image for this tag, by its digest.
     #[prost(bool, tag = "8")]
     pub has_other_version: bool,
+    /// The result of a BackupFileTask.
+    #[prost(message, optional, tag = "9")]
+    pub backup_file: ::core::option::Option<BackupFileResponse>,
 }
 /// A blob in a node's store.
 #[derive(Debug)]
@@ -14492,14 +14618,20 @@ pub struct ServeVolumeTaskRequest {
     /// Set together with `error` if the task did not modify any volume.
     #[prost(bool, tag = "5")]
     pub unchanged: bool,
+    /// Sent only if the repository's location is `cluster`. The leader relays it to the nodes that hold the repository.
+    #[prost(message, optional, tag = "6")]
+    pub file: ::core::option::Option<BackupFileRequest>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ServeVolumeTaskResponse {
-    /// The task. This is the only message in the stream.
+    /// The task. Set only in the first message.
     #[prost(message, optional, tag = "1")]
     pub task: ::core::option::Option<VolumeTask>,
+    /// The response to a ServeVolumeTaskRequest.file.
+    #[prost(message, optional, tag = "2")]
+    pub file: ::core::option::Option<BackupFileResponse>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -24491,7 +24623,7 @@ pub struct VolumeTaskStatus {
     /// Unique in the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// One of backup, restore, copy, prune and verify.
+    /// One of backup, restore, copy, prune, verify and replicate.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Name of the replica, volume or service.

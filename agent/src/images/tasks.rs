@@ -1,4 +1,5 @@
-//! Runs the leader's image tasks: tag lookups, pulls ahead of a replacement, and access to the blob store.
+//! Runs the leader's image tasks: tag lookups, pulls ahead of a replacement, and access to the blob store. The
+//! same streams carry the files of the backups that this node holds.
 //!
 //! Invariant: a stream runs one task at a time, and the task is canceled when the leader closes the stream.
 
@@ -13,6 +14,7 @@ use skein_proto::v1::{
 };
 use tokio::{
     sync::{Notify, mpsc},
+    task::spawn_blocking,
     time::{Instant, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,6 +23,7 @@ use tonic::transport::Channel;
 
 use super::puller::ImagePuller;
 use crate::{
+    backup_files::BackupFiles,
     connection::{
         MasterTarget,
         leader_streams::{Admission, LeaderStreams},
@@ -42,6 +45,7 @@ struct TaskRunner {
     runtime: Arc<dyn ContainerRuntime>,
     puller: ImagePuller,
     written: Arc<Notify>,
+    backups: Arc<BackupFiles>,
 }
 
 impl ImageTaskServer {
@@ -54,7 +58,15 @@ impl ImageTaskServer {
         let streams = LeaderStreams::new(MAX_STREAMS, tracker.clone(), stop.clone());
         // The leader's pulls are for services that still run. An instance that waits for its image may replace a lost one.
         let puller = puller.with_own_queue();
-        Self { streams, runner: TaskRunner { runtime: Arc::clone(runtime), puller, written: Arc::default() } }
+        Self {
+            streams,
+            runner: TaskRunner {
+                runtime: Arc::clone(runtime),
+                puller,
+                written: Arc::default(),
+                backups: Arc::default(),
+            },
+        }
     }
 
     pub(crate) fn start(&self, master: &MasterTarget, start: v1::StartImageTasks) {
@@ -124,6 +136,10 @@ impl TaskRunner {
                 let blob = ImageBlob::try_from(blob)?;
                 puller.with_store(move |store| store.delete(&blob)).await?;
             }
+            Task::BackupFile(task) => {
+                let (backups, data_dir) = (Arc::clone(&self.backups), puller.data_dir()?.to_owned());
+                result.backup_file = Some(spawn_blocking(move || backups.serve(&data_dir, task)).await??);
+            }
             Task::VerifyBlob(blob) => {
                 let blob = ImageBlob::try_from(blob)?;
                 puller.with_store(move |store| store.verify(&blob)).await?;
@@ -188,7 +204,12 @@ mod tests {
             (tempfile::tempdir().unwrap(), watch::channel(LeaderSessionStatus::default()).1);
         let node = NodeId::from_random(1);
         let puller = ImagePuller::new(PulledImageTracker::default(), Some(directory.path()), node, leader);
-        let runner = TaskRunner { runtime: Arc::new(FakeRuntime::new()), puller, written: Arc::default() };
+        let runner = TaskRunner {
+            runtime: Arc::new(FakeRuntime::new()),
+            puller,
+            written: Arc::default(),
+            backups: Arc::default(),
+        };
         let digest =
             "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad".parse().unwrap();
         let blob = ImageBlob { digest, size: 3 };

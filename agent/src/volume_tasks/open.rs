@@ -26,7 +26,12 @@ pub(super) async fn open(
         Some(path) => blocking(move || fs::read_to_string(path)).await.is_ok_and(|last| last == identity),
         None => false,
     };
-    let work = if is_known { RepositoryOperation::Reopen } else { RepositoryOperation::Open };
+    // The masters track the repository in the cluster, and start a new one once all its copies are gone.
+    let work = if is_known && repository.relay.is_none() {
+        RepositoryOperation::Reopen
+    } else {
+        RepositoryOperation::Open
+    };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     output.finish(progress).await?;
     if let Some(directory) = node.data_dir.clone().filter(|_| !is_known)

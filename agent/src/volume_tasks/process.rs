@@ -11,7 +11,7 @@ use bytes::Bytes;
 use skein_proto::v1;
 use skein_volumes_protocol::{
     Backup, FromProcess, INHERITED_ENVIRONMENT, RepositoryConfig, RepositoryOperation, RepositoryTask,
-    S3Access, ToProcess, TransferProgress,
+    S3Access, ToProcess, TransferProgress, relay::RelayAccess,
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -45,7 +45,10 @@ pub(super) enum VolumeProcessEvent {
     Done(Vec<Backup>),
 }
 
-pub(super) fn repository(wire: v1::VolumeRepository) -> Result<RepositoryConfig, String> {
+pub(super) fn repository(
+    wire: v1::VolumeRepository,
+    relay: Option<RelayAccess>,
+) -> Result<RepositoryConfig, String> {
     let v1::VolumeRepository { location, password, s3 } = wire;
     if password.is_empty() {
         return Err(format!("repository {location}: a password is required"));
@@ -53,12 +56,12 @@ pub(super) fn repository(wire: v1::VolumeRepository) -> Result<RepositoryConfig,
     let s3 = s3.map(|v1::S3Access { endpoint, region, access_key_id, secret_access_key, session_token }| {
         S3Access { endpoint, region, access_key_id, secret_access_key, session_token }
     });
-    Ok(RepositoryConfig { location, password, s3 })
+    Ok(RepositoryConfig { location, password, s3, relay })
 }
 
 /// A placeholder for tasks that do not use a repository.
 pub(super) const fn no_repository() -> RepositoryConfig {
-    RepositoryConfig { location: String::new(), password: String::new(), s3: None }
+    RepositoryConfig { location: String::new(), password: String::new(), s3: None, relay: None }
 }
 
 pub(super) async fn start(

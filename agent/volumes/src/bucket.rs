@@ -43,13 +43,31 @@ impl S3Backend {
     }
 }
 
-fn key(kind: FileType, id: &Id) -> String {
+pub(crate) fn key(kind: FileType, id: &Id) -> String {
     let (directory, id) = (kind.dirname(), id.to_hex());
     match kind {
         FileType::Config => directory.to_owned(),
         FileType::Pack => format!("{directory}/{}/{}", &id.as_str()[..2], id.as_str()),
         _ => format!("{directory}/{}", id.as_str()),
     }
+}
+
+/// Returns `None` for a path that is not a file of this kind.
+pub(crate) fn listed_file(kind: FileType, path: &str, size: u64) -> Option<(Id, u32)> {
+    let id = match kind {
+        FileType::Config => Id::default(),
+        _ => path.rsplit('/').next()?.parse().ok()?,
+    };
+    (path == key(kind, &id)).then(|| (id, u32::try_from(size).unwrap_or(u32::MAX)))
+}
+
+pub(crate) fn concatenate(bytes: BytesList) -> Vec<u8> {
+    // Each part is freed once it is copied, so that a pack is not held twice during its upload.
+    let mut body = Vec::with_capacity(bytes.size());
+    for part in bytes.into_vec() {
+        body.extend_from_slice(&part);
+    }
+    body
 }
 
 fn failed(error: S3Error) -> Box<RusticError> {
@@ -71,14 +89,7 @@ impl ReadBackend for S3Backend {
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
         let objects = self.0.list(kind.dirname(), None).map_err(failed)?;
-        let files = objects.into_iter().filter_map(|object| {
-            let id = match kind {
-                FileType::Config => Id::default(),
-                _ => object.key.rsplit('/').next()?.parse().ok()?,
-            };
-            (object.key == key(kind, &id)).then(|| (id, u32::try_from(object.size).unwrap_or(u32::MAX)))
-        });
-        Ok(files.collect())
+        Ok(objects.iter().filter_map(|object| listed_file(kind, &object.key, object.size)).collect())
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
@@ -104,12 +115,7 @@ impl ReadBackend for S3Backend {
 
 impl WriteBackend for S3Backend {
     fn write_bytes(&self, kind: FileType, id: &Id, _cacheable: bool, bytes: BytesList) -> RusticResult<()> {
-        // Each part is freed once it is copied, so that a pack is not held twice during its upload.
-        let mut body = Vec::with_capacity(bytes.size());
-        for part in bytes.into_vec() {
-            body.extend_from_slice(&part);
-        }
-        self.0.put(&key(kind, id), &body).map_err(failed)
+        self.0.put(&key(kind, id), &concatenate(bytes)).map_err(failed)
     }
 
     fn remove(&self, kind: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {

@@ -7,6 +7,8 @@
 
 mod backup;
 mod bucket;
+mod budget;
+mod cluster;
 mod completeness;
 mod directory;
 mod explain;

@@ -1,7 +1,7 @@
 //! Deletes expired snapshots and the data that only they used.
 //!
 //! Invariant: unused packs are first marked, and deleted by a prune at least 23 hours later. So backups and restores
-//! that are in progress keep working, and do not need a lock.
+//! that are in progress keep working, and do not need a lock. See `budget` for the repository in the cluster.
 
 use rustic_core::{
     PruneOptions, RusticResult,
@@ -10,6 +10,7 @@ use rustic_core::{
 use skein_volumes_protocol::Backup;
 
 use crate::{
+    budget,
     explain::is_unavailable,
     index,
     repository::{Repository, RepositoryOpener},
@@ -31,6 +32,9 @@ pub(crate) fn prune(access: &RepositoryOpener, policy: &RetentionPolicy) -> Resu
     if !damage.is_empty() {
         return Err(format!("no space was freed because {}", verify::report(&access.location, &damage)));
     }
+    if let Some(cluster) = access.cluster() {
+        budget::enforce(cluster, &repository, policy).map_err(|error| access.explain(&error))?;
+    }
     access.remove_abandoned();
     let mut left =
         snapshots::list(&repository, Some(&policy.service), None).map_err(|error| access.explain(&error))?;
@@ -44,7 +48,10 @@ fn delete_expired(
     repository: &Repository,
     policy: &RetentionPolicy,
 ) -> RusticResult<Damage> {
-    let mut options = PruneOptions::default().keep_pack(Span::new().hours(REUSED_WITHIN));
+    let mut options = match access.cluster() {
+        Some(cluster) => budget::prune_options(cluster.space()?)?,
+        None => PruneOptions::default().keep_pack(Span::new().hours(REUSED_WITHIN)),
+    };
     let mut attempts = 1..PLAN_ATTEMPTS;
     loop {
         let all = snapshots::all(repository)?;

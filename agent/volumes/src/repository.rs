@@ -15,6 +15,7 @@ use skein_volumes_protocol::{RepositoryConfig as Location, S3Access};
 
 use crate::{
     bucket::S3Backend,
+    cluster::ClusterBackend,
     directory::DirectoryBackend,
     explain::{explain, is_not_found, is_unavailable},
     key_agreement::{self, KeyFiles},
@@ -59,6 +60,7 @@ pub(crate) struct RepositoryOpener {
 enum RepositoryStorage {
     Folder(DirectoryBackend),
     Bucket(Arc<S3Backend>),
+    Cluster(Arc<ClusterBackend>),
 }
 
 impl RepositoryStorage {
@@ -74,14 +76,18 @@ impl RepositoryStorage {
         match self {
             Self::Folder(folder) => Arc::new(folder.clone()),
             Self::Bucket(bucket) => bucket.clone(),
+            Self::Cluster(cluster) => cluster.clone(),
         }
     }
 }
 
 impl RepositoryOpener {
     pub(crate) fn new(location: Location) -> Result<Self, String> {
-        let Location { location, password, s3 } = location;
-        let place = RepositoryStorage::new(&location, s3)?;
+        let Location { location, password, s3, relay } = location;
+        let place = match relay {
+            Some(relay) => RepositoryStorage::Cluster(Arc::new(ClusterBackend(relay))),
+            None => RepositoryStorage::new(&location, s3)?,
+        };
         let problems = BackupErrors::default();
         let files = ErrorRecordingBackend { files: place.files(), problems: problems.clone() };
         Ok(Self {
@@ -113,6 +119,8 @@ impl RepositoryOpener {
         let written = match &self.place {
             RepositoryStorage::Folder(directory) => directory.touch(WRITE_TEST),
             RepositoryStorage::Bucket(bucket) => bucket.touch(WRITE_TEST),
+            // Every listing fails unless all holders respond.
+            RepositoryStorage::Cluster(_) => Ok(()),
         };
         written.map_err(|error| self.explain(&error))
     }
@@ -163,6 +171,21 @@ impl RepositoryOpener {
         }
     }
 
+    pub(crate) fn cluster(&self) -> Option<&ClusterBackend> {
+        if let RepositoryStorage::Cluster(cluster) = &self.place { Some(cluster) } else { None }
+    }
+
+    /// Space on the nodes is scarce, and smaller blobs store less again when a database changes scattered pages.
+    fn format(&self) -> ConfigOptions {
+        let mut options = ConfigOptions::default();
+        if self.cluster().is_some() {
+            options.set_chunk_size = "64KiB".parse().ok();
+            options.set_chunk_min_size = options.set_chunk_size;
+            options.set_chunk_max_size = "1MiB".parse().ok();
+        }
+        options
+    }
+
     fn closed(&self) -> RusticResult<Repository<()>> {
         let backends = RepositoryBackends::new(Arc::clone(&self.files), None);
         let options = RepositoryOptions::default().no_cache(true);
@@ -200,11 +223,7 @@ impl RepositoryOpener {
                 Ok(None) | Err(_) => return Err(unusable(ABANDONED_KEYS)),
             };
             // Another node may overwrite the config with its own. That changes only where files are split into blobs.
-            self.closed()?.init(
-                &Credentials::Masterkey(key),
-                &KeyOptions::default(),
-                &ConfigOptions::default(),
-            )
+            self.closed()?.init(&Credentials::Masterkey(key), &KeyOptions::default(), &self.format())
         };
         match created() {
             // In a bucket, another node may have finished first.

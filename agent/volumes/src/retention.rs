@@ -18,7 +18,7 @@ use crate::snapshots::{COPY, describe, paths_with_data};
 const COPIED_WITHIN: i64 = 48 * 3600;
 
 /// Which backups of a service are kept.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RetentionPolicy {
     pub(crate) service: String,
     pub(crate) keep: BackupRetentionRules,

@@ -206,6 +206,13 @@ impl ClusterKey {
         derive(former.map_or(&self.secret, |(_, secret)| secret), purpose, salt)
     }
 
+    /// The password of the backup repository in the cluster. It derives from the first key, so it survives rotations.
+    #[must_use]
+    pub fn volume_backup_password(&self) -> String {
+        let first = self.former_secrets.last().map_or(&self.secret, |(_, secret)| secret);
+        STANDARD.encode(derive(first, "volume backup password", &[]))
+    }
+
     /// The private key of the certificate authority.
     #[must_use]
     pub fn authority(&self) -> PrivatePkcs8KeyDer<'static> {
@@ -291,6 +298,15 @@ impl fmt::Debug for ClusterKey {
 mod tests {
     use super::*;
     use crate::TokenPurpose;
+
+    #[test]
+    fn volume_backup_password_survives_rotations() {
+        let first = ClusterKey::generate();
+        let last = (0..=GENERATIONS).fold(first.clone(), |key, _| key.successor());
+        let password = ClusterKey::parse(&last.to_text()).unwrap().volume_backup_password();
+        assert_eq!(password, first.volume_backup_password());
+        assert_ne!(password, ClusterKey::generate().volume_backup_password());
+    }
 
     #[test]
     fn key_file_round_trips_and_is_readable_only_by_its_owner() {

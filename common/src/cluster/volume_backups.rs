@@ -10,8 +10,12 @@ use crate::Violations;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeBackupConfig {
-    /// The absolute path of a directory that all nodes share, or `s3://BUCKET/PREFIX`. `None` = backups are disabled.
+    /// [`Self::IN_CLUSTER`], the absolute path of a directory that all nodes share, or `s3://BUCKET/PREFIX`. `None` =
+    /// backups are disabled.
     pub location: Option<String>,
+    /// The share of a node's file system that the repository in the cluster may use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_percent: Option<u32>,
     /// Name of the secret with the password that encrypts the backups.
     pub password_secret: Option<String>,
     /// The URL of the S3 server; `None` = AWS.
@@ -25,6 +29,24 @@ pub struct VolumeBackupConfig {
 impl VolumeBackupConfig {
     pub const DEFAULT_PASSWORD_SECRET: &str = "volume-backup-password";
     pub const DEFAULT_S3_SECRET: &str = "volume-backup-s3";
+    /// The location of the repository that the cluster's own nodes store.
+    pub const IN_CLUSTER: &str = "cluster";
+
+    #[must_use]
+    pub fn is_in_cluster(&self) -> bool {
+        self.location.as_deref() == Some(Self::IN_CLUSTER)
+    }
+
+    #[must_use]
+    pub fn disk_percent(&self) -> u32 {
+        self.disk_percent.unwrap_or(25)
+    }
+
+    /// How much of a node's limit backups may fill. A prune needs the rest to repack data.
+    #[must_use]
+    pub const fn share_of_backups(limit: u64) -> u64 {
+        limit - limit / 10
+    }
 
     #[must_use]
     pub fn password_secret(&self) -> &str {
@@ -42,6 +64,7 @@ impl VolumeBackupConfig {
         Self {
             password_secret: Some(self.password_secret().to_owned()),
             s3_secret: Some(self.s3_secret().to_owned()),
+            disk_percent: self.is_in_cluster().then(|| self.disk_percent()).or(self.disk_percent),
             ..self.clone()
         }
     }
@@ -50,9 +73,15 @@ impl VolumeBackupConfig {
         let has_bucket = |rest: &str| !rest.is_empty() && !rest.starts_with('/');
         let is_place =
             |text: &String| text.starts_with('/') || text.strip_prefix("s3://").is_some_and(has_bucket);
-        if let Some(location) = self.location.as_ref().filter(|location| !is_place(location)) {
-            let text = format!("{location:?} must be an absolute directory path or s3://BUCKET/PREFIX");
+        if let Some(location) =
+            self.location.as_ref().filter(|location| !is_place(location) && !self.is_in_cluster())
+        {
+            let text =
+                format!("{location:?} must be cluster, an absolute directory path or s3://BUCKET/PREFIX");
             found.add("config.volume_backups.location", text);
+        }
+        if !(1..=90).contains(&self.disk_percent()) {
+            found.add("config.volume_backups.disk_percent", "must be between 1 and 90");
         }
         let is_url = |text: &String| text.starts_with("https://") || text.starts_with("http://");
         if let Some(endpoint) = self.s3_endpoint.as_ref().filter(|endpoint| !is_url(endpoint)) {
@@ -67,8 +96,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn location_must_be_a_directory_or_a_bucket() {
+    fn location_must_be_the_cluster_a_directory_or_a_bucket() {
         for (location, is_right) in [
+            ("cluster", true),
             ("/mnt/backup", true),
             ("s3://bucket", true),
             ("s3://bucket/folder", true),

@@ -34,6 +34,7 @@
     [DataKind.ANONYMOUS_VOLUME]: 'Anonymous volume',
     [DataKind.BIND_MOUNT]: 'Bind mount',
     [DataKind.PUSHED_IMAGE]: 'Last copy of an image',
+    [DataKind.BACKUP_REPOSITORY]: 'Last copy of the backups',
   };
   const NEEDS: Record<DataNeed, string> = {
     [DataNeed.UNSPECIFIED]: '',

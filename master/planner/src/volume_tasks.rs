@@ -9,8 +9,10 @@
 mod backup;
 pub mod catalog;
 pub mod coverage;
+pub mod holders;
 mod orphans;
 pub mod removal;
+mod replication;
 mod restore;
 pub mod restore_request;
 mod schedule;
@@ -31,6 +33,7 @@ use skein_common::{
 use skein_master_state::{
     ClusterState,
     storage::{
+        backup_holders::BackupHolders,
         volume_backups::{VolumeChange, VolumeCommand},
         volume_tasks::{CopyWork, TaskStep, VolumeEffect, VolumeTask, VolumeTasks, VolumeUpdate, VolumeWork},
     },
@@ -75,15 +78,18 @@ pub struct Transition {
 pub enum StepResult {
     Done { snapshots: Vec<Snapshot>, warnings: Vec<String> },
     Failed { reason: String, unchanged: bool },
+    Replicated(BackupHolders),
 }
 
 impl VolumePlanner {
-    /// The next transition of an existing task, or of a replica that no task looks after. `id` names a new task.
+    /// The next transition of an existing task, or the start of one that others depend on. `id` names a new task.
     #[must_use]
     pub fn next(&self, id: VolumeTaskId) -> Option<Transition> {
         let mut active: Vec<_> = self.tasks.active().collect();
         active.sort_by_key(|task| (!is_restore(task), task.created_at));
-        self.adopt_orphan(id).or_else(|| active.into_iter().find_map(|task| self.advance(task)))
+        self.adopt_orphan(id)
+            .or_else(|| self.submit(id, VolumeWork::Replicate, self.due_replication()?).ok())
+            .or_else(|| active.into_iter().find_map(|task| self.advance(task)))
     }
 
     /// Queues a task.
@@ -104,6 +110,9 @@ impl VolumePlanner {
         let task = self.tasks.get(id).filter(|task| task.version == version && task.is_active())?;
         let (snapshots, mut warnings) = match (result, &task.work, task.step) {
             (_, VolumeWork::Copy(_), TaskStep::Deleting) => return Some(self.finish_copy(task)),
+            (StepResult::Replicated(holders), ..) => {
+                return Some(self.enter(task, TaskStep::Succeeded, vec![VolumeEffect::Replicated(holders)]));
+            }
             (StepResult::Done { snapshots, warnings }, ..) => (snapshots, warnings),
             (StepResult::Failed { reason, unchanged }, ..) => {
                 // An earlier attempt may have changed the data.
@@ -223,13 +232,22 @@ impl VolumePlanner {
 
     fn start(&self, task: &VolumeTask) -> Option<Transition> {
         if let Some(other) = self.blocker(task) {
-            let is_preempted = is_restore(task) && matches!(other.work, VolumeWork::Backup { .. });
-            return self.cancel(other.id, "a restore replaces its data").filter(|_| is_preempted);
+            let reason = match other.work {
+                VolumeWork::Backup { .. } => "a restore replaces its data",
+                VolumeWork::Prune { .. } => "a restore needs the repository",
+                _ => return None,
+            };
+            return self.cancel(other.id, reason).filter(|_| is_restore(task));
+        }
+        if self.awaits_holders(task) {
+            return None;
         }
         Some(match &task.work {
             VolumeWork::Backup { service, slot, .. } => self.start_backup(task, (*service, *slot)),
             VolumeWork::Restore(restore) => self.continue_restore(task, restore, &[]),
-            VolumeWork::Extract { .. } => self.enter(task, TaskStep::Writing, Vec::new()),
+            VolumeWork::Extract { .. } | VolumeWork::Replicate => {
+                self.enter(task, TaskStep::Writing, Vec::new())
+            }
             VolumeWork::Copy(_) => self.enter(task, TaskStep::Opening, Vec::new()),
             VolumeWork::Prune { .. } => self.enter(task, TaskStep::Deleting, Vec::new()),
             VolumeWork::Verify => self.enter(task, TaskStep::Verifying, Vec::new()),

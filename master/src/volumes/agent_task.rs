@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use skein_common::NodeId;
 use skein_master_state::AgentCapability;
 use skein_proto::v1;
@@ -12,7 +13,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::VolumeError;
+use super::{VolumeError, relay::Relay};
 use crate::{
     agent_streams::{AgentStreams, StreamOpenError},
     sessions::registry::Mailbox,
@@ -23,6 +24,8 @@ use crate::{
 const SAID_WITHIN: Duration = Duration::from_secs(5);
 /// An agent that sends nothing for this long is considered lost.
 const SILENT: Duration = Duration::from_secs(60);
+/// Bounds the leader's memory for one task.
+const FILE_REQUESTS: usize = 8;
 
 type VolumeTaskMessage = Result<v1::ServeVolumeTaskResponse, Status>;
 /// A callback that receives a task's progress.
@@ -76,11 +79,12 @@ impl VolumeStreams {
         node: NodeId,
         name: &str,
         task: v1::VolumeTask,
+        relay: Option<&Relay>,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
         self.check(node, name)?;
         tokio::select! {
-            done = self.follow(node, name, task, on_progress) => done,
+            done = self.follow(node, name, task, relay, on_progress) => done,
             () = self.tasks.stopped() => Err(VolumeError::Stopping),
         }
     }
@@ -90,6 +94,7 @@ impl VolumeStreams {
         node: NodeId,
         name: &str,
         task: v1::VolumeTask,
+        relay: Option<&Relay>,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
         let unreachable = |why: StreamOpenError| {
@@ -101,10 +106,22 @@ impl VolumeStreams {
         let opened = requested.opened().await.map_err(unreachable)?;
         let AgentTask { mut said, orders } = opened;
         // The queue is empty, so this fails only if the agent has disconnected, which the next read detects.
-        let _ = orders.send(Ok(v1::ServeVolumeTaskResponse { task: Some(task) })).await;
+        let _ = orders.send(Ok(v1::ServeVolumeTaskResponse { task: Some(task), file: None })).await;
+        let (mut relayed, orders) = (FuturesUnordered::new(), &orders);
+        let lost = || VolumeError::Lost { node: name.to_owned() };
         loop {
-            let message = timeout(SILENT, said.message()).await.ok().and_then(Result::ok).flatten();
-            let message = message.ok_or_else(|| VolumeError::Lost { node: name.to_owned() })?;
+            let message = tokio::select! {
+                message = timeout(SILENT, said.message()), if relayed.len() < FILE_REQUESTS => message,
+                Some(is_sent) = relayed.next() => if is_sent { continue } else { return Err(lost()) },
+            };
+            let message = message.ok().and_then(Result::ok).flatten().ok_or_else(lost)?;
+            if let Some((relay, request)) = relay.zip(message.file) {
+                relayed.push(async move {
+                    let response =
+                        v1::ServeVolumeTaskResponse { task: None, file: Some(relay.serve(request).await) };
+                    orders.send_timeout(Ok(response), SILENT).await.is_ok()
+                });
+            }
             if !message.error.is_empty() {
                 let (reason, unchanged) = (message.error, message.unchanged);
                 return Err(VolumeError::Failed { node: name.to_owned(), reason, unchanged });

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, error::Error, sync::Arc};
 
 use skein_common::{NodeId, VolumeTaskId};
 use skein_master_leader::volumes::TICK;
-use skein_master_planner::volume_tasks::{Transition, VolumePlanner};
+use skein_master_planner::volume_tasks::{StepResult, Transition, VolumePlanner};
 use skein_master_state::{
     Capability, Command, CommandKind,
     command::Actor,
@@ -174,9 +174,15 @@ impl LeaderVolumes {
             self.tasks.lock().handle(task.id).into_iter().for_each(|call| call.progress = Some(progress));
             tell(TaskNews::Progress(task.step, progress));
         };
-        let response = self.perform(task, &on_progress).await;
-        let result = step::result(task, &response);
-        tell(TaskNews::Response(task.step, response));
+        let result = if task.work == VolumeWork::Replicate {
+            let failed = |reason| StepResult::Failed { reason, unchanged: true };
+            Some(Box::pin(self.replicate(&on_progress)).await.map_or_else(failed, StepResult::Replicated))
+        } else {
+            let response = self.perform(task, &on_progress).await;
+            let result = step::result(task, &response);
+            tell(TaskNews::Response(task.step, response));
+            result
+        };
         if result.is_none() {
             sleep(TICK).await;
         }

@@ -17,8 +17,9 @@ use crate::security::Security;
 pub fn repository(state: &ClusterState, security: &Security) -> Result<v1::VolumeRepository, VolumeError> {
     let config = &state.settings().config.volume_backups;
     let location = config.location.clone().ok_or(VolumeError::NoRepository)?;
-    if !security.has_key() {
-        return Err(VolumeError::NoClusterKey);
+    let key = security.cluster_key().ok_or(VolumeError::NoClusterKey)?;
+    if config.is_in_cluster() {
+        return Ok(v1::VolumeRepository { location, password: key.volume_backup_password(), s3: None });
     }
     let password = secret(state, security, config.password_secret(), "the backup password")?;
     let s3 = location.starts_with("s3://").then(|| s3(state, security, config)).transpose()?;

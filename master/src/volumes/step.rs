@@ -40,13 +40,22 @@ impl LeaderVolumes {
         let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_));
         let repository = (!is_local).then(|| repository(&state, &self.security)).transpose()?;
         let homes = super::locations::home_volumes(&state, node);
-        let is_old =
-            state.node(node).is_some_and(|one| legacy::agent_lacks(one, AgentCapability::HomeVolumes));
-        if is_old && !is_local && !homes.is_empty() {
+        let lacks = |capability| state.node(node).is_some_and(|one| legacy::agent_lacks(one, capability));
+        let is_relayed = !is_local && state.settings().config.volume_backups.is_in_cluster();
+        if (lacks(AgentCapability::HomeVolumes) && !is_local && !homes.is_empty())
+            || (is_relayed && lacks(AgentCapability::ClusterRepository))
+        {
             return Err(VolumeError::OldAgent { node: name });
         }
+        let relay = if is_relayed { Some(self.relay_for(&task).await?) } else { None };
         self.streams
-            .run(node, &name, v1::VolumeTask { repository, task: Some(task), homes }, on_progress)
+            .run(
+                node,
+                &name,
+                v1::VolumeTask { repository, task: Some(task), homes },
+                relay.as_ref(),
+                on_progress,
+            )
             .await
     }
 
@@ -160,6 +169,9 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
         (VolumeWork::Copy(copy), _) => Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id: copy.snapshot }),
         (VolumeWork::Prune { service }, _) => {
             Task::Prune(service.and_then(|id| prune(planner, state.service(id)?)).unwrap_or_default())
+        }
+        (VolumeWork::Replicate, _) => {
+            return Err(VolumeError::Rejected("only the leader replicates backups".to_owned()));
         }
         (VolumeWork::Verify, _) => {
             Task::Verify(v1::VerifyVolumeBackups { scope: scope(state, None), sample_bytes: SAMPLE_BYTES })

@@ -206,6 +206,8 @@ pub enum AgentCapability {
     Signals,
     /// Its volume tasks know the paths of projects. An earlier agent would use a volume of the same name.
     HomeVolumes,
+    /// It stores and uses the backup repository in the cluster.
+    ClusterRepository,
 }
 
 impl AgentCapability {
@@ -218,7 +220,9 @@ impl AgentCapability {
             | Self::StorageSurveys
             | Self::MultiplexedLogs => None,
             Self::ProjectSettings => Some(1..=3),
-            Self::ClientAddresses | Self::Signals | Self::HomeVolumes => Some(1..=5),
+            Self::ClientAddresses | Self::Signals | Self::HomeVolumes | Self::ClusterRepository => {
+                Some(1..=5)
+            }
             // These serve projects, which earlier agents do not run.
             Self::ProcessControl | Self::WritableProjectFiles => Some(4..=4),
         }

@@ -66,7 +66,7 @@ use crate::{
     feature_level::FeatureLevel,
     owners::OwnerTable,
     scaling::sizing::{NodePressure, ServiceSizing},
-    storage::volume_tasks::VolumeTasks,
+    storage::{backup_holders::BackupHolders, volume_tasks::VolumeTasks},
     workloads::{
         command_runs::{PendingSteps, RunPurpose},
         deployments::Deployment,
@@ -165,6 +165,8 @@ pub struct ClusterSettings {
     /// The cluster was rebuilt, and no user has confirmed that the original has stopped using its volume backups.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_share_backups: bool,
+    #[serde(skip_serializing_if = "BackupHolders::is_unset")]
+    pub backup_holders: BackupHolders,
 }
 
 /// A network that an operator has created.

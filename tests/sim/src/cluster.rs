@@ -200,6 +200,7 @@ pub struct SimCluster {
     lifecycle: lifecycle::LifecycleLedger,
     /// Volume backups, oldest first.
     repository: Vec<(Snapshot, Rows)>,
+    saved_backups: Vec<volumes::holders::SavedBackup>,
     /// The state before each step of the story.
     state_backups: Vec<ClusterState>,
     data: DataLedger,
@@ -254,6 +255,7 @@ impl SimCluster {
             stack_clients: Vec::new(),
             lifecycle: lifecycle::LifecycleLedger::default(),
             repository: Vec::new(),
+            saved_backups: Vec::new(),
             state_backups: Vec::new(),
             data: DataLedger::default(),
             bindings: bindings::Bindings::default(),

@@ -21,6 +21,8 @@ pub enum Promise {
     BackupsAreConsistent,
     /// Volumes that were lost or rolled back are not backed up over their earlier data.
     BackupsAreNotSuperseded,
+    /// A backup that was saved in the cluster can be restored after the loss of any one node.
+    BackupsSurviveANode,
     /// A one-off command starts at most once, unless its node is lost. Only the user repeats a completed service.
     CommandsRunOnce,
     /// When a stack stops, a service keeps running until its dependents have exited.

@@ -9,6 +9,7 @@
 mod alerts;
 mod anonymous;
 mod autoscale;
+mod backup_holders;
 mod cluster;
 mod commands;
 mod configs;
@@ -157,6 +158,7 @@ fn data_tests() -> Vec<MachineTest> {
         data::backups_cover_all_writers_and_notice_a_deleted_volume,
         postgres::a_database_fails_over_with_all_rows_of_its_backup,
         postgres::a_dependent_waits_until_the_database_has_initialized,
+        backup_holders::backups_survive_full_disks_and_a_deleted_copy,
         volumes::a_volume_is_restored_and_moves_to_another_node,
     ]
 }
@@ -190,6 +192,7 @@ fn slow_project_tests() -> Vec<MachineTest> {
 
 fn slow_tests() -> Vec<MachineTest> {
     let mut tests = tests![
+        backup_holders::backups_survive_the_death_of_one_holder_after_the_other,
         outages::clustered::etcd_keeps_its_members_through_short_outages,
         outages::clustered::galera_keeps_its_members_through_short_outages,
         manual::api::grpcurl_deploys_stops_and_removes_a_project,

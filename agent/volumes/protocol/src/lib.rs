@@ -9,6 +9,8 @@
 //!
 //! See `agent/src/volume_tasks` and `agent/volumes` for the two ends of the pipes.
 
+pub mod relay;
+
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -35,12 +37,15 @@ pub struct RepositoryTask {
 /// A repository in restic's format. It does not implement `Debug`, because it contains a password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryConfig {
-    /// An absolute directory path, or `s3://BUCKET/PREFIX`.
+    /// `cluster`, an absolute directory path, or `s3://BUCKET/PREFIX`.
     pub location: String,
     pub password: String,
     /// Only for a bucket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3Access>,
+    /// Only for the repository in the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<relay::RelayAccess>,
 }
 
 /// The endpoint and credentials of a bucket.

@@ -20,6 +20,7 @@ fn s3_repository_supports_backup_prune_and_restore() {
     fs::create_dir(site.path("buckets/shop")).unwrap();
     let endpoint = s3_server::start(&site.path("buckets"), "127.0.0.1");
     let repository = |secret: &str| RepositoryConfig {
+        relay: None,
         location: "s3://shop/volumes".to_owned(),
         password: "secret".to_owned(),
         s3: Some(S3Access {
@@ -72,7 +73,12 @@ fn in_bucket(endpoint: String) -> RepositoryConfig {
         secret_access_key,
         session_token: String::new(),
     };
-    RepositoryConfig { location: "s3://repository".to_owned(), password: "secret".to_owned(), s3: Some(s3) }
+    RepositoryConfig {
+        location: "s3://repository".to_owned(),
+        password: "secret".to_owned(),
+        s3: Some(s3),
+        relay: None,
+    }
 }
 
 #[test]

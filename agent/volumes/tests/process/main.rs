@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // helper functions too
 
 mod bucket;
+mod cluster;
 mod damage;
 #[allow(dead_code)]
 #[path = "../../src/directory.rs"]
@@ -169,6 +170,7 @@ fn in_folder(folder: &Path, password: &str) -> RepositoryConfig {
         location: folder.to_str().unwrap().to_owned(),
         password: password.to_owned(),
         s3: None,
+        relay: None,
     }
 }
 

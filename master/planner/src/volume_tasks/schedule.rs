@@ -13,7 +13,9 @@ use skein_master_state::{
     },
 };
 
-use super::{ReplicaKey, Transition, VolumePlanner, change, is_restore, sharers, shortened};
+use super::{
+    ReplicaKey, Transition, VolumePlanner, change, holders::write_targets, is_restore, sharers, shortened,
+};
 use crate::{node_loss::lost_replicas, volume_backups::due};
 
 /// Maximum number of concurrent scheduled backups. They share the repository and its network bandwidth.
@@ -41,6 +43,9 @@ impl VolumePlanner {
     pub fn blocker(&self, task: &VolumeTask) -> Option<&VolumeTask> {
         let running =
             || self.tasks.active().map(AsRef::as_ref).filter(|other| other.step != TaskStep::Queued);
+        if let Some(other) = running().find(|other| self.are_exclusive(task, other)) {
+            return Some(other);
+        }
         if task.work.is_maintenance() {
             return running().find(|other| other.work.is_maintenance());
         }
@@ -119,11 +124,14 @@ impl VolumePlanner {
             return None;
         }
         self.state.settings().config.volume_backups.location.as_ref()?;
-        if self.state.may_share_backups() {
+        if self.state.may_share_backups() || (self.is_in_cluster() && write_targets(&self.state).is_err()) {
             return self.due_verification();
         }
         let prune = self.state.services().find_map(|service| self.due_prune(service));
-        prune.or_else(|| self.due_prune_of_copies()).or_else(|| self.due_verification())
+        prune
+            .or_else(|| self.due_prune_for_space())
+            .or_else(|| self.due_prune_of_copies())
+            .or_else(|| self.due_verification())
     }
 
     fn last_run(&self, work: &VolumeWork) -> Option<&VolumeTask> {
@@ -161,13 +169,14 @@ impl VolumePlanner {
             && self.state.node(node).is_some_and(|node| node.liveness == Liveness::Ready)
     }
 
-    /// Once a day, after a backup, and not while a replica may still need one of the old backups.
+    /// After a backup, once a day or, in the cluster, twice an hour. Not while a replica may still need an old backup.
     fn due_prune(&self, service: &Service) -> Option<(VolumeWork, NodeId)> {
         service.spec.backup.as_ref().filter(|policy| !policy.cron.is_empty())?;
         let (work, (at, node)) =
             (VolumeWork::Prune { service: Some(service.id) }, self.latest_backup(service)?);
         // An hour less than a day, so that a nightly backup does not miss the prune by seconds.
-        let since = self.last_run(&work).map_or(service.created_at, |last| last.created_at + (DAY - HOUR));
+        let interval = if self.is_in_cluster() { HOUR / 2 } else { DAY - HOUR };
+        let since = self.last_run(&work).map_or(service.created_at, |last| last.created_at + interval);
         let is_waiting = self.state.instances_of(service.id).filter(|one| one.is_live()).any(|one| {
             let known = self.state.volumes().backups_of(service.id, one.slot);
             known.lacks_data() || (known.last.is_none() && known.failure.is_some())

@@ -1,5 +1,6 @@
 //! Examples of scheduling, deadlines and the identity of volumes. See `simulation` for faults.
 
+mod holders;
 mod origins;
 mod uncovered_data;
 

@@ -323,6 +323,7 @@ fn node_data(NodeData { kind, source, owner, need }: NodeData) -> v1::NodeData {
         DataKind::AnonymousVolume => v1::DataKind::AnonymousVolume,
         DataKind::BindMount => v1::DataKind::BindMount,
         DataKind::Image => v1::DataKind::PushedImage,
+        DataKind::Backups => v1::DataKind::BackupRepository,
     };
     let need = match need {
         DataNeed::InUse => v1::DataNeed::InUse,

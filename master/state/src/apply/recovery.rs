@@ -38,7 +38,7 @@ const BACKUPS_SUSPENDED: &str = "; volume backups are suspended, because the ori
                                  is gone, restore your volumes, then run skein volume backup REPLICA --fresh-start";
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> ApplyCommandResult {
-    let settings = ClusterSettings::clone(&step.state.settings);
+    let mut settings = ClusterSettings::clone(&step.state.settings);
     match command {
         RecoveryCommand::Open { backup_created_at } => {
             // Masters that do not support recovery cannot be added.
@@ -47,6 +47,8 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             maintenance::cancel_all(step);
             // The stacks may have been deployed again since the backup.
             step.state.removals.clear();
+            // A former holder may have become a holder again.
+            settings.backup_holders.former.clear();
             let (backup_created_at, since) = (*backup_created_at, step.state.revision);
             let recovery = Some(Recovery { backup_created_at, since, has_lost_nodes: false });
             step.put_settings(ClusterSettings { recovery, nodes_ahead: BTreeMap::new(), ..settings });

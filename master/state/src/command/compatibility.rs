@@ -22,7 +22,11 @@ use skein_common::{
 };
 
 use super::{Actor, AutoscaleStep, Command, CommandKind, PoolChange, RecoveryCommand};
-use crate::{access::AccessCommand, feature_level::FeatureLevel, storage::data_locations::DataCommand};
+use crate::{
+    access::AccessCommand,
+    feature_level::FeatureLevel,
+    storage::{data_locations::DataCommand, volume_tasks::VolumeWork},
+};
 
 /// Masters at [`FeatureLevel::FIRST`] accept no larger config ...
 const FIRST_CONFIG_BYTES: usize = 500 * 1024;
@@ -143,7 +147,10 @@ const fn second_if(is_new: bool) -> FeatureLevel {
 }
 
 fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
-    if config.networking.route_keys_on_disk.is_some() {
+    if config.networking.route_keys_on_disk.is_some()
+        || config.volume_backups.is_in_cluster()
+        || config.volume_backups.disk_percent.is_some()
+    {
         FeatureLevel::SIXTH
     } else if config.networking.mtu.is_some()
         || !config.public_addresses.is_empty()
@@ -181,6 +188,11 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     match kind {
         CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => {
             one_off.spec.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FIFTH, Ord::max)
+        }
+        CommandKind::VolumeTask(update)
+            if update.task.iter().any(|task| task.work == VolumeWork::Replicate) =>
+        {
+            FeatureLevel::SIXTH
         }
         CommandKind::Data(DataCommand::Recreate(_)) => FeatureLevel::SIXTH,
         CommandKind::Image(crate::workloads::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,

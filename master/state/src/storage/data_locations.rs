@@ -12,6 +12,8 @@ pub enum DataKind {
     BindMount,
     /// The last copy of a pushed image.
     Image,
+    /// The last copy of the backup repository in the cluster.
+    Backups,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

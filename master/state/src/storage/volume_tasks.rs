@@ -11,7 +11,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
 
-use crate::storage::volume_backups::VolumeCommand;
+use crate::storage::{backup_holders::BackupHolders, volume_backups::VolumeCommand};
 
 /// The number of finished backups, restores and copies that are kept.
 const HISTORY: usize = 100;
@@ -60,10 +60,12 @@ pub enum VolumeWork {
     },
     Copy(CopyWork),
     Prune {
-        /// `None` = only what copies have left behind.
+        /// `None` = only what copies have left behind, and what exceeds the budget in the cluster.
         service: Option<ServiceId>,
     },
     Verify,
+    /// The leader chooses the holders of the repository in the cluster, and copies the files that they lack.
+    Replicate,
 }
 
 /// Replaces the data of a replica.
@@ -160,6 +162,7 @@ impl VolumeWork {
             Self::Copy(_) => "copy",
             Self::Prune { .. } => "prune",
             Self::Verify => "verify",
+            Self::Replicate => "replicate",
         }
     }
 
@@ -186,7 +189,7 @@ impl VolumeWork {
 
     #[must_use]
     pub const fn is_maintenance(&self) -> bool {
-        matches!(self, Self::Prune { .. } | Self::Verify)
+        matches!(self, Self::Prune { .. } | Self::Verify | Self::Replicate)
     }
 }
 
@@ -227,6 +230,7 @@ pub enum VolumeEffect {
         service: ServiceId,
         message: String,
     },
+    Replicated(BackupHolders),
     VolumeDeleted {
         node: NodeId,
         volume: String,

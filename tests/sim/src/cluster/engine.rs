@@ -79,6 +79,8 @@ pub struct SimEngine {
     /// What each container was created from, or last reused for.
     pub assignments: BTreeMap<String, Arc<Assignment>>,
     pub disk: BTreeMap<String, Rows>,
+    /// The machine's copy of the backup repository: sizes by path.
+    pub backups: BTreeMap<String, u64>,
     pub containers: BTreeMap<String, SeenContainer>,
     pulled: BTreeSet<String>,
     created: u64,

@@ -104,6 +104,7 @@ pub struct PendingCommand {
 
 #[derive(Debug, Default)]
 pub struct SimUser {
+    pub wants_backups_in_cluster: bool,
     /// Whether the user has requested or enabled rebalancing.
     pub wants_balance: bool,
     pub open: Option<PendingCommand>,
@@ -257,7 +258,8 @@ impl SimCluster {
             }
             UserCommand::ConfigureCluster => {
                 let mut config = ClusterConfig::clone(&state.settings().config);
-                config.volume_backups.location = Some("/backups".to_owned());
+                let location = if self.user.wants_backups_in_cluster { "cluster" } else { "/backups" };
+                config.volume_backups.location = Some(location.to_owned());
                 config.pools.max_hourly_cost = Some(COST_LIMIT);
                 CommandKind::ConfigureCluster { expected: None, config: Arc::new(config) }
             }

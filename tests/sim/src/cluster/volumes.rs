@@ -3,4 +3,5 @@
 pub(super) mod backups;
 pub(super) mod bindings;
 pub(super) mod data;
+pub(super) mod holders;
 pub(super) mod storage;

@@ -18,6 +18,9 @@ pub struct Conditions {
     pub shares_machines: bool,
     /// Messages are duplicated and reordered.
     pub hostile_network: bool,
+    /// Two nodes hold the volume backups.
+    #[serde(default)]
+    pub backups_in_cluster: bool,
     /// The feature level at which the cluster is formed; `None` = the newest.
     pub first_level: Option<FeatureLevel>,
 }
@@ -55,6 +58,7 @@ impl Conditions {
         let variants = [
             Self { shares_machines: false, ..self },
             Self { hostile_network: false, ..self },
+            Self { backups_in_cluster: false, ..self },
             Self { first_level: None, ..self },
         ];
         variants.into_iter().filter(move |variant| *variant != self)
@@ -66,6 +70,7 @@ impl fmt::Display for Conditions {
         let conditions = [
             (self.shares_machines, "masters on its machines"),
             (self.hostile_network, "a network that duplicates and reorders"),
+            (self.backups_in_cluster, "backups on its nodes"),
         ];
         conditions.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, one)| write!(f, ", with {one}"))?;
         self.first_level.map_or(Ok(()), |level| write!(f, ", with masters of version {}", level.version()))
@@ -98,6 +103,7 @@ pub(super) fn add_to(story: &mut Story) {
     if rng.percent(20) {
         share_one_volume(story, &mut rng);
     }
+    story.conditions.backups_in_cluster = story.seed.is_multiple_of(3);
     if rng.percent(35) {
         story.conditions.hostile_network = rng.percent(60);
         let faults = [

@@ -78,6 +78,7 @@ Keys (skein cluster config shows their current values):
   volume_backups.location                directory shared by all nodes, or s3://BUCKET/PREFIX
   volume_backups.password_secret         secret containing the backup password
   volume_backups.s3_endpoint             S3 endpoint URL
+  volume_backups.disk_percent            share of a node's disk for the location cluster
   volume_backups.s3_region               region of the bucket
   volume_backups.s3_secret               secret containing ACCESS_KEY_ID:SECRET_ACCESS_KEY")]
 pub struct ClusterConfigArgs {

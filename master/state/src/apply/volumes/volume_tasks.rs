@@ -17,6 +17,7 @@ use crate::{
     command::{CommandOutcome, Precondition, Rejection},
     state::{ClusterSettings, DataRecord, VolumeRecord},
     storage::{
+        backup_holders::BackupHolders,
         volume_backups::ReplicaBackups,
         volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
     },
@@ -70,9 +71,22 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
                 step.service_event(EventSeverity::Warning, "VolumeFilesSkipped", &service, message.clone());
             }
         }
+        VolumeEffect::Replicated(holders) => set_holders(step, holders.clone()),
         VolumeEffect::VolumeDeleted { node, volume } => step.state.forget_volume(*node, volume),
     }
     Ok(())
+}
+
+fn set_holders(step: &mut ApplyContext<'_>, backup_holders: BackupHolders) {
+    let before = ClusterSettings::clone(&step.state.settings);
+    if before.backup_holders.nodes != backup_holders.nodes {
+        let names: Vec<_> = backup_holders.nodes.iter().map(|node| step.state.node_name(*node)).collect();
+        let message = format!("volume backups are stored on {}", names.join(" and "));
+        step.event(EventSeverity::Info, "BackupHoldersChanged", EventSubject::Cluster, message);
+    }
+    if before.backup_holders != backup_holders {
+        step.put_settings(ClusterSettings { backup_holders, ..before });
+    }
 }
 
 /// Records the effects of a task that do not belong to a replica.

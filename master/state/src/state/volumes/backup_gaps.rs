@@ -74,6 +74,7 @@ impl ClusterState {
         self.settings.may_share_backups
             || (is_rebuild
                 && self.supports(Capability::BackupLineage)
+                && !self.settings.config.volume_backups.is_in_cluster()
                 && self.settings.config.volume_backups.location.is_some())
     }
 }

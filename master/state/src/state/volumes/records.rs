@@ -135,6 +135,11 @@ impl<'a> VolumeIndex<'a> {
                 DataNeed::InUse,
             );
         }
+        let holders = &self.state.settings.backup_holders.nodes;
+        if holders.contains(&node) && !holders.iter().any(is_spare) {
+            found
+                .insert((DataKind::Backups, "backups".to_owned(), "the cluster".to_owned()), DataNeed::InUse);
+        }
         let mut found: Vec<_> = found
             .into_iter()
             .map(|((kind, source, owner), need)| NodeData { kind, source, owner, need })
@@ -388,6 +393,7 @@ impl fmt::Display for DataKind {
             Self::AnonymousVolume => "anonymous volume",
             Self::BindMount => "bind mount",
             Self::Image => "pushed image",
+            Self::Backups => "the volume",
         })
     }
 }

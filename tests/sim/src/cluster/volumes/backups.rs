@@ -116,6 +116,7 @@ impl SimCluster {
             self.after(200, 5_000, SimEvent::VolumeStep { master, term, task });
         }
         if is_accepted {
+            self.check_holders();
             self.advance_volumes(master, term);
         }
     }
@@ -127,15 +128,20 @@ impl SimCluster {
             return;
         }
         let node = self.nodes.iter().position(|node| node.id == task.node && node.is_connected());
-        let result = node.map(|node| match self.perform_volume_step(node, task) {
-            Some(()) => {
-                let snapshots = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
-                StepResult::Done { snapshots, warnings: Vec::new() }
-            }
-            None => {
-                StepResult::Failed { reason: "the volume is missing or in use".to_owned(), unchanged: true }
-            }
-        });
+        let result = if task.work == VolumeWork::Replicate {
+            self.replicate()
+        } else {
+            node.map(|node| match self.perform_volume_step(node, task) {
+                Some(()) => {
+                    let snapshots = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
+                    StepResult::Done { snapshots, warnings: Vec::new() }
+                }
+                None => StepResult::Failed {
+                    reason: "the volume is missing or in use".to_owned(),
+                    unchanged: true,
+                },
+            })
+        };
         if let Some(leader) = self.leader(master, term) {
             leader.volumes.tasks.end_call(task, result);
         }
@@ -157,6 +163,7 @@ impl SimCluster {
                         format!("{writer} uses {volume} during its backup"),
                     );
                 }
+                self.save_on_holders(task)?;
                 let is_own = |one: &Snapshot| one.service == spec.name && one.volumes.contains(volume);
                 let previous =
                     self.repository.iter().rfind(|(one, _)| is_own(one)).map(|(_, rows)| rows.clone());
@@ -174,6 +181,7 @@ impl SimCluster {
             }
             (VolumeWork::Restore(restore), TaskStep::Writing) => {
                 let (volume, source) = (restore.volumes.first()?, restore.backup.as_ref()?);
+                self.can_read_backup(&source.id).then_some(())?;
                 let (_, rows) = self.repository.iter().find(|(backup, _)| backup.id == source.id)?.clone();
                 self.coverage.check(Promise::BackupsAreConsistent);
                 self.nodes[node].stored.insert(volume.clone());

@@ -1,0 +1,80 @@
+//! Keeps the repository in the cluster at half of its limit, so that the next backups fit.
+//!
+//! Invariant: the latest backup of each replica stays, as does the latest one in which each volume had data.
+
+use rustic_core::{
+    LimitOption, PruneOptions, RusticResult,
+    jiff::Zoned,
+    repofile::{SnapshotFile, SnapshotId},
+};
+use skein_volumes_protocol::BackupRetentionRules;
+
+use crate::{
+    cluster::{ClusterBackend, Space},
+    repository::Repository,
+    retention::{RetentionPolicy, series},
+    snapshots,
+};
+
+/// The masters run nothing else during this prune, so it deletes unused data immediately.
+pub(crate) fn prune_options(space: Space) -> RusticResult<PruneOptions> {
+    // Repacked data exists twice until the prune ends.
+    let repack: LimitOption = (space.limit.saturating_sub(space.used) / 2).to_string().parse()?;
+    let options = PruneOptions::default().instant_delete(true).fast_repack(true);
+    Ok(options.max_repack(repack).max_unused(LimitOption::Percentage(10)))
+}
+
+/// Deletes backups that the retention rules would keep, until the repository is small enough or cannot shrink.
+pub(crate) fn enforce(
+    cluster: &ClusterBackend,
+    repository: &Repository,
+    policy: &RetentionPolicy,
+) -> RusticResult<()> {
+    let mut before = u64::MAX;
+    loop {
+        let space = cluster.space()?;
+        if space.used <= space.limit / 2 || space.used >= before {
+            return Ok(());
+        }
+        let options = prune_options(space)?;
+        // Planning succeeds only if every snapshot is complete.
+        let plan = repository.prune_plan(&options)?;
+        let needed = Space { used: plan.stats.size_sum().used, ..space };
+        let surplus = surplus(&snapshots::all(repository)?, policy, needed)?;
+        if surplus.is_empty() {
+            repository.prune(&options, plan)?;
+            before = space.used;
+        } else {
+            repository.delete_snapshots(&surplus)?;
+        }
+    }
+}
+
+/// Selects the oldest backups of the replicas whose history takes the most space. A history below 1% of the limit stays.
+fn surplus(all: &[SnapshotFile], policy: &RetentionPolicy, space: Space) -> RusticResult<Vec<SnapshotId>> {
+    let mut histories = Vec::new();
+    for latest_first in series(all, &policy.scope) {
+        let backups: Vec<_> = latest_first.iter().filter_map(snapshots::describe).collect();
+        let Some(service) = backups.first().map(|backup| backup.replica.service.clone()) else { continue };
+        let keep = BackupRetentionRules { last: 1, ..BackupRetentionRules::default() };
+        let minimum = RetentionPolicy { service, keep, ..policy.clone() };
+        let expendable = minimum.expired(&latest_first, |_| false, &Zoned::now())?;
+        // Deleting a backup frees about as much as its successor has replaced or dropped.
+        let freed = backups
+            .array_windows()
+            .map(|[next, own]| next.added_bytes.max(own.size_bytes.saturating_sub(next.size_bytes)));
+        let history = latest_first.iter().skip(1).map(|one| one.id).zip(freed);
+        histories.push(history.filter(|(id, _)| expendable.contains(id)).collect::<Vec<_>>());
+    }
+    let weight = |history: &[(SnapshotId, u64)]| history.iter().map(|(_, freed)| freed).sum::<u64>();
+    let (mut used, mut selected) = (space.used, Vec::new());
+    while used > space.limit / 2
+        && let Some(largest) = histories.iter_mut().max_by_key(|history| weight(history))
+        && weight(largest) > space.limit / 100
+        && let Some((id, freed)) = largest.pop()
+    {
+        used = used.saturating_sub(freed);
+        selected.push(id);
+    }
+    Ok(selected)
+}

@@ -1,0 +1,139 @@
+//! Tests of the repository in the cluster, with an agent that keeps its files in memory.
+
+use std::{
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::net::{SocketAddr, UnixListener, UnixStream},
+    },
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use skein_volumes_protocol::{
+    BackupScope,
+    relay::{FileRequest, FileResponse, RelayAccess},
+};
+
+use super::*;
+
+type Files = BTreeMap<String, Vec<u8>>;
+
+#[derive(Default)]
+struct Holder {
+    files: Files,
+    partial: Files,
+    limit: usize,
+    /// The files after each change.
+    history: Vec<Files>,
+}
+
+impl Holder {
+    fn serve(&mut self, mut process: &UnixStream) {
+        let (mut input, mut line) = (BufReader::new(process), String::new());
+        input.read_exact(&mut [0; 16]).unwrap();
+        input.read_line(&mut line).unwrap();
+        let (mut response, mut data) = (FileResponse::default(), Vec::new());
+        match serde_json::from_str(&line).unwrap() {
+            FileRequest::List { path } => {
+                let files = self.files.iter().filter(|(name, _)| name.starts_with(&path));
+                response.files = files.map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect();
+                response.limit_bytes = self.limit as u64;
+            }
+            FileRequest::Read { path, offset, length } => {
+                data.extend(self.files[&path][usize::try_from(offset).unwrap()..].iter().take(length));
+                response.length = data.len();
+            }
+            FileRequest::Write { path, offset, length, size } => {
+                input.take(length as u64).read_to_end(self.partial.entry(path.clone()).or_default()).unwrap();
+                if offset + length as u64 == size {
+                    self.files.extend(self.partial.remove_entry(&path));
+                    self.history.push(self.files.clone());
+                }
+            }
+            FileRequest::Remove { path } => {
+                self.files.remove(&path);
+                self.history.push(self.files.clone());
+            }
+        }
+        process.write_all(&[serde_json::to_vec(&response).unwrap(), vec![b'\n'], data].concat()).unwrap();
+    }
+}
+
+struct ClusterFixture {
+    site: RepositoryFixture,
+    config: RepositoryConfig,
+    holder: Arc<Mutex<Holder>>,
+}
+
+impl ClusterFixture {
+    fn new() -> Self {
+        let socket = format!("skein-test-{}", rand::random::<u64>());
+        let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(&socket).unwrap()).unwrap();
+        let holder = Arc::<Mutex<Holder>>::default();
+        let served = holder.clone();
+        thread::spawn(move || listener.incoming().for_each(|process| served.lock().serve(&process.unwrap())));
+        let relay = Some(RelayAccess { socket, token: [0; 16] });
+        let config = RepositoryConfig { relay, ..in_folder(Path::new("cluster"), "secret") };
+        Self { site: RepositoryFixture::new(), config, holder }
+    }
+
+    fn run(&self, work: RepositoryOperation) -> Vec<Backup> {
+        VolumesChildProcess::start(self.config.clone(), work).finish().0.unwrap()
+    }
+
+    /// Saves versions of a 1 MiB file next to one that does not change. Returns them latest first.
+    fn save(&self, versions: usize) -> Vec<Backup> {
+        fs::write(self.site.path("data/constant"), "forces a prune to repack").unwrap();
+        for version in noise(versions * MIB).chunks(MIB) {
+            fs::write(self.site.path("data/table"), version).unwrap();
+            self.run(self.site.back_up());
+        }
+        self.run(RepositoryOperation::List { service: None, slot: None })
+    }
+
+    fn prune(&self, last: u32, limit: usize) -> Vec<Backup> {
+        self.holder.lock().limit = limit;
+        let (service, keep) = (replica().service, BackupRetentionRules { last, ..Default::default() });
+        self.run(RepositoryOperation::Prune {
+            service,
+            keep,
+            scope: BackupScope::default(),
+            protected: Vec::new(),
+        })
+    }
+
+    fn mebibytes(&self) -> usize {
+        self.holder.lock().files.values().map(Vec::len).sum::<usize>() / MIB
+    }
+
+    fn verify(&self) -> Vec<Backup> {
+        self.run(RepositoryOperation::Verify { scope: BackupScope::default(), sample_bytes: u64::MAX })
+    }
+}
+
+#[test]
+fn the_budget_removes_the_oldest_backups_but_never_the_latest() {
+    let cluster = ClusterFixture::new();
+    let all = cluster.save(4);
+    for (limit, kept) in [(9 * MIB, 4), (5 * MIB, 2), (0, 1)] {
+        assert_eq!(cluster.prune(10, limit), all[..kept]);
+        assert_eq!(cluster.mebibytes(), kept);
+    }
+    assert_eq!(cluster.verify(), all[..1]);
+}
+
+#[test]
+fn a_prune_can_be_interrupted_after_any_change() {
+    let cluster = ClusterFixture::new();
+    let all = cluster.save(2);
+    cluster.holder.lock().history.clear();
+    cluster.prune(1, 100 * MIB);
+    let history = std::mem::take(&mut cluster.holder.lock().history);
+    assert!(history.len() >= 6, "it deletes a snapshot, repacks, and replaces the index");
+    for files in history {
+        cluster.holder.lock().files = files;
+        assert_eq!(cluster.verify(), all[..1]);
+        assert_eq!(cluster.prune(1, 100 * MIB), all[..1]);
+        assert_eq!((cluster.verify().len(), cluster.mebibytes()), (1, 1));
+    }
+}

@@ -1,0 +1,132 @@
+//! Schedules the upkeep of the repository in the cluster.
+//!
+//! Invariant: a prune runs alone, because it deletes data immediately. Nothing writes during a replication, so a new
+//! holder misses nothing.
+
+use std::time::Duration;
+
+use skein_common::{
+    NodeId,
+    node::{Liveness, Node},
+};
+use skein_master_state::{
+    AgentCapabilities, AgentCapability,
+    storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
+};
+
+use super::{VolumePlanner, holders::required_copies};
+
+/// A holder that reboots is not replaced, unless a task needs it.
+const REPLACE_AFTER: Duration = Duration::from_mins(10);
+/// How long a task waits for a holder that is neither connected nor down.
+const CONNECTED_WITHIN: Duration = Duration::from_mins(2);
+/// The intervals between replications: normally, while a holder can be replaced, and after that has failed.
+const COMPARE_EVERY: Duration = Duration::from_hours(1);
+const REFILL_EVERY: Duration = Duration::from_mins(1);
+const RETRY_EVERY: Duration = Duration::from_mins(10);
+
+const fn adds_data(task: &VolumeTask) -> bool {
+    matches!(task.work, VolumeWork::Backup { .. } | VolumeWork::Copy(_))
+}
+
+const fn is_prune(task: &VolumeTask) -> bool {
+    matches!(task.work, VolumeWork::Prune { .. })
+}
+
+impl VolumePlanner {
+    pub(super) fn is_in_cluster(&self) -> bool {
+        self.state.settings().config.volume_backups.is_in_cluster()
+    }
+
+    /// The connected nodes whose agents can store and use the repository.
+    pub fn possible_holders(&self) -> impl Iterator<Item = &Node> {
+        self.agents.keys().filter_map(|id| self.state.node(*id)).map(AsRef::as_ref).filter(|node| {
+            let agent = AgentCapabilities::of_version(&node.description.agent_version);
+            node.liveness != Liveness::Down && agent.supports(AgentCapability::ClusterRepository)
+        })
+    }
+
+    /// Whether the tasks must not use the repository concurrently.
+    pub(super) fn are_exclusive(&self, one: &VolumeTask, other: &VolumeTask) -> bool {
+        let excludes =
+            |a: &VolumeTask, b: &VolumeTask| is_prune(a) || (a.work == VolumeWork::Replicate && adds_data(b));
+        self.is_in_cluster() && (excludes(one, other) || excludes(other, one))
+    }
+
+    /// Whether a queued task would fail now for lack of holders, but probably not later.
+    pub(super) fn awaits_holders(&self, task: &VolumeTask) -> bool {
+        let may_connect =
+            |node: &Node| node.liveness != Liveness::Down && self.now < task.created_at + CONNECTED_WITHIN;
+        self.is_in_cluster()
+            && (adds_data(task) || is_prune(task))
+            && (self.absent_holders().any(may_connect) || (self.lacks_holders() && self.is_replicating()))
+    }
+
+    /// The node for a replication that is due.
+    pub(super) fn due_replication(&self) -> Option<NodeId> {
+        if !self.is_in_cluster() || self.is_replicating() || self.state.recovery().is_some() {
+            return None;
+        }
+        let last = self.latest_finished(|task| task.work == VolumeWork::Replicate);
+        let is_news = |at| at <= self.now && last.is_none_or(|last| last.deadline < at);
+        let is_awaited = self.lacks_holders()
+            && self.tasks.active().any(|task| adds_data(task) && is_news(task.created_at));
+        let is_lost = |node: &Node| {
+            node.liveness == Liveness::Down && (is_awaited || node.liveness_at + REPLACE_AFTER <= self.now)
+        };
+        // A failed write may have reached only one holder, or have found one full or empty.
+        let failed =
+            self.latest_finished(|task| task.step == TaskStep::Failed && task.work != VolumeWork::Replicate);
+        let is_due = is_awaited
+            || failed.is_some_and(|task| is_news(task.deadline))
+            || last.is_none_or(|last| last.deadline + self.interval_after(last) <= self.now);
+        let copies = required_copies(&self.state);
+        if !is_due
+            || !self.absent_holders().all(is_lost)
+            || self.possible_holders().take(copies).count() < copies
+        {
+            return None;
+        }
+        self.possible_holders().min_by_key(|node| !self.holds(node)).map(|node| node.id)
+    }
+
+    /// Enforces the budget after every backup and copy, including those that failed or have no schedule.
+    pub(super) fn due_prune_for_space(&self) -> Option<(VolumeWork, NodeId)> {
+        let added = self.latest_finished(adds_data).filter(|_| self.is_in_cluster())?;
+        let is_done = self.latest_finished(is_prune).is_some_and(|prune| added.deadline <= prune.deadline);
+        let holder = self.possible_holders().find(|node| !is_done && self.holds(node))?;
+        Some((VolumeWork::Prune { service: None }, holder.id))
+    }
+
+    fn interval_after(&self, last: &VolumeTask) -> Duration {
+        let can_refill = self.lacks_holders()
+            && self.possible_holders().any(|node| node.is_durable() && !self.holds(node));
+        match last.step {
+            _ if !can_refill => COMPARE_EVERY,
+            TaskStep::Succeeded => REFILL_EVERY,
+            _ => RETRY_EVERY,
+        }
+    }
+
+    /// Ignores tasks that a wrong clock has dated in the future.
+    fn latest_finished(&self, is_wanted: impl Fn(&VolumeTask) -> bool) -> Option<&VolumeTask> {
+        let finished = self.tasks.all().filter(|task| !task.is_active() && task.deadline <= self.now);
+        finished.map(AsRef::as_ref).filter(|task| is_wanted(task)).max_by_key(|task| task.deadline)
+    }
+
+    fn is_replicating(&self) -> bool {
+        self.tasks.active().any(|task| task.work == VolumeWork::Replicate)
+    }
+
+    fn holds(&self, node: &Node) -> bool {
+        self.state.settings().backup_holders.nodes.contains(&node.id)
+    }
+
+    fn lacks_holders(&self) -> bool {
+        self.state.backup_holders().filter(|node| node.is_durable()).count() < required_copies(&self.state)
+    }
+
+    fn absent_holders(&self) -> impl Iterator<Item = &Node> {
+        self.state.backup_holders().filter(|node| !self.agents.contains_key(&node.id))
+    }
+}

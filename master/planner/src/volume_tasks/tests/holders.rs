@@ -1,0 +1,136 @@
+//! Examples for the repository in the cluster.
+
+use skein_master_state::testing::node;
+
+use super::*;
+use crate::{
+    disruption::Purpose,
+    volume_tasks::holders::{FileStep, Files, StoredCopy, plan, view_for_writing, write_targets},
+};
+
+const FULL: &str = "config data/1 index/1 keys/1 snapshots/1";
+
+fn files(paths: &str) -> Files {
+    paths.split_whitespace().map(|path| (path.to_owned(), 1)).collect()
+}
+
+impl Leader {
+    fn in_cluster() -> Self {
+        let (mut leader, mut config) = (Self::new(), ClusterConfig::default());
+        config.volume_backups.location = Some("cluster".to_owned());
+        leader.0.accept(CommandKind::ConfigureCluster { expected: None, config: config.into() });
+        leader
+    }
+
+    /// n1 and n2 are the holders.
+    fn with_holders() -> Self {
+        let mut leader = Self::in_cluster();
+        leader.replicate(&[("n1", "", 99), ("n2", "", 99), ("n3", "", 50)]).unwrap();
+        leader.0.pass(Duration::from_hours(1));
+        leader
+    }
+
+    /// Completes the replication that is due, given each node's files and limit. Returns its steps.
+    fn replicate(&mut self, copies: &[(&str, &str, u64)]) -> Result<String, String> {
+        assert!(self.settle().contains(&"replicate writing".to_owned()));
+        let copy = |&(name, paths, limit): &(&str, &str, u64)| {
+            (self.0.node(name), StoredCopy { files: files(paths), limit })
+        };
+        let (plan, planner) = (plan(&self.0.state, copies.iter().map(copy).collect())?, self.planner());
+        let task = planner.tasks.active().find(|task| task.work == VolumeWork::Replicate).unwrap();
+        let done = planner.report(task.id, task.version, StepResult::Replicated(plan.holders)).unwrap();
+        self.0.accept(CommandKind::VolumeTask(done.update));
+        let describe = |step| match step {
+            FileStep::Copy { path, to, .. } => format!("{}+{path}", self.0.state.node_name(to)),
+            FileStep::Remove { path, node } => format!("{}-{path}", self.0.state.node_name(node)),
+        };
+        Ok(plan.steps.into_iter().map(describe).collect::<Vec<_>>().join(" "))
+    }
+
+    fn remove_node(&mut self, name: &str) {
+        let id = self.0.node(name);
+        self.0.judge(id, Liveness::Down);
+        self.0.accept(CommandKind::DeleteNode { id, expected: None, force: true });
+    }
+}
+
+#[test]
+fn backups_wait_for_holders_and_prunes_but_a_restore_does_not() {
+    let mut leader = Leader::in_cluster();
+    let db = leader.deploy(nightly("db", "data"));
+    let home = leader.runs_on(db).unwrap();
+    assert_eq!(leader.settle(), ["backup queued", "replicate writing"]);
+    let requested = leader.0.now;
+    leader.0.pass(Duration::from_secs(1));
+    leader.replicate(&[("n1", "", 99), ("n2", "", 99)]).unwrap();
+    assert_eq!(leader.0.state.holders_of_backup(requested).count(), 2);
+    leader.settle();
+    leader.complete(TaskStep::Opening);
+    assert_eq!(leader.complete(TaskStep::Saving), ["prune deleting"]);
+    let backup = VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false };
+    assert_eq!(leader.submit(backup, home).unwrap(), ["backup queued", "prune deleting"]);
+    let active = leader.restore(db, home).unwrap().join(", ");
+    assert!(!active.contains("restore queued") && !active.contains("prune deleting"), "{active}");
+}
+
+#[test]
+fn a_replaced_holder_is_emptied_only_by_a_later_replication() {
+    let mut leader = Leader::with_holders();
+    let steps = leader.replicate(&[("n1", FULL, 99), ("n2", FULL, 5), ("n3", "", 99)]).unwrap();
+    assert_eq!(steps, "n3+keys/1 n3+data/1 n3+index/1 n3+snapshots/1 n3+config");
+    leader.0.pass(Duration::from_hours(1));
+    let steps = leader.replicate(&[("n1", FULL, 99), ("n2", "config keys/1 data/0", 99), ("n3", FULL, 99)]);
+    assert_eq!(steps.unwrap(), "n2-config n2-data/0 n2-keys/1");
+}
+
+#[test]
+fn files_that_any_holder_or_an_unknown_copy_has_are_kept() {
+    let mut leader = Leader::with_holders();
+    let steps =
+        leader.replicate(&[("n1", "keys/1", 99), ("n2", "config keys/1", 99), ("n3", "keys/1 data/2", 99)]);
+    assert_eq!(files(&steps.unwrap()), files("n1+data/2 n1+config n2+data/2"));
+}
+
+#[test]
+fn neither_an_empty_nor_a_foreign_copy_replaces_a_holder() {
+    let mut leader = Leader::with_holders();
+    let error = leader.replicate(&[("n1", "", 99), ("n3", "", 99)]).unwrap_err();
+    assert!(error.starts_with("n2 may have the only copy"), "{error}");
+    let error = leader.replicate(&[("n1", FULL, 99), ("n3", "config keys/2", 99)]).unwrap_err();
+    assert!(error.starts_with("n3 has files of another repository"), "{error}");
+}
+
+#[test]
+fn one_copy_suffices_only_in_a_cluster_of_one_node() {
+    let mut leader = Leader::with_holders();
+    leader.remove_node("n2");
+    assert!(write_targets(&leader.0.state).is_err());
+    leader.remove_node("n3");
+    leader.replicate(&[("n1", FULL, 99)]).unwrap();
+    assert_eq!(write_targets(&leader.0.state), Ok(vec![leader.0.node("n1")]));
+    leader.0.add_node(node("n4"));
+    leader.0.pass(Duration::from_mins(1));
+    assert!(leader.replicate(&[("n1", FULL, 99), ("n4", "", 99)]).unwrap().ends_with("n4+config"));
+}
+
+#[test]
+fn the_last_holder_is_not_removed() {
+    let mut leader = Leader::with_holders();
+    let is_protected = |cluster: &Cluster| {
+        [Purpose::ScaleDown, Purpose::Deletion, Purpose::Removal].map(|purpose| {
+            !purpose.assess(&cluster.state, cluster.now).blocking_data(cluster.node("n1")).is_empty()
+        })
+    };
+    assert_eq!(is_protected(&leader.0), [false; 3]);
+    leader.0.set_availability(leader.0.node("n2"), Availability::Drained);
+    assert_eq!(is_protected(&leader.0), [true; 3]);
+}
+
+#[test]
+fn a_writer_relies_only_on_data_that_all_holders_have() {
+    assert_eq!(
+        view_for_writing(&[files(FULL), files("config keys/1")]),
+        Ok(files("config keys/1 snapshots/1"))
+    );
+    assert!(view_for_writing(&[files(FULL), Files::new()]).is_err());
+}

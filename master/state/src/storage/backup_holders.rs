@@ -1,0 +1,45 @@
+//! The nodes that store the backup repository when its location is the cluster.
+//!
+//! Invariant: a node is recorded as a holder only once it has all files, and then receives every write.
+//!
+//! See `volume_tasks/holders` in `master/planner` for how they are chosen.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use skein_common::{
+    NodeId, Timestamp,
+    node::{Liveness, Node},
+};
+
+use crate::ClusterState;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupHolders {
+    /// May include nodes that have been removed since.
+    pub nodes: BTreeSet<NodeId>,
+    /// Nodes with an outdated copy. The holders have had all its backups, so it may be deleted.
+    pub former: BTreeSet<NodeId>,
+    /// The repository has no backup that was requested earlier, because it did not exist or was lost.
+    pub since: Timestamp,
+}
+
+impl BackupHolders {
+    pub(crate) fn is_unset(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl ClusterState {
+    /// The nodes that have all backups which were saved in the cluster, even if the location has changed since.
+    pub fn backup_holders(&self) -> impl Iterator<Item = &Node> {
+        self.settings.backup_holders.nodes.iter().filter_map(|id| self.node(*id)).map(AsRef::as_ref)
+    }
+
+    /// The holders from which a backup that was requested at this time can be restored.
+    pub fn holders_of_backup(&self, at: Timestamp) -> impl Iterator<Item = &Node> {
+        let is_stored = at >= self.settings.backup_holders.since;
+        self.backup_holders().filter(move |node| is_stored && node.liveness != Liveness::Down)
+    }
+}
