@@ -204,6 +204,11 @@ impl Credentials {
         }
     }
 
+    /// Whether the last attempt failed because the cluster does not know the key.
+    pub(crate) fn is_key_unknown(&self) -> bool {
+        self.refusal == Some(KeyRejection::Unknown)
+    }
+
     /// Records that a leader accepted the key in use, so the other key is no longer needed. `pin` is the cluster's new
     /// pin if its key was rotated.
     pub(crate) fn record_accepted_session(&mut self, masters: &[String], pin: Option<Digest>) {

@@ -135,7 +135,12 @@ impl Session {
                 duplicates = 0;
             }
             if !matches!(&end, DisconnectReason::Redirected { leader, .. } if !leader.is_empty()) {
-                systemd::status(&format!("not connected: {address}: {}", format_error_chain(&end)));
+                let state = if self.credentials.is_key_unknown() {
+                    systemd::NOT_AUTHENTICATED
+                } else {
+                    "not connected"
+                };
+                systemd::status(&format!("{state}: {address}: {}", format_error_chain(&end)));
             } else if was_connected {
                 systemd::status("not connected: the leader has changed");
             }

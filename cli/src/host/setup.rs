@@ -4,9 +4,9 @@
 //! finishes it. Afterward the settings contain no token and no `new`, so a master that loses its data cannot bootstrap
 //! a second cluster.
 
-use std::{fs, time::Duration};
+use std::{cell::Cell, fs, time::Duration};
 
-use skein_os::settings::check_name;
+use skein_os::{settings::check_name, systemd};
 use skein_output::{
     check::{CheckResult, CheckStatus},
     text,
@@ -216,7 +216,7 @@ impl MachineSetup<'_> {
     async fn start_agent(&self, host: &mut Installation) -> Result<(), Failure> {
         host.agent.settings.set("name", self.name.as_str());
         host.agent.settings.set("advertise-address", self.address.as_str());
-        if !host.agent.is_connected() {
+        if self.needs_token(host).await {
             // `local` would not readmit a node that was removed.
             if self.roles.master {
                 let request = CreateTokenRequest {
@@ -236,6 +236,20 @@ impl MachineSetup<'_> {
         // The package's default, which a node that has joined ignores.
         host.agent.settings.set("join", "local");
         host.agent.save().map(drop)
+    }
+
+    /// A token restarts the agent, so a node that is only between two sessions gets time to reconnect.
+    async fn needs_token(&self, host: &Installation) -> bool {
+        if !host.has_node() || !host.agent.is_active() {
+            return true;
+        }
+        let is_rejected = Cell::new(false);
+        let has_response = async || {
+            is_rejected.set(host.agent.property("StatusText").starts_with(systemd::NOT_AUTHENTICATED));
+            is_rejected.get() || host.agent.is_connected()
+        };
+        // A token also helps an agent that reaches no master, because it contains their current addresses.
+        self.wait(&host.agent, "is reconnecting", has_response).await.is_err() || is_rejected.get()
     }
 
     /// Retries after a lost response, unlike other commands: a surplus token is never shown and expires in minutes.

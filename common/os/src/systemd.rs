@@ -43,6 +43,9 @@ pub fn ready() {
 /// How an agent's status starts while it has a session. `skein join` and `skein doctor` read it.
 pub const CONNECTED: &str = "connected to the leader";
 
+/// How an agent's status starts after a master has rejected its key. `skein init` and `skein join` read it.
+pub const NOT_AUTHENTICATED: &str = "not authenticated";
+
 /// Sets the line that `systemctl status` shows. Failures are ignored, because the log has the same information.
 pub fn status(text: &str) {
     if let Some(manager) = ServiceManager::of_process() {

@@ -120,6 +120,7 @@ fn regular_tests() -> Vec<MachineTest> {
         security::roles_are_enforced_and_calls_are_audited,
         security::standard_clients_need_only_the_certificate_and_a_token,
         security::killed_processes_rejoin_but_a_removed_node_needs_a_new_token,
+        install::setup::a_repeated_init_restarts_only_an_agent_that_needs_a_token,
         install::setup::three_installs_one_init_and_two_joins_form_a_cluster,
         stack::a_stack_is_deployed_updated_drained_and_rebalanced,
         install::transition::tls_migration_and_key_rotation_work_under_traffic,

@@ -109,6 +109,31 @@ pub async fn three_installs_one_init_and_two_joins_form_a_cluster() -> Result<()
     Ok(())
 }
 
+pub async fn a_repeated_init_restarts_only_an_agent_that_needs_a_token() -> Result<()> {
+    let machines = MachineSet::new()?;
+    let a = &machines.add("a", 1).await?;
+    a.docker().await?;
+    a.run("cp /opt/packaging/*.toml /etc/skein/; skein init").await?;
+    let agent = "systemctl show -p MainPID skein-agent";
+    let before = a.run(agent).await?;
+    a.run(
+        "nft 'table ip own { chain input { type filter hook input priority 0; tcp dport 7070 reject with tcp reset; }; }'",
+    )
+    .await?;
+    shows(a, "systemctl show -p StatusText skein-agent", "not connected").await?;
+    tokio::try_join!(a.run("skein init 2>progress"), async {
+        shows(a, "cat progress", "waiting: skein-agent").await?;
+        a.run("nft delete table ip own").await
+    })?;
+    ensure!(a.run(agent).await? == before, "the agent was restarted");
+
+    a.run("skein node rm a --force").await?;
+    shows(a, "systemctl show -p StatusText skein-agent", "not authenticated").await?;
+    a.run("skein init --timeout 1h; skein node inspect a").await?;
+    machines.passed();
+    Ok(())
+}
+
 pub async fn setup_mistakes_are_rejected_or_explained() -> Result<()> {
     let machines = MachineSet::new()?;
     let add = async |name, number| {
