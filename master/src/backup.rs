@@ -42,11 +42,13 @@ use crate::security::Security;
 /// The backup schedule if only the directory is configured.
 pub const DEFAULT_SCHEDULE: &str = "0 3 * * *";
 
-/// Where and when this master takes backups while it is the leader.
+/// Where and when this master takes backups.
 #[derive(Debug, Clone)]
 pub struct BackupPlan {
     pub target: BackupTarget,
     pub calendar: CronCalendar,
+    /// The target belongs to this master alone, which therefore also takes backups as a follower.
+    pub is_local: bool,
 }
 
 impl BackupPlan {
@@ -56,7 +58,7 @@ impl BackupPlan {
     /// Describes why the expression is invalid.
     pub fn new(target: impl Into<BackupTarget>, schedule: &str) -> Result<Self, String> {
         let calendar = CronCalendar::of(&Schedule::new(schedule)).map_err(|error| error.to_string())?;
-        Ok(Self { target: target.into(), calendar })
+        Ok(Self { target: target.into(), calendar, is_local: false })
     }
 
     /// When the next backup is due. If there is no earlier backup, it is due immediately.
@@ -162,13 +164,15 @@ impl BackupManager {
         }
     }
 
-    /// Looks up the latest backup when this master becomes the leader.
+    /// Looks up the latest backup when this master takes over the schedule.
     pub async fn load_history(&self, plan: &BackupPlan) {
         let cluster = self.0.store.snapshot().cluster_id();
         let mut stored = plan.target.list().await.unwrap_or_default().into_iter();
         let now = self.0.store.now();
         let last = stored.find(|one| one.counts_for(cluster, now)).map(|one| one.header.created_at.min(now));
-        *self.history() = BackupHistory { last, since: Some(now), ..BackupHistory::default() };
+        let mut history = self.history();
+        let unconfigured_since = history.unconfigured_since;
+        *history = BackupHistory { last, since: Some(now), unconfigured_since, ..BackupHistory::default() };
     }
 
     /// When the last successful backup was taken.
@@ -305,6 +309,7 @@ impl BackupManager {
             return BackupFacts { overdue_at: history.unconfigured_since, ..BackupFacts::default() };
         };
         let overdue_at = history.last.or(history.since).and_then(|last| plan.overdue(last));
+        let overdue_at = history.unconfigured_since.or(overdue_at);
         let restore_failed = history.restore_test.as_ref().map(|test| test.problem.is_some());
         BackupFacts { last: history.last, overdue_at, restore_failed }
     }

@@ -157,6 +157,10 @@ struct Settings {
     /// value on every master [default: disabled]
     #[arg(long, env = "SKEIN_MASTER_BACKUP_DIR", value_name = "DIR")]
     backup_dir: Option<PathBuf>,
+    /// Without --backup-dir, keep scheduled backups in DATA_DIR/backups, even as a follower; skein init and skein join
+    /// enable this
+    #[arg(long, env = "SKEIN_MASTER_LOCAL_BACKUPS", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new(), value_name = "BOOL")]
+    local_backups: Option<bool>,
     /// Backup schedule, as a cron expression in UTC [default: 0 3 * * *]
     #[arg(long, env = "SKEIN_MASTER_BACKUP_SCHEDULE", value_name = "CRON")]
     backup_schedule: Option<String>,
@@ -310,6 +314,7 @@ impl Settings {
             alert_programs: self.alert_programs.or(other.alert_programs),
             credentials_dir: self.credentials_dir.or(other.credentials_dir),
             backup_dir: self.backup_dir.or(other.backup_dir),
+            local_backups: self.local_backups.or(other.local_backups),
             backup_schedule: self.backup_schedule.or(other.backup_schedule),
             backup_endpoint: self.backup_endpoint.or(other.backup_endpoint),
             backup_region: self.backup_region.or(other.backup_region),
@@ -502,7 +507,12 @@ impl Settings {
             region: self.backup_region.clone(),
             credentials_file: self.backup_credentials_file.clone(),
         };
-        let Some(folder) = &self.backup_dir else {
+        let local = self
+            .data_dir
+            .as_ref()
+            .filter(|_| self.local_backups == Some(true))
+            .map(|data| data.join("backups"));
+        let Some(folder) = self.backup_dir.as_ref().or(local.as_ref()) else {
             let schedule = self.backup_schedule.as_ref().map(|_| "backup-schedule");
             let needless = schedule.into_iter().chain(bucket.names());
             wrong.extend(needless.map(|name| format!("{name}: requires --backup-dir")));
@@ -514,7 +524,8 @@ impl Settings {
             folder.clone().into()
         });
         let schedule = self.backup_schedule.as_deref().unwrap_or(DEFAULT_SCHEDULE);
-        let plan = BackupPlan::new(target, schedule);
+        let plan = BackupPlan::new(target, schedule)
+            .map(|plan| BackupPlan { is_local: self.backup_dir.is_none(), ..plan });
         plan.map_err(|reason| wrong.push(format!("backup-schedule: {reason}"))).ok()
     }
 

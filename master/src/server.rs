@@ -46,6 +46,7 @@ use self::{
 use crate::{
     backup::{BackupManager, BackupPlan},
     certificates::present_console_certificate,
+    controllers::backups,
     grpc::{Api, ApiParts, response::watch::WatchSpawner},
     leadership::{self, LeaderConfig, LeaderHandle},
     measurements::{
@@ -120,7 +121,7 @@ pub struct MasterConfig {
     pub limits: ApiLimits,
     /// Directory of the executables that pools may run; `None` allows none.
     pub provider_dir: Option<PathBuf>,
-    /// Where and when backups are taken while this master is the leader; `None` disables scheduled backups.
+    /// Where and when backups are taken; `None` disables scheduled backups.
     pub backup: Option<BackupPlan>,
     /// Where the cluster key comes from. Without one, nothing is encrypted.
     pub cluster_key: KeySource,
@@ -318,6 +319,7 @@ impl BoundMaster {
         let config = self.leader_config(&store, &notifier, &security, &backups, &metrics);
         let leader = config.handle();
         tracker.spawn(leaderless::run(store.clone(), notifier, stop_servers.clone()).boxed());
+        tracker.spawn(backups::run_local(store.clone(), backups.clone(), stop_roles.clone()).boxed());
         let roles = tokio::spawn(config.supervise(stop_roles.clone()).boxed());
         let is_joining = !others.is_empty();
         self.spawn_membership(&store, &security, others, &tracker, &stop_servers);

@@ -45,6 +45,13 @@ impl SettingsFile {
         }
     }
 
+    /// Keeps a value that the user has chosen.
+    pub fn set_default(&mut self, key: &str, value: impl Into<Value>) {
+        if !self.values.contains_key(key) {
+            self.set(key, value);
+        }
+    }
+
     pub fn unset(&mut self, keys: &[&str]) {
         for key in keys {
             if self.values.remove(*key).is_some() {

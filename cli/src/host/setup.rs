@@ -177,6 +177,7 @@ impl MachineSetup<'_> {
             settings.set("name", name);
             settings.set("address", self.address.as_str());
             settings.set("data-dir", data_dir);
+            settings.set_default("local-backups", true);
             settings.unset(&["initial-masters", "insecure", "new", "join"]);
             match self.token {
                 Some(token) => settings.set("join", token),

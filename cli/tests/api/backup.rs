@@ -196,6 +196,7 @@ async fn backup_list_shows_the_location_and_failures() {
         folder: "/backups".to_owned(),
         problem: "disk full".to_owned(),
         restore_test: None,
+        local: false,
     };
     let ended = run(Path::new("/"), &a, "backup ls").await;
     let row: Vec<&str> = ended.out.lines().last().expect("a row").split_whitespace().collect();

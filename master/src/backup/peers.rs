@@ -1,4 +1,4 @@
-//! Detects a leader that takes no backups although other masters do, as after a master was replaced.
+//! Detects a leader that has no `backup-dir` although other masters do, as after a master was replaced.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl BackupManager {
             let others = status.members.iter().filter(|member| member.id != status.id);
             let responses = join_all(others.map(|member| self.takes_backups(member))).await;
             if responses.contains(&Some(true)) {
-                tracing::error!("no backups are taken: the leader lacks the backup-dir of the other masters");
+                tracing::error!("the leader lacks the backup-dir of the other masters");
                 self.history().unconfigured_since.get_or_insert_with(|| self.0.store.now());
             } else if !responses.contains(&None) {
                 self.history().unconfigured_since = None;
@@ -41,6 +41,7 @@ impl BackupManager {
         let mut client = BackupServiceClient::new(security.trust().connect_lazy(&endpoint));
         let request = forwarded_request(ListBackupsRequest { consistency: Consistency::Stale.into() });
         let response = timeout(RESPONSE_WITHIN, client.list_backups(request)).await.ok()?.ok()?;
-        Some(!response.into_inner().folder.is_empty())
+        let response = response.into_inner();
+        Some(!response.folder.is_empty() && !response.local)
     }
 }

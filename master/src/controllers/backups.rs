@@ -1,5 +1,4 @@
-//! Takes scheduled backups while this master is the leader, and periodically verifies that the latest one can be
-//! restored.
+//! Takes scheduled backups. The leader also verifies periodically that the latest one can be restored.
 //!
 //! Invariant: the schedule is derived from the latest stored backup, so a new leader catches up on a missed one.
 //!
@@ -8,6 +7,7 @@
 use std::{error::Error, time::Duration};
 
 use skein_master_consensus::store::Store;
+use skein_master_state::ClusterState;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -15,26 +15,42 @@ use crate::backup::{BackupManager, BackupPlan};
 
 /// Maximum sleep between checks, because the system clock may jump while this task waits.
 const LOOK_EVERY: Duration = Duration::from_mins(1);
+const CATCH_UP_POLL: Duration = Duration::from_secs(1);
 /// Delay before a failed backup is retried.
 const RETRY_AFTER: Duration = Duration::from_mins(10);
 
-/// Runs until `stop`.
+/// Runs while this master is the leader.
 pub async fn run(store: Store, backups: BackupManager, stop: CancellationToken) {
-    let Some(plan) = backups.plan().cloned() else {
-        stop.run_until_cancelled(Box::pin(backups.watch_peers())).await;
-        return;
+    match backups.plan().filter(|plan| !plan.is_local) {
+        Some(plan) => stop.run_until_cancelled(Box::pin(run_schedule(&store, &backups, plan))).await,
+        None => stop.run_until_cancelled(Box::pin(backups.watch_peers())).await,
     };
-    stop.run_until_cancelled(Box::pin(run_schedule(&store, &backups, &plan))).await;
+}
+
+/// Runs on every master, whatever its role.
+pub async fn run_local(store: Store, backups: BackupManager, stop: CancellationToken) {
+    let Some(plan) = backups.plan().filter(|plan| plan.is_local) else { return };
+    let schedule = async {
+        // The cluster's ID identifies the earlier backups.
+        until_current(&store).await;
+        run_schedule(&store, &backups, plan).await;
+    };
+    stop.run_until_cancelled(Box::pin(schedule)).await;
+}
+
+/// The state is old while a master joins or is cut off, and after a restore until the recovery finishes. A backup of it
+/// would pass for the latest one, and could expire the backup that the user needs.
+async fn until_current(store: &Store) {
+    let is_complete = |state: &ClusterState| state.cluster_id().is_some() && state.recovery().is_none();
+    while store.linearize().await.is_err() || !is_complete(&store.snapshot()) {
+        sleep(CATCH_UP_POLL).await;
+    }
 }
 
 async fn run_schedule(store: &Store, backups: &BackupManager, plan: &BackupPlan) {
     backups.load_history(plan).await;
-    // A restored state is old until its recovery finishes. A backup of it would pass for the latest one, and could
-    // expire the backup that the user tries next.
-    if store.changed().wait_for(|_| store.snapshot().recovery().is_none()).await.is_err() {
-        return;
-    }
     loop {
+        until_current(store).await;
         let now = store.now();
         let mut wait = plan.due(backups.last(), now).since(now).min(LOOK_EVERY);
         if wait.is_zero()
@@ -43,7 +59,9 @@ async fn run_schedule(store: &Store, backups: &BackupManager, plan: &BackupPlan)
             tracing::error!(error = &error as &dyn Error, "backup failed; retrying in 10 minutes");
             wait = RETRY_AFTER;
         }
-        if backups.is_restore_test_due()
+        let is_leader = store.leadership().borrow().is_self;
+        if is_leader
+            && backups.is_restore_test_due()
             && let Err(error) = backups.test_restore(plan).await
         {
             tracing::error!(error = &error as &dyn Error, "the latest backup cannot be restored");

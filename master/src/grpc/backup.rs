@@ -104,6 +104,7 @@ impl BackupService for Api {
             master: self.store.status().name,
             folder: target.map(ToString::to_string).unwrap_or_default(),
             problem: self.backups.problem().or(unreadable).unwrap_or_default(),
+            local: self.backups.plan().is_some_and(|plan| plan.is_local),
             restore_test: self.backups.restore_test().map(restore_test),
         }))
     }

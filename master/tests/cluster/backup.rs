@@ -246,6 +246,26 @@ async fn backup(channel: Channel, consistency: Consistency) -> Result<Vec<u8>, t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_master_takes_local_backups_of_the_formed_cluster() {
+    let cluster = MasterTestCluster::start_with(3, |config| {
+        let plan = BackupPlan::new(config.data_dir.join("backups"), "0 3 * * *").unwrap();
+        config.backup = Some(BackupPlan { is_local: true, ..plan });
+    })
+    .await;
+    for index in 0..3 {
+        let mut client = BackupServiceClient::new(cluster.channel(index));
+        let request = v1::ListBackupsRequest { consistency: Consistency::Stale.into() };
+        let listed =
+            until("a backup", async || client.list_backups(request).await.ok()?.into_inner().backups.pop())
+                .await;
+        let file = fs::File::open(cluster.master(index).store().data_dir().join("backups").join(listed.file))
+            .unwrap();
+        assert!(Backup::open(file).unwrap().state(None).unwrap().cluster_id().is_some());
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_takes_scheduled_backups_and_stale_backup_needs_no_quorum() {
     let folder = tempfile::tempdir().unwrap();
     let plan = BackupPlan::new(folder.path().join("backups"), "0 3 * * *").unwrap();

@@ -82,10 +82,20 @@ async fn the_leader_records_the_free_disk_space_of_every_master() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_backup_is_overdue_if_only_a_follower_has_a_backup_location() {
+    overdue_without_a_location(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn local_backups_do_not_hide_a_missing_backup_location() {
+    overdue_without_a_location(true).await;
+}
+
+async fn overdue_without_a_location(is_local: bool) {
     let directory = tempfile::tempdir().unwrap();
     let plan = BackupPlan::new(directory.path().to_owned(), "0 3 * * *").unwrap();
     let cluster = MasterTestCluster::start_with(2, |config| {
-        config.backup = (config.name == "m1").then(|| plan.clone());
+        let local = BackupPlan { target: config.data_dir.join("backups").into(), is_local, ..plan.clone() };
+        config.backup = if config.name == "m1" { Some(plan.clone()) } else { is_local.then_some(local) };
     })
     .await;
     for name in ["m1", "m2"] {
