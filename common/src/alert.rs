@@ -43,6 +43,13 @@ pub struct AlertConfig {
     pub inhibit: Vec<InhibitionRule>,
 }
 
+impl AlertConfig {
+    #[must_use]
+    pub fn has_chat_receiver(&self) -> bool {
+        self.receivers.iter().any(|one| matches!(one.kind, ReceiverKind::Webhook { format: Some(_), .. }))
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlertRule {
@@ -103,10 +110,12 @@ impl AlertReceiverSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReceiverKind {
-    /// POST of Alertmanager's webhook payload, version 4.
+    /// POST of Alertmanager's webhook payload, version 4, or of a chat message.
     Webhook {
         url: String,
         headers: BTreeMap<String, String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        format: Option<ChatFormat>,
     },
     /// Every alert is sent to all of these Alertmanagers. They do the grouping and repeating.
     Alertmanager {
@@ -120,11 +129,30 @@ pub enum ReceiverKind {
     },
 }
 
+/// The chat service that a webhook belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChatFormat {
+    Slack,
+    Discord,
+    Telegram,
+    Ntfy,
+}
+
+impl ChatFormat {
+    /// The names in files and on the command line.
+    pub const NAMES: [(&str, Self); 4] = [
+        ("slack", Self::Slack),
+        ("discord", Self::Discord),
+        ("telegram", Self::Telegram),
+        ("ntfy", Self::Ntfy),
+    ];
+}
+
 impl HasCredentials for ReceiverKind {
     fn credential_fields(&mut self) -> Vec<CredentialField<'_>> {
         use CredentialField::{Url, Value};
         match self {
-            Self::Webhook { url, headers } => headers.values_mut().map(Value).chain([Url(url)]).collect(),
+            Self::Webhook { url, headers, .. } => headers.values_mut().map(Value).chain([Url(url)]).collect(),
             Self::Alertmanager { urls, headers } => {
                 headers.values_mut().map(Value).chain(urls.iter_mut().map(Url)).collect()
             }

@@ -1,15 +1,16 @@
-//! Sends alert notifications to receivers: webhook, Alertmanager, email, or an executable.
+//! Sends alert notifications to receivers: webhook, chat, Alertmanager, email, or an executable.
 //!
 //! Invariant: each call is a single attempt with a timeout, and its content depends only on its arguments.
 //!
 //! See `skein-master-metrics` for which receiver is notified when, and `skein-master-leader` for retries.
 
+mod chat;
 mod email;
 pub mod leaderless;
 mod payload;
 mod program;
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use futures_util::future::BoxFuture;
 use skein_common::{
@@ -28,6 +29,7 @@ use crate::{
 
 /// Maximum size of a receiver's response body, which is ignored.
 const MAX_ANSWER: usize = 64 * 1024;
+const JSON: &str = "application/json";
 
 /// Why a notification failed.
 #[derive(Debug, thiserror::Error)]
@@ -91,20 +93,25 @@ impl Notifier {
         now: Timestamp,
     ) -> Result<(), NotifyError> {
         let within = notice.receiver.timeout.unwrap_or(AlertReceiverSpec::TIMEOUT);
-        let post = |url: &str, headers: &std::collections::BTreeMap<String, String>, body: Vec<u8>| {
-            let call = HttpCall::post(url, "application/json", body)
+        let post = |url: &str, headers: &BTreeMap<String, String>, content_type: &str, body: Vec<u8>| {
+            let call = HttpCall::post(url, content_type, body)
                 .with_bounds(HttpLimits { within, body_bytes: MAX_ANSWER });
             headers.iter().fold(call, |call, (name, value)| call.with_header(name, value))
         };
         match kind {
-            ReceiverKind::Webhook { url, headers } => {
-                send(url, post(url, headers, payload::webhook(notice)?)).await
+            ReceiverKind::Webhook { url, headers, format: Some(format) } => {
+                let (content_type, body) =
+                    chat::message(*format, &payload::subject(notice), &payload::text(notice));
+                send(url, post(&chat::endpoint(*format, url), headers, content_type, body.into())).await
+            }
+            ReceiverKind::Webhook { url, headers, format: None } => {
+                send(url, post(url, headers, JSON, payload::webhook(notice)?)).await
             }
             ReceiverKind::Alertmanager { urls, headers } => {
                 let body = payload::alertmanager(notice, now)?;
                 let calls = urls.iter().map(|base| {
                     let url = format!("{}/api/v2/alerts", base.trim_end_matches('/'));
-                    let call = post(&url, headers, body.clone());
+                    let call = post(&url, headers, JSON, body.clone());
                     async move { send(&url, call).await }
                 });
                 any(futures_util::future::join_all(calls).await)

@@ -37,6 +37,15 @@ pub async fn require_restricted_users(app: &App) -> Result<(), Failure> {
     Ok(())
 }
 
+/// An older master would drop the format, and send Alertmanager's payload to the chat.
+pub async fn require_chat_receivers(app: &App) -> Result<(), Failure> {
+    if !Capability::ChatReceivers.is_enabled_at(app.api.status().await?.level) {
+        let message = "chat receivers require version 0.6 on all masters\nnext: skein cluster status";
+        return Err(Failure::Failed(message.to_owned()));
+    }
+    Ok(())
+}
+
 /// A master of version 0.2 would ignore the options of a restore and replace all of the replica's data. It fails this
 /// call.
 pub async fn require_restore_options(app: &App) -> Result<(), Failure> {

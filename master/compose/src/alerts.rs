@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Map, Value as Json, json};
 use skein_common::alert::{
-    AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, EmailSecurity, EmailTarget, InhibitionRule,
-    LabelSet, ReceiverKind,
+    AlertConfig, AlertReceiverSpec, AlertRouteSpec, AlertRule, ChatFormat, EmailSecurity, EmailTarget,
+    InhibitionRule, LabelSet, ReceiverKind,
 };
 use skein_master_metrics::alerting::{RuleSet, violations};
 
@@ -70,7 +70,7 @@ const RECEIVER: KeyTable = &[
     ("send_resolved", Read),
     ("timeout", Read),
 ];
-const WEBHOOK: KeyTable = &[("url", Read), ("headers", Read)];
+const WEBHOOK: KeyTable = &[("url", Read), ("headers", Read), ("format", Read)];
 const ALERTMANAGER: KeyTable = &[("urls", Read), ("headers", Read)];
 const EMAIL: KeyTable = &[
     ("host", Read),
@@ -270,6 +270,7 @@ fn receiver(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<AlertRec
             let target = target.section(WEBHOOK, report)?;
             ReceiverKind::Webhook {
                 url: text(&target, "url", report),
+                format: target.get("format").and_then(|field| field.choice(&ChatFormat::NAMES, report)),
                 headers: labels(&target, "headers", report),
             }
         }
@@ -384,7 +385,9 @@ fn print_receiver(receiver: &AlertReceiverSpec) -> Json {
     let (mut map, mut target) = (Map::new(), Map::new());
     put_unless_empty(&mut map, "name", json!(receiver.name));
     let kind = match &receiver.kind {
-        ReceiverKind::Webhook { url, headers } => {
+        ReceiverKind::Webhook { url, headers, format } => {
+            let named = ChatFormat::NAMES.iter().find(|(_, known)| Some(*known) == *format);
+            put_unless_empty(&mut target, "format", json!(named.map(|(name, _)| name)));
             put_unless_empty(&mut target, "url", json!(url));
             put_unless_empty(&mut target, "headers", print_labels(headers));
             "webhook"

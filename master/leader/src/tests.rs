@@ -105,7 +105,8 @@ fn drive(
 #[test]
 fn a_notification_waits_for_its_log_entry_and_is_retried_until_it_is_delivered() {
     let (mut cluster, name, mut runner) = (Cluster::new(1), "hook".to_owned(), alerts::runner());
-    let kind = ReceiverKind::Webhook { url: "http://hook/".to_owned(), headers: Default::default() };
+    let kind =
+        ReceiverKind::Webhook { format: None, url: "http://hook/".to_owned(), headers: Default::default() };
     let config = AlertConfig {
         disabled: vec!["*".to_owned()],
         rules: vec![AlertRule {

@@ -273,7 +273,7 @@ async fn only_the_status_of_a_large_response_counts() {
             stream.write_all(head.as_bytes()).await.unwrap();
             let _closed = stream.read_to_end(&mut Vec::new()).await;
         });
-        let notice = notice(ReceiverKind::Webhook { url, headers: BTreeMap::new() });
+        let notice = notice(ReceiverKind::Webhook { format: None, url, headers: BTreeMap::new() });
         assert_eq!(Notifier::default().send_notification(&notice, NOW).await.is_ok(), status == 200);
         served.await.unwrap();
     }

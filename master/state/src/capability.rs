@@ -151,6 +151,10 @@ capabilities! {
         LogNameResolution,
     }
     SIXTH {
+        /// A webhook receiver can send chat messages.
+        ChatReceivers,
+    }
+    SIXTH {
         /// The containers of a new service see the addresses of their clients.
         ClientAddresses,
         /// The nodes of a new cluster store the keys of routes on disk.

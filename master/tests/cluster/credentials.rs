@@ -54,6 +54,7 @@ async fn receivers_use_secrets_and_viewers_see_no_credentials() {
     let (cluster, viewer) = start().await;
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let webhook = |value: &str| ReceiverKind::Webhook {
+        format: None,
         url: format!("http://{}/inline-marker", server.local_addr().unwrap()),
         headers: [("x-key".to_owned(), format!("inline-marker {value}"))].into(),
     };

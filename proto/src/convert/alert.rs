@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 use skein_common::{
     Violations,
     alert::{
-        Alert, AlertConfig, AlertPhase, AlertReceiverSpec, AlertRouteSpec, AlertRule, EmailSecurity,
-        EmailTarget, InhibitionRule, ReceiverKind, Silence,
+        Alert, AlertConfig, AlertPhase, AlertReceiverSpec, AlertRouteSpec, AlertRule, ChatFormat,
+        EmailSecurity, EmailTarget, InhibitionRule, ReceiverKind, Silence,
     },
 };
 
-use super::{duration_to_wire, field_reader::FieldReader, timestamp_to_wire};
+use super::{duration_to_wire, field_reader::FieldReader, mirrored::WireEnum as _, timestamp_to_wire};
 use crate::v1;
 
 /// Bounds the recursion. Validation rejects such deep routes anyway.
@@ -18,6 +18,7 @@ const MAX_DEPTH: usize = 16;
 
 mirror!(InhibitionRule <=> v1::AlertInhibition { source, target, equal });
 mirror_enum!(AlertPhase <=> v1::AlertPhase { Pending, Firing, Resolved });
+mirror_enum!(ChatFormat <=> v1::ChatFormat { Slack, Discord, Telegram, Ntfy });
 mirror_enum!(EmailSecurity <=> v1::EmailSecurity { StartTls as Starttls, Tls, None });
 
 /// Reports all structural errors. The masters check the content (`master/metrics`).
@@ -88,7 +89,12 @@ fn receiver(wire: v1::AlertReceiver, field: &str, found: &mut Violations) -> Opt
     let ordered =
         |headers: std::collections::HashMap<String, String>| headers.into_iter().collect::<BTreeMap<_, _>>();
     let kind = match wire.kind {
-        Some(Kind::Webhook(one)) => ReceiverKind::Webhook { url: one.url, headers: ordered(one.headers) },
+        Some(Kind::Webhook(one)) => {
+            let format = ChatFormat::from_number(one.format);
+            let format =
+                FieldReader { found }.known(&format!("{field}.webhook.format"), one.format, format)?;
+            ReceiverKind::Webhook { url: one.url, headers: ordered(one.headers), format }
+        }
         Some(Kind::Alertmanager(one)) => {
             ReceiverKind::Alertmanager { urls: one.urls, headers: ordered(one.headers) }
         }
@@ -170,9 +176,11 @@ impl From<&AlertReceiverSpec> for v1::AlertReceiver {
         use v1::alert_receiver::Kind;
         let unordered = |headers: &BTreeMap<String, String>| headers.clone().into_iter().collect();
         let kind = match &receiver.kind {
-            ReceiverKind::Webhook { url, headers } => {
-                Kind::Webhook(v1::WebhookReceiver { url: url.clone(), headers: unordered(headers) })
-            }
+            ReceiverKind::Webhook { url, headers, format } => Kind::Webhook(v1::WebhookReceiver {
+                url: url.clone(),
+                headers: unordered(headers),
+                format: format.map_or(0, ChatFormat::number),
+            }),
             ReceiverKind::Alertmanager { urls, headers } => Kind::Alertmanager(v1::AlertmanagerReceiver {
                 urls: urls.clone(),
                 headers: unordered(headers),
@@ -276,7 +284,11 @@ mod tests {
             receivers: vec![
                 receiver(
                     "hook",
-                    ReceiverKind::Webhook { url: "http://a".to_owned(), headers: headers.clone() },
+                    ReceiverKind::Webhook {
+                        url: "http://a".to_owned(),
+                        headers: headers.clone(),
+                        format: Some(ChatFormat::Ntfy),
+                    },
                     true,
                 ),
                 receiver(

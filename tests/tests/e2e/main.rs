@@ -10,6 +10,7 @@ mod alerts;
 mod anonymous;
 mod autoscale;
 mod backup_holders;
+mod chat;
 mod cluster;
 mod commands;
 mod configs;
@@ -126,6 +127,10 @@ fn regular_tests() -> Vec<MachineTest> {
         install::transition::tls_migration_and_key_rotation_work_under_traffic,
         install::up::up_starts_a_secured_cluster_and_down_stops_it,
     ]
+}
+
+fn setup_tests() -> Vec<MachineTest> {
+    tests![chat::one_command_adds_and_tests_each_chat,]
 }
 
 fn example_tests() -> Vec<MachineTest> {
@@ -262,6 +267,7 @@ fn main() -> ExitCode {
     tests.extend(network_mode_tests("", DeploymentSetup::default));
     tests.extend(network_mode_tests("::host_ports", DeploymentSetup::plaintext_with_host_ports));
     tests.extend(example_tests());
+    tests.extend(setup_tests());
     tests.extend(slow_tests().into_iter().chain(slow_project_tests()).map(slow));
     for case in ChaosCase::value_variants().iter().copied() {
         for seed in outages::chaos::SEEDS {

@@ -1,5 +1,7 @@
 //! `skein alert`: lists alerts, and manages their rules, receivers and silences.
 
+mod add;
+
 use std::{path::PathBuf, time::Duration};
 
 use skein_common::alert::AlertConfig;
@@ -13,13 +15,14 @@ use skein_proto::{
     v1::{self, AlertPhase},
 };
 
-use crate::{app::App, command::each, failure::Failure, files};
+use crate::{app::App, command::each, failure::Failure, files, legacy::capabilities};
 
 /// List alerts and manage alert rules, receivers and silences
 #[derive(Debug, clap::Subcommand)]
 pub enum AlertCommand {
     Ls(LsArgs),
     Rules(RulesArgs),
+    Add(add::AddArgs),
     Apply(ApplyArgs),
     Config(ConfigArgs),
     Test(TestArgs),
@@ -158,6 +161,7 @@ pub async fn run(app: &App, command: AlertCommand) -> Result<(), Failure> {
             app.print_list(&found)
         }
         AlertCommand::Rules(args) => rules(app, &args.rules).await,
+        AlertCommand::Add(args) => add::run(app, args).await,
         AlertCommand::Apply(args) => apply(app, args).await,
         AlertCommand::Config(ConfigArgs {}) => {
             let (config, _) = app.api.alert_config().await?;
@@ -237,6 +241,9 @@ async fn apply(app: &App, args: ApplyArgs) -> Result<(), Failure> {
     let file = AlertFile::read(&shown, &text).map_err(Failure::File)?;
     for warning in file.warnings() {
         app.terminal.print_stderr(&warning.to_string());
+    }
+    if file.config.has_chat_receiver() {
+        capabilities::require_chat_receivers(app).await?;
     }
     let set = app.api.set_alert_config((&file.config).into(), args.etag, args.dry_run).await;
     let etag = set.map_err(|failure| match failure {

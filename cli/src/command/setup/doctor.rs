@@ -186,7 +186,7 @@ fn alert_receivers(config: &AlertConfig) -> CheckResult {
     fn has_receiver(route: &AlertRoute) -> bool {
         !route.receiver.is_empty() || route.routes.iter().any(has_receiver)
     }
-    let remedy = "add one with skein alert apply -f FILE; see docs/operate/alerts.md";
+    let remedy = "add a chat with skein alert add, or another receiver with skein alert apply; see docs/operate/alerts.md";
     if config.receivers.is_empty() {
         Warning.of("alerts", "no receiver is configured, so alerts notify no one", remedy)
     } else if config.route.as_ref().is_some_and(has_receiver) {

@@ -38,7 +38,8 @@ pub(super) fn rule(name: &str, expr: &str, hold: u64) -> AlertRule {
 }
 
 pub(super) fn webhook(name: &str) -> AlertReceiverSpec {
-    let kind = ReceiverKind::Webhook { url: format!("http://{name}/"), headers: BTreeMap::new() };
+    let kind =
+        ReceiverKind::Webhook { format: None, url: format!("http://{name}/"), headers: BTreeMap::new() };
     AlertReceiverSpec { name: name.to_owned(), kind, send_resolved: true, timeout: None }
 }
 

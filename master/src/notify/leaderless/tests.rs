@@ -31,7 +31,8 @@ impl OutageHarness {
             timeout: None,
         };
         let headers = std::collections::BTreeMap::new();
-        let hook = ReceiverKind::Webhook { url: "http://hook/".to_owned(), headers: headers.clone() };
+        let hook =
+            ReceiverKind::Webhook { format: None, url: "http://hook/".to_owned(), headers: headers.clone() };
         let manager = ReceiverKind::Alertmanager { urls: vec!["http://am/".to_owned()], headers };
         let route = |name: &str| AlertRouteSpec {
             matchers: vec!["alertname=NoLeader".to_owned()],

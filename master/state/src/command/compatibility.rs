@@ -93,6 +93,9 @@ impl PoolChange {
 /// Earlier masters would send a reference to a secret instead of its value, and drop the new fields.
 fn level_of_credentials(kind: &CommandKind) -> FeatureLevel {
     let is_new = match kind {
+        CommandKind::ConfigureAlerts { config, .. } if config.has_chat_receiver() => {
+            return FeatureLevel::SIXTH;
+        }
         CommandKind::ConfigureAlerts { config, .. } => {
             config.receivers.iter().any(|one| !one.kind.secret_names().is_empty())
         }
@@ -491,6 +494,18 @@ mod tests {
         let command = Command::by(Actor::User, CommandKind::Observe { reports });
         assert_eq!(required_level(&command), FeatureLevel::FIFTH);
         assert_eq!(required_level(&command.for_level(FeatureLevel::FOURTH)), FeatureLevel::FIRST);
+    }
+
+    #[test]
+    fn a_chat_format_requires_the_sixth_level() {
+        use skein_common::alert::{AlertConfig, AlertReceiverSpec, ChatFormat, ReceiverKind};
+        for (format, level) in [(None, FeatureLevel::FIRST), (Some(ChatFormat::Slack), FeatureLevel::SIXTH)] {
+            let kind = ReceiverKind::Webhook { url: String::new(), headers: [].into(), format };
+            let receiver =
+                AlertReceiverSpec { name: String::new(), kind, send_resolved: true, timeout: None };
+            let config = Arc::new(AlertConfig { receivers: vec![receiver], ..AlertConfig::default() });
+            assert_eq!(required(CommandKind::ConfigureAlerts { expected: None, config }), level);
+        }
     }
 
     #[test]

@@ -61,7 +61,10 @@ fn config() -> AlertConfig {
             ..AlertRouteSpec::default()
         },
         receivers: vec![
-            receiver("hook", ReceiverKind::Webhook { url: "http://a".to_owned(), headers: headers.clone() }),
+            receiver(
+                "hook",
+                ReceiverKind::Webhook { format: None, url: "http://a".to_owned(), headers: headers.clone() },
+            ),
             receiver("am", ReceiverKind::Alertmanager { urls: vec!["http://b".to_owned()], headers }),
             receiver("mail", ReceiverKind::Email(email)),
             receiver("run", ReceiverKind::Exec { command: vec!["/bin/x".to_owned()] }),

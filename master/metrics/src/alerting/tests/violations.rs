@@ -41,7 +41,7 @@ fn invalid_alert_config_reports_the_field_path() {
         (
             |c| {
                 c.receivers[0].kind =
-                    ReceiverKind::Webhook { url: "hook".to_owned(), headers: BTreeMap::new() }
+                    ReceiverKind::Webhook { format: None, url: "hook".to_owned(), headers: BTreeMap::new() }
             },
             "receivers[0].webhook.url",
             "not a valid URL",
