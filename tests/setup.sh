@@ -18,6 +18,7 @@
 #   tests/setup.sh current-docker  Docker and containerd of Debian unstable for test machines, unpacked under
 #                               $CARGO_TARGET_DIR/tools
 #   tests/setup.sh firewalls    the packages of ufw and firewalld, which a test installs on its machines
+#   tests/setup.sh sshd         the packages of OpenSSH and sudo, which tests install on their machines
 #   tests/setup.sh guest        qemu, and a virtual machine with Debian 13
 #   tests/setup.sh clouds       the aws program, moto and Hetzner's client, for the tests of pool providers
 #   tests/setup.sh packaging    the tools that `make packages` needs
@@ -577,6 +578,8 @@ download_packages() {
 
 ensure_firewalls() { download_packages firewalls ufw firewalld; }
 
+ensure_sshd() { download_packages sshd openssh-server openssh-client sudo; }
+
 # Test machines share the host's kernel and distribution. The guest has its own.
 ensure_guest() {
     local directory recipe="$root/tests/src/machines/guest.sh"
@@ -815,7 +818,7 @@ case "${1:-all}" in
     all)
         ensure_packages; ensure_daemon; ensure_images; ensure_postgres; ensure_registry; ensure_busybox; ensure_nginx
         ensure_alertmanager; ensure_prometheus; ensure_faketime; ensure_node; ensure_chromium
-        ensure_python_client; ensure_go_client; ensure_stand_ins; ensure_nextest; ensure_machines ;;
+        ensure_python_client; ensure_go_client; ensure_stand_ins; ensure_nextest; ensure_machines; ensure_sshd ;;
     docker) ensure_packages; ensure_daemon ;;
     images) ensure_images ;;
     postgres) ensure_postgres ;;
@@ -839,6 +842,7 @@ case "${1:-all}" in
     failover) ensure_failover ;;
     current-docker) ensure_current_docker ;;
     firewalls) ensure_firewalls ;;
+    sshd) ensure_sshd ;;
     guest) ensure_guest ;;
     clouds) ensure_clouds ;;
     packaging) ensure_packaging ;;
@@ -847,5 +851,5 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|wordpress|django|gitea|failover|current-docker|firewalls|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|wordpress|django|gitea|failover|current-docker|firewalls|sshd|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
 esac

@@ -11,7 +11,7 @@ use crate::{
     command::{
         self, Command,
         access::{context, login},
-        administration::cluster,
+        administration::cluster::{ClusterCommand, create},
         completions, manual,
         monitoring::simulate,
         setup::{doctor, init, join, leave, up},
@@ -89,6 +89,9 @@ pub async fn run() -> u8 {
                     // These also work when the cluster is unreachable or not formed.
                     Command::Leave(args) => finish(Box::pin(leave::run(app, &args)).await, &terminal),
                     Command::Doctor(_) => finish(Box::pin(doctor::run(&app)).await, &terminal),
+                    Command::Cluster(ClusterCommand::Create(args)) => {
+                        finish(Box::pin(create::run(app, &args)).await, &terminal)
+                    }
                     command => with_cluster(&app, command).await,
                 },
                 Err(failure) => finish(Err(failure), &terminal),
@@ -194,10 +197,10 @@ fn connect(
     }
     let target = match command {
         Command::Login(args) => args.target()?,
+        // It connects later, and `--context` names the context to create.
+        Command::Cluster(ClusterCommand::Create(_)) => target::this_machine(),
         // A locked master responds only on its local socket.
-        Command::Cluster(cluster::ClusterCommand::Unlock(_)) if global.master.is_empty() => {
-            target::this_machine()
-        }
+        Command::Cluster(ClusterCommand::Unlock(_)) if global.master.is_empty() => target::this_machine(),
         _ => target::choose(&global.master, global.context.as_deref(), &environment)?,
     };
     let speaker = Rc::clone(terminal);

@@ -31,7 +31,7 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 const OWN_TOKEN_LIFE: Duration = Duration::from_mins(10);
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct MachineArgs {
     /// IP address or interface at which other machines reach this one [default: detected]
     #[arg(long, alias = "advertise-addr", value_parser = address::parse)]

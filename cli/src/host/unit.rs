@@ -102,11 +102,16 @@ impl Installation {
         (self.has_master() && !master_matches) || (self.has_node() && !node_matches)
     }
 
-    /// A client for this machine's master, regardless of the user's context.
-    pub fn master_api(&self, timeout: Duration) -> ApiClient {
+    /// The address of this machine's master for root.
+    pub fn master_socket(&self) -> String {
         let settings = &self.master.settings;
         let default = format!("/run/skein/{}.sock", settings.get("name").unwrap_or_default());
-        let socket = format!("unix:{}", settings.get("socket").unwrap_or(&default));
+        format!("unix:{}", settings.get("socket").unwrap_or(&default))
+    }
+
+    /// A client for this machine's master, regardless of the user's context.
+    pub fn master_api(&self, timeout: Duration) -> ApiClient {
+        let socket = self.master_socket();
         ApiClient::new(
             FailoverClient::new(vec![socket], ClientCredentials::default(), timeout, Box::new(|_| {})),
             false,

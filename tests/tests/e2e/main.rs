@@ -130,7 +130,10 @@ fn regular_tests() -> Vec<MachineTest> {
 }
 
 fn setup_tests() -> Vec<MachineTest> {
-    tests![chat::one_command_adds_and_tests_each_chat,]
+    tests![
+        chat::one_command_adds_and_tests_each_chat,
+        install::over_ssh::one_command_turns_empty_servers_into_a_cluster,
+    ]
 }
 
 fn example_tests() -> Vec<MachineTest> {
@@ -236,6 +239,7 @@ fn slow_tests() -> Vec<MachineTest> {
         status::dead_servers_and_crashing_dependencies_are_reported,
         metrics::charts_of_short_runs_and_a_rollout_agree_with_prometheus,
         metrics::stored_metrics_agree_with_prometheus_and_survive_the_leader,
+        install::over_ssh::interrupted_runs_finish_and_machines_are_added_and_replaced,
         install::packages::lintian_accepts_the_package,
         install::release::the_release_is_complete_and_portable,
         install::release::the_rpm_runs_a_stack_across_an_upgrade,

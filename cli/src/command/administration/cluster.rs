@@ -1,6 +1,7 @@
 //! `skein cluster`: manages the masters, and the settings of the whole cluster.
 
 mod config;
+pub mod create;
 mod join;
 mod key;
 mod secure;
@@ -14,6 +15,7 @@ use crate::{app::App, completion, failure::Failure};
 /// Manage masters and cluster settings
 #[derive(Debug, clap::Subcommand)]
 pub enum ClusterCommand {
+    Create(create::CreateArgs),
     Status(StatusArgs),
     AddMaster(AddArgs),
     RemoveMaster(RemoveArgs),
@@ -87,6 +89,8 @@ pub struct TransferArgs {
 /// When the command fails.
 pub async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
     match command {
+        // It has already run, because it does not need a master.
+        ClusterCommand::Create(_) => Ok(()),
         ClusterCommand::Status(_) => status::run(app).await,
         ClusterCommand::JoinToken(args) => join::run(app, args).await,
         ClusterCommand::Secure(args) => secure::run(app, &args).await,

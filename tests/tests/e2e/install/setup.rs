@@ -24,7 +24,7 @@ services:
 END";
 
 /// Runs a script that must fail with this explanation.
-async fn fails(machine: &Machine, script: &str, expected: &str) -> Result<()> {
+pub async fn fails(machine: &Machine, script: &str, expected: &str) -> Result<()> {
     let output = machine.output(&format!("exec 2>&1; {script}")).await?;
     let text = String::from_utf8_lossy(&output.stdout);
     ensure!(!output.status.success() && text.contains(expected), "{script}: {}: {text}", output.status);
@@ -32,12 +32,20 @@ async fn fails(machine: &Machine, script: &str, expected: &str) -> Result<()> {
 }
 
 /// Repeats a script until its output contains this string.
-async fn shows(machine: &Machine, script: &str, expected: &str) -> Result<()> {
+pub async fn shows(machine: &Machine, script: &str, expected: &str) -> Result<()> {
     wait::until(&format!("{script} shows {expected}"), LIMIT, async || {
         let text = machine.run(&format!("{script} 2>&1 || true")).await.map_err(|error| error.to_string())?;
         wait::expect(text.contains(expected), || text.clone())
     })
     .await
+}
+
+/// Builds a `deb` or a `dist` tarball in the shared directory.
+pub fn build_package(machines: &MachineSet, kind: &str) -> Result<()> {
+    let mut build = Command::new(BUILD);
+    build.arg(kind).arg(binary("skein")?.with_file_name("")).arg(machines.shared());
+    ensure!(build.env("COMPRESSION", "none").status()?.success(), "{BUILD} failed");
+    Ok(())
 }
 
 /// Returns the commands that `skein init` prints for masters and for nodes.
@@ -50,9 +58,7 @@ async fn init(machine: &Machine) -> Result<[String; 2]> {
 
 pub async fn three_installs_one_init_and_two_joins_form_a_cluster() -> Result<()> {
     let machines = MachineSet::new()?;
-    let mut build = Command::new(BUILD);
-    build.arg("deb").arg(binary("skein")?.with_file_name("")).arg(machines.shared());
-    ensure!(build.env("COMPRESSION", "none").status()?.success(), "{BUILD} failed");
+    build_package(&machines, "deb")?;
     let add = |name, number| machines.add_without_skein(name, number);
     let (a, b, c) = &tokio::try_join!(add("a", 1), add("b", 2), add("c", 3))?;
     tokio::try_join!(a.docker(), b.load_images("sample"), c.docker())?;

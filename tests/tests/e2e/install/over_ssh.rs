@@ -1,0 +1,147 @@
+//! `skein cluster create`, from a laptop to empty machines with Debian's `sshd`.
+
+use std::{fs, time::Duration};
+
+use anyhow::{Result, ensure};
+use skein_tests::{
+    machines::{Machine, MachineSet, voters},
+    tools,
+};
+
+use super::setup::{build_package, fails, shows};
+
+const CREATE: &str = "skein cluster create root@a root@b root@c --package /mnt/skein.deb";
+const LAPTOP: &str = r"
+mv /mnt/skein_*.deb /mnt/skein.deb
+ln -sf /opt/skein/skein /usr/local/bin/
+command -v ssh || dpkg --install /mnt/sshd/*.deb
+mkdir -p .ssh; mount -t tmpfs -o mode=700 tmpfs .ssh
+ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
+cp .ssh/id_ed25519.pub /mnt/
+echo 'StrictHostKeyChecking accept-new' >.ssh/config
+printf 'Host %s\nHostName 10.0.0.%s\n' a 1 b 2 c 3 >>.ssh/config";
+/// Test machines reach no mirror. With only one host key, the package does not generate a slow RSA key.
+const SERVER: &str = "
+rm -rf /etc/apt/sources.list /etc/apt/sources.list.d/* /var/lib/apt/lists/*
+mkdir -p /etc/ssh; printf '%s\n' 'HostKey /etc/ssh/ssh_host_ed25519_key' 'UsePAM yes' >/etc/ssh/sshd_config
+DEBIAN_FRONTEND=noninteractive dpkg --install /mnt/sshd/*.deb
+install -D -m 600 /mnt/id_ed25519.pub .ssh/authorized_keys
+systemctl start ssh docker";
+
+/// Returns a laptop with the CLI, and the servers `a`, `b` and `c`, which have only Docker and `sshd`.
+pub async fn empty_servers(machines: &MachineSet) -> Result<(Machine, [Machine; 3])> {
+    build_package(machines, "deb")?;
+    let packages = machines.shared().join("sshd");
+    fs::create_dir(&packages)?;
+    for file in tools::unpacked("sshd", "sshd")?.read_dir()? {
+        let file = file?;
+        if file.file_type()?.is_file() {
+            fs::copy(file.path(), packages.join(file.file_name()))?;
+        }
+    }
+    let laptop = machines.add_without_skein("laptop", 9).await?;
+    laptop.run(LAPTOP).await?;
+    let add = async |name, number| {
+        let machine = machines.add_without_skein(name, number).await?;
+        machine.run(SERVER).await.map(|_| machine)
+    };
+    Ok((laptop, tokio::try_join!(add("a", 1), add("b", 2), add("c", 3))?.into()))
+}
+
+/// Creates the cluster as the README does, which logs the laptop in.
+pub async fn create(laptop: &Machine) -> Result<()> {
+    succeeds(laptop, CREATE).await
+}
+
+async fn succeeds(laptop: &Machine, command: &str) -> Result<()> {
+    let output = laptop.output_within(Duration::from_mins(10), &format!("{command} 2>&1")).await?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    println!("$ {command}\n{text}");
+    ensure!(output.status.success(), "{command}: {text}");
+    ensure!(!["skj_", "skl_", "skt_"].iter().any(|token| text.contains(token)), "a token is shown");
+    Ok(())
+}
+
+async fn has_three_machines(laptop: &Machine, master: &Machine) -> Result<()> {
+    shows(laptop, "echo ready=$(skein node ls | grep -c ' ready ')", "ready=3").await?;
+    voters(master, 3).await
+}
+
+pub async fn one_command_turns_empty_servers_into_a_cluster() -> Result<()> {
+    let machines = MachineSet::new()?;
+    let (laptop, servers) = &empty_servers(&machines).await?;
+    create(laptop).await?;
+    has_three_machines(laptop, &servers[0]).await?;
+    let processes = "systemctl show -p MainPID skein-master skein-agent";
+    for server in servers {
+        shows(
+            server,
+            "skein backup verify $(ls /var/lib/skein/master/backups/*.backup | head -1)",
+            "is complete",
+        )
+        .await?;
+        server.run(&format!("{processes} >before")).await?;
+    }
+    create(laptop).await?;
+    for server in servers {
+        server.run(&format!("{processes} | diff before -")).await?;
+    }
+    let tokens = laptop.run("skein token ls -o json").await?;
+    ensure!(tokens.contains("TOKEN_KIND_API") && !tokens.contains("TOKEN_KIND_MASTER"), "{tokens}");
+    machines.passed();
+    Ok(())
+}
+
+pub async fn interrupted_runs_finish_and_machines_are_added_and_replaced() -> Result<()> {
+    let machines = MachineSet::new()?;
+    let (laptop, [a, b, c]) = &empty_servers(&machines).await?;
+    b.run("useradd -m -s /bin/bash anna; cp -r .ssh ~anna; chown -R anna ~anna; echo 'echo Welcome' >~anna/.bashrc").await?;
+    let two = "skein cluster create root@a anna@b --package /mnt/skein.deb --address eth0";
+    fails(laptop, two, "anna@b: cannot run commands as root").await?;
+    fails(laptop, "skein cluster create root@a", "Skein is not installed").await?;
+    fails(laptop, "skein cluster create root@a --package /etc/hosts", "not a .deb").await?;
+    fails(
+        laptop,
+        "head -c 99999 /mnt/skein.deb >cut; skein cluster create root@a --package cut",
+        "installing the package failed",
+    )
+    .await?;
+    b.run("echo 'anna ALL=NOPASSWD: ALL' >/etc/sudoers.d/anna").await?;
+
+    interrupt(laptop, two, b, "ls /var/tmp/skein.*/skein.deb || ls /usr/bin/skein").await?;
+    interrupt(laptop, two, a, "grep ^address /etc/skein/master.toml").await?;
+    succeeds(laptop, two).await?;
+    voters(a, 1).await?;
+    // sudo logs every command line.
+    let log = b.run("journalctl --no-pager --all -t sudo").await?;
+    ensure!(log.contains("SKEIN_JOIN") && !log.contains("skj_"), "{log}");
+    fails(laptop, "skein cluster create root@b", "already a node").await?;
+
+    interrupt(laptop, CREATE, b, "grep ^address /etc/skein/master.toml").await?;
+    create(laptop).await?;
+    has_three_machines(laptop, c).await?;
+
+    a.wipe().await?;
+    a.boot().await?;
+    a.run(SERVER).await?;
+    build_package(&machines, "dist")?;
+    laptop.run("rm .ssh/known_hosts").await?;
+    let replace = "skein cluster create root@a root@b --package /mnt/skein-*.tar.gz";
+    fails(laptop, replace, "skein node rm a").await?;
+    laptop.run("skein node rm a --force").await?;
+    succeeds(laptop, replace).await?;
+    has_three_machines(laptop, a).await?;
+
+    succeeds(laptop, "skein cluster create root@c --public --user ben --context prod").await?;
+    shows(laptop, "skein --context prod whoami", "ben: admin").await?;
+    shows(laptop, "skein cluster config", "10.0.0.3:7070").await?;
+    machines.passed();
+    Ok(())
+}
+
+/// Kills the command and its connections once `progress` succeeds on the server.
+async fn interrupt(laptop: &Machine, command: &str, server: &Machine, progress: &str) -> Result<()> {
+    laptop.run(&format!("systemd-run --collect --remain-after-exit --unit create -p KillSignal=KILL -p User=root {command}")).await?;
+    shows(server, &format!("{progress} && echo reached"), "reached").await?;
+    laptop.run("systemctl stop create").await.map(drop)
+}
