@@ -96,7 +96,7 @@ test-all: $(RELEASE_STAGES) $(OTHER_STAGES) ## Run all of the following stages; 
 
 test-all-workflows: ## Check the GitHub workflows with actionlint
 	@tests/setup.sh actionlint
-	PATH="$$PATH:$(TARGET)/tools/actionlint/bin" actionlint .github/workflows/*.yml
+	PATH="$$PATH:$(TARGET)/tools/actionlint/bin" actionlint .github/workflows/*.yml examples/ci/deploy.yml
 
 test-all-macos: ## Type-check the CLI for macOS
 	@tests/setup.sh macos

@@ -11,6 +11,7 @@ mod anonymous;
 mod autoscale;
 mod backup_holders;
 mod chat;
+mod ci_example;
 mod cluster;
 mod commands;
 mod configs;
@@ -185,6 +186,7 @@ fn network_mode_tests(suffix: &str, setup: fn() -> DeploymentSetup) -> Vec<Machi
 fn slow_project_tests() -> Vec<MachineTest> {
     tests![
         projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
+        ci_example::pushes_deploy_and_a_review_stack_comes_and_goes,
         projects::every_command_reads_a_project_as_compose_does,
         projects::docker_compose_prints_the_recorded_session,
         projects::help_tree::every_command_and_flag_of_docker_compose_is_handled,
