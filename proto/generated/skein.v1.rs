@@ -15671,7 +15671,7 @@ pub struct AlertReceiver {
 pub mod alert_receiver {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
-        /// An HTTP endpoint that accepts the Alertmanager webhook payload.
+        /// An HTTP endpoint that accepts the Alertmanager webhook payload, or a chat service.
         #[prost(message, tag = "2")]
         Webhook(super::WebhookReceiver),
         /// External Alertmanager instances.
@@ -15685,10 +15685,8 @@ pub mod alert_receiver {
         Exec(super::ExecReceiver),
     }
 }
-/// Sends a POST request with version 4 of the Alertmanager webhook payload.
-#[derive(Debug)]
+/// Sends a POST request with version 4 of the Alertmanager webhook payload, or with a chat message.
 #[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct WebhookReceiver {
     /// An http:// or https:// URL of at most 2,048 characters. Required.
     #[prost(string, tag = "1")]
@@ -15700,6 +15698,9 @@ pub struct WebhookReceiver {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The chat service that the URL belongs to. Requires version 0.6 on all masters.
+    #[prost(enumeration = "ChatFormat", tag = "3")]
+    pub format: i32,
 }
 /// Pushes every alert to each of these Alertmanagers (POST /api/v2/alerts), which handle grouping and repeat
 /// notifications themselves.
@@ -16020,6 +16021,46 @@ pub struct TestReceiverResponse {
     /// The delivery error. Empty if the receiver accepted the notification.
     #[prost(string, tag = "1")]
     pub problem: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ChatFormat {
+    /// The Alertmanager webhook payload.
+    Unspecified = 0,
+    /// The URL is a Slack incoming webhook.
+    Slack = 1,
+    /// The URL is a Discord webhook.
+    Discord = 2,
+    /// The URL is a Telegram bot's sendMessage method, with chat_id in its query.
+    Telegram = 3,
+    /// The URL is an ntfy topic.
+    Ntfy = 4,
+}
+impl ChatFormat {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CHAT_FORMAT_UNSPECIFIED",
+            Self::Slack => "CHAT_FORMAT_SLACK",
+            Self::Discord => "CHAT_FORMAT_DISCORD",
+            Self::Telegram => "CHAT_FORMAT_TELEGRAM",
+            Self::Ntfy => "CHAT_FORMAT_NTFY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CHAT_FORMAT_UNSPECIFIED" => Some(Self::Unspecified),
+            "CHAT_FORMAT_SLACK" => Some(Self::Slack),
+            "CHAT_FORMAT_DISCORD" => Some(Self::Discord),
+            "CHAT_FORMAT_TELEGRAM" => Some(Self::Telegram),
+            "CHAT_FORMAT_NTFY" => Some(Self::Ntfy),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -16540,6 +16581,9 @@ pub struct ListBackupsResponse {
     /// The most recent restore test. Unset until this master has run one as the leader.
     #[prost(message, optional, tag = "5")]
     pub restore_test: ::core::option::Option<RestoreTest>,
+    /// Whether the master has no backup-dir, and keeps backups in its data directory even while it is a follower.
+    #[prost(bool, tag = "6")]
+    pub local: bool,
 }
 /// The result of testing whether the latest backup can be restored.
 #[derive(Debug)]
