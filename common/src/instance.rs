@@ -188,9 +188,19 @@ pub enum InstanceCause {
     NeverHealthy,
     /// The engine has not created, started or stopped the container within the deadline. It may still do so.
     Stalled,
+    /// A user has stopped a project's container with `docker stop`, and the instance waits for its start.
+    StoppedInDocker,
+    /// A user has started the container of a stopped instance with `docker start`, and it is still running.
+    StartedInDocker,
 }
 
 impl InstanceCause {
+    /// Whether masters before version 0.6 cannot store it.
+    #[must_use]
+    pub const fn needs_sixth_level(self) -> bool {
+        matches!(self, Self::Stalled | Self::StoppedInDocker | Self::StartedInDocker)
+    }
+
     #[must_use]
     pub const fn is_oom_kill(self) -> bool {
         matches!(self, Self::OutOfMemory | Self::NodeOutOfMemory)

@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 use skein_common::{
     Timestamp,
-    cause::recorded::STOPPED_IN_DOCKER,
     image::is_pushed,
     instance::{
         DesiredState, InstanceCause, InstancePhase, OUT_OF_MEMORY, PortBinding, assignment::Assignment,
@@ -154,7 +153,12 @@ pub(crate) fn next(
 ) -> LifecycleStep {
     match situation.goal {
         InstanceGoal::Leave => LifecycleStep::Wait(None),
-        InstanceGoal::Run(assignment) => run(record, situation, assignment, need),
+        InstanceGoal::Run(assignment) => {
+            let step = run(record, situation, assignment, need);
+            record.set_left_stopped(reuse::is_left_stopped(record, situation, assignment), situation.now);
+            step
+        }
+        InstanceGoal::Stop if let Some(until) = record.offered_until() => LifecycleStep::Wait(Some(until)),
         InstanceGoal::Stop => stop(record, situation),
         InstanceGoal::Remove => remove(record, situation),
         InstanceGoal::Forget => match remove(record, situation) {
@@ -216,6 +220,8 @@ fn run(
             record.mark_for_recreation();
             remove_action(container)
         }
+        // A running container that did not fit has been replaced by this one.
+        Some((_, ContainerStatus::Created)) if situation.has_rival && assignment.lineage.is_some() => LifecycleStep::Wait(None),
         Some((container, ContainerStatus::Created)) => {
             record.set_obstacle("", situation.now);
             record.advance(TransitionCause::Start, situation.now);
@@ -316,7 +322,6 @@ fn launch(
 ) -> LifecycleStep {
     let now = situation.now;
     if reuse::is_left_stopped(record, situation, assignment) {
-        record.set_obstacle(STOPPED_IN_DOCKER, now);
         return LifecycleStep::Wait(None);
     }
     if let Some(until) = dependencies::wait(record, situation.awaits_dependencies, now) {

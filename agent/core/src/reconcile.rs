@@ -330,9 +330,10 @@ impl NodeState {
 
     /// Whether the container's instance has finished with it.
     fn is_released(&self, container: &SeenContainer) -> bool {
-        !container.status.is_running()
+        let record = self.records.get(&container.instance);
+        (!container.status.is_running() || record.is_some_and(|record| record.offered_until().is_some()))
             && !self.busy.contains(&container.instance)
-            && self.records.get(&container.instance).is_none_or(|record| record.phase().is_terminal())
+            && record.is_none_or(|record| record.phase().is_terminal())
     }
 
     fn decide(
@@ -345,7 +346,10 @@ impl NodeState {
         let assignment = self.assignments.get(instance);
         let kept = assignment.and_then(|own| reuse::kept(own, &self.assignments, &self.seen));
         let inherited = kept.filter(|container| container.instance != instance);
-        let awaits_donor = inherited.is_some_and(|container| !self.is_released(container));
+        let donor = inherited.map(|container| container.instance);
+        let mut others = leftovers.iter().filter(|one| Some(one.instance) != donor);
+        let has_rival = inherited.is_some_and(|container| !self.is_released(container))
+            || assignment.is_some_and(|own| others.any(|one| one.may_share_data_with(own)));
         let awaits_dependencies = assignment
             .is_some_and(|own| dependencies::are_starting(own, &self.assignments, &self.records, &self.seen));
         let Some(record) = self.records.get_mut(&instance) else { return };
@@ -377,9 +381,6 @@ impl NodeState {
         }
         let is_fenced = is_unconfirmed && !self.survivors.contains(&instance);
         let shutdown = self.shutdown.as_ref().map(|shutdown| shutdown.turn(instance, now));
-        let has_rival = awaits_donor
-            || assignment.is_some_and(|own| leftovers.iter().any(|one| one.may_share_data_with(own)));
-        let is_alone = self.is_alone;
         let situation = LifecycleInput {
             goal,
             probes,
@@ -388,11 +389,12 @@ impl NodeState {
             is_fenced,
             has_rival,
             awaits_dependencies,
-            is_alone,
+            is_alone: self.is_alone,
             shutdown,
             now,
         };
         lifecycle::observe(record, &situation);
+        reuse::notice_start(record, &situation, instance, &self.assignments);
         let next = match self.busy.contains(&instance) {
             true => LifecycleStep::Wait(None),
             false => lifecycle::next(record, &situation, |image, anew| self.images.need(image, anew, now)),
@@ -402,7 +404,6 @@ impl NodeState {
         let (check, next_check) = lifecycle::check_early(record, &situation);
         plan.early_checks.extend(check);
         plan.wake_at = earliest(plan.wake_at, earliest(next_probe, next_check));
-        let donor = inherited.map(|container| container.instance);
         self.begin_step(instance, donor, next, now, plan);
     }
 
@@ -420,6 +421,7 @@ impl NodeState {
                 if let Some(donor) = donor {
                     self.busy.insert(donor);
                     self.donors.insert(instance, donor);
+                    self.records.entry(donor).and_modify(|record| record.end_offer(now));
                 }
                 plan.actions.push(action);
             }

@@ -9,6 +9,7 @@ mod report;
 mod restarts;
 pub(crate) mod stall;
 pub(crate) mod startup;
+mod user_actions;
 
 use std::time::Duration;
 
@@ -59,6 +60,8 @@ pub struct InstanceRecord {
     /// The previous attempt ended with `docker stop`. The engine soon forgets that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) follows_stop: bool,
+    #[serde(skip)]
+    user_action: Option<user_actions::UserAction>,
     /// While the attempt waits for its dependencies.
     #[serde(skip)]
     pub(crate) dependency_wait: Option<std::ops::Range<Timestamp>>,
@@ -176,6 +179,7 @@ impl InstanceRecord {
             unhealthy_since: None,
             has_tried_adoption: false,
             follows_stop: false,
+            user_action: None,
             dependency_wait: None,
             exposed: Vec::new(),
             volumes: Vec::new(),

@@ -6,6 +6,7 @@ use skein_agent_core::{ContainerHealth, ContainerStatus, Interruption, RuntimeEr
 use skein_common::{
     instance::{
         DesiredState::{self, Remove, Run, Stop},
+        InstanceCause::{StartedInDocker, StoppedInDocker},
         InstancePhase::{Failed, Ready, Stopped},
         assignment::Assignment,
     },
@@ -234,6 +235,35 @@ fn docker_stop_lasts_until_the_engine_restarts() {
         change_status(&mut node, |status| *status = interrupted(0, stopped_at, verdict));
         node.pass_time(60 * MINUTE);
         assert_eq!(node.shown(1), [expected]);
+        assert_eq!(node.observed(1).known_cause() == StoppedInDocker, expected == "1:exited");
         node.restart_agent(true);
+    }
+}
+
+#[test]
+fn docker_start_of_a_stopped_instance_lasts_only_with_a_successor_that_passes_its_checks() {
+    let named = |number, desired| Assignment { container_name: Some("db".to_owned()), slot: 1, ..member(number, desired) };
+    let twin = EngineFault::Create(RuntimeError::MissingFile("a twin".to_owned()));
+    for (successor, fault, stops) in [
+        (Some(named(2, Run)), None, (false, false)),
+        (Some(named(2, Run)), Some(twin), (true, false)),
+        (Some(Assignment { lineage: None, ..named(2, Run) }), None, (true, false)),
+        (None, None, (false, true)),
+    ] {
+        let has_stopped = |node: &mut TestNode| node.calls().iter().any(|call| call.starts_with("stop"));
+        let mut node = started(named(1, Run));
+        node.set(vec![named(1, Stop)]);
+        node.settle();
+        assert!(has_stopped(&mut node));
+        start_by_hand(&mut node);
+        assert_eq!(node.observed(1).known_cause(), StartedInDocker);
+        node.engine.faults.extend(fault);
+        node.set([named(1, Stop)].into_iter().chain(successor.clone()).collect());
+        node.settle();
+        let immediately = has_stopped(&mut node);
+        node.pass_time(MINUTE);
+        assert_eq!((immediately, has_stopped(&mut node)), stops);
+        assert_ne!(node.observed(1).known_cause(), StartedInDocker);
+        assert!(successor.is_none() || node.progress(2) == (1, Ready));
     }
 }

@@ -224,7 +224,7 @@ impl NetworkController {
             }
             let evict = || {
                 let mut members = self.reassigned.iter().filter_map(|address| plan.local.get(address));
-                members.try_for_each(|member| driver::evict_other_owner(member.address, member.instance))
+                members.try_for_each(|member| driver::evict_other_owner(member))
             };
             if let Some((path, _)) = &mut self.running {
                 evict()?;

@@ -11,7 +11,7 @@ use hyper::{Request, Response, body::Incoming, server::conn::http1, service::ser
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use skein_common::InstanceId;
+use skein_common::{InstanceId, ServiceId, routed::NetworkMember};
 use tokio::net::UnixListener;
 
 use crate::{
@@ -32,6 +32,9 @@ const CONNECTED: u8 = 1;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointOptions {
     pub instance: InstanceId,
+    /// The service and slot of a project's container, which can pass to the slot's next instance while it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<(ServiceId, u32)>,
     pub address: Ipv4Addr,
     pub gateway: Ipv4Addr,
     pub mtu: u16,
@@ -105,11 +108,16 @@ fn call(path: &str, request: &Value) -> io::Result<Value> {
 }
 
 fn create_pair(inner: &str, options: &EndpointOptions) -> io::Result<()> {
-    let &EndpointOptions { instance, address, gateway, mtu, has_host_ports } = options;
+    let &EndpointOptions { instance, replica, address, gateway, mtu, has_host_ports } = options;
     let pair = VethPair { address, gateway, mtu };
-    pair.create(links::message(inner, Vec::new()), instance.to_string(), has_host_ports)?;
+    let owner = replica.map_or_else(|| instance.to_string(), replica_alias);
+    pair.create(links::message(inner, Vec::new()), owner, has_host_ports)?;
     // Docker does not pass the endpoint's options to Join.
     links::set_alias(inner, gateway.to_string())
+}
+
+fn replica_alias((service, slot): (ServiceId, u32)) -> String {
+    format!("{service}.{slot}")
 }
 
 /// Whether a container with this address is connected to the node. Blocks.
@@ -121,10 +129,11 @@ pub fn has_interface(address: Ipv4Addr) -> io::Result<bool> {
 }
 
 /// Disconnects a container that still uses the address of `owner`, before it would gain the owner's networks.
-pub(crate) fn evict_other_owner(address: Ipv4Addr, owner: InstanceId) -> io::Result<()> {
-    let name = instance_link(address);
+pub(crate) fn evict_other_owner(owner: &NetworkMember) -> io::Result<()> {
+    let name = instance_link(owner.address);
+    let aliases = [owner.instance.to_string(), replica_alias((owner.service, owner.slot))];
     match links::find(&name)? {
-        Some(link) if link.alias != owner.to_string() => links::delete(&name),
+        Some(link) if !aliases.contains(&link.alias) => links::delete(&name),
         _ => Ok(()),
     }
 }

@@ -15,8 +15,6 @@ pub const PAUSED_BY_USER: &str = "a user asked for it";
 pub const DRAIN_CANCELED: &str = "the drain was canceled: ";
 /// Prefix of the reason that is given to a preempted instance.
 pub const PREEMPTED: &str = "gives way to ";
-/// The message of a project's instance that waits for the user who has stopped its container.
-pub const STOPPED_IN_DOCKER: &str = "stopped in Docker: run docker start or skein compose start";
 /// Prefix of an agent's warning about a port on which its balancer cannot listen.
 pub const PORT_IN_USE: &str = "another process on this node is using published port";
 

@@ -1,5 +1,5 @@
 //! Decides in which existing container the next attempt of a project's instance runs, and follows a user's
-//! `docker restart`.
+//! `docker stop`, `start` and `restart`.
 //!
 //! Invariant: a container passes to an attempt only through [`crate::EngineAction::Create`], and only from an instance that
 //! has terminated. It is removed only with the last instance that had it.
@@ -40,6 +40,22 @@ pub(crate) fn kept<'a>(
             ContainerStatus::Created | ContainerStatus::Running { .. } => (true, Timestamp::default()),
         })
     })
+}
+
+/// Offers a stopped instance's running container to a successor, unless another one on this node has taken its place.
+pub(crate) fn notice_start(record: &mut InstanceRecord, situation: &LifecycleInput<'_>, instance: InstanceId, assignments: &Assignments) {
+    let Some(own) = assignments.get(instance).filter(|own| own.desired > DesiredState::Run) else { return };
+    let is_replacement = |other: &Assignment| {
+        (other.service, other.slot, other.desired) == (own.service, own.slot, DesiredState::Run)
+            && other.lineage() != own.lineage()
+    };
+    let runs = own.desired == DesiredState::Stop
+        && own.container_name.is_some()
+        && !situation.is_alone
+        && situation.shutdown.is_none()
+        && situation.kept.is_some_and(|kept| kept.status.is_running())
+        && !assignments.iter().any(|other| is_replacement(other));
+    record.follow_start(runs, situation.now);
 }
 
 /// Begins the next attempt if the container has stopped and started between two inspections.
@@ -89,6 +105,8 @@ pub(super) fn is_left_stopped(
     own: &Assignment,
 ) -> bool {
     record.follows_stop
+        && current(record, situation).is_none()
+        && !record.phase().is_terminal()
         && own.container_name.is_some()
         && situation.kept.is_some_and(|kept| {
             matches!(

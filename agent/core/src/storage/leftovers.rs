@@ -17,6 +17,7 @@ use crate::{
 /// An instance that is no longer wanted, and that runs or is being started.
 #[derive(Debug)]
 pub(crate) struct Leftover {
+    pub(crate) instance: InstanceId,
     /// `None` = it is not assigned, so it may be any replica.
     replica: Option<(ServiceId, u32)>,
     volumes: Vec<ObservedVolume>,
@@ -37,7 +38,7 @@ impl Leftover {
             };
             let container = is_unwanted.then(|| containers.iter().find(may_run))??;
             let replica = assignment.map(|one| (one.service, one.slot));
-            Some(Self { replica, volumes: container.volumes.clone() })
+            Some(Self { instance, replica, volumes: container.volumes.clone() })
         };
         seen.instances().filter_map(leftover).collect()
     }

@@ -62,6 +62,7 @@ impl RoutedNetwork {
         let has_host_ports = !config.ports.is_empty();
         Ok(EndpointOptions {
             instance,
+            replica: config.container.is_kept().then_some((config.identity.service, config.identity.slot)),
             address,
             gateway: settings.gateway,
             mtu: settings.mtu,

@@ -335,7 +335,7 @@ fn level_of_report(news: &ReportedStatus) -> FeatureLevel {
             if observed.process.is_some()
                 || observed.has_served
                 || observed.stayed_up.is_some()
-                || observed.is_stalled() =>
+                || observed.known_cause().needs_sixth_level() =>
         {
             FeatureLevel::SIXTH
         }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use skein_common::instance::{InstanceCause, ObservedState, ReportedStatus};
+use skein_common::instance::{ObservedState, ReportedStatus};
 
 use crate::{
     access::AccessCommand,
@@ -87,7 +87,7 @@ fn strip_report(observed: &mut ObservedState, level: FeatureLevel) {
     // The report still has the message.
     if level < FeatureLevel::SIXTH {
         (observed.process, observed.has_served, observed.stayed_up) = (None, false, None);
-        observed.reported_cause.take_if(|cause| *cause == InstanceCause::Stalled);
+        observed.reported_cause.take_if(|cause| cause.needs_sixth_level());
     }
     if level < FeatureLevel::FIFTH {
         (observed.has_closed_route, observed.reported_cause, observed.listened) = (false, None, None);

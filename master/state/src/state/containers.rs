@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use skein_common::{
     ServiceId,
-    cause::recorded::STOPPED_IN_DOCKER,
-    instance::{DesiredState, Instance, InstancePhase, Slot},
+    instance::{DesiredState, Instance, InstanceCause, InstancePhase, Slot},
     service::{Generation, RestartPolicy},
 };
 
 use super::{ClusterState, Service};
-use crate::Capability;
+use crate::{Capability, workloads::lifecycle::StopPhase};
 
 impl ClusterState {
     /// The slot's last placed instance, if an instance of this generation may continue in its container.
@@ -30,6 +29,18 @@ impl ClusterState {
         let last = held.max_by_key(|one| (one.created_revision, one.id))?;
         (!last.lost && last.desired != DesiredState::Remove && spec.keeps_containers_of(self.spec_of(last)?))
             .then_some(last)
+    }
+
+    /// Whether only a user's stop keeps the replica from continuing in this instance's container.
+    #[must_use]
+    pub fn may_resume_in(&self, instance: &Instance) -> bool {
+        let (Some(service), slot) = (self.service(instance.service), instance.slot) else { return false };
+        service.stop_phase() >= Some(StopPhase::Stopping)
+            && !(service.deleting || service.spec.mode.is_job() || service.lifecycle.has_finished(slot))
+            && self.recovery().is_none()
+            && self.placement_holds(service, slot, service.generation).next().is_none()
+            && self.container_donor(service.id, slot, service.generation).is_some_and(|one| one.id == instance.id)
+            && instance.node.and_then(|id| self.node(id)).is_some_and(|node| node.takes_instances())
     }
 
     fn has_yielded(&self, successor: &Instance) -> bool {
@@ -55,7 +66,7 @@ impl ClusterState {
         self.instances_of(service.id).filter(move |one| {
             let has_failed =
                 service.spec.restart.only_servers && one.observed.progress.phase == InstancePhase::Failed;
-            runs && (has_failed || one.observed.message == STOPPED_IN_DOCKER)
+            runs && (has_failed || one.observed.reported_cause == Some(InstanceCause::StoppedInDocker))
                 && one.desired == DesiredState::Run
                 && !one.lost
                 && self.is_current(one)

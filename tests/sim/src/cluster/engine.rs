@@ -239,7 +239,7 @@ impl SimEngine {
         wished.first().copied().filter(is_free).unwrap_or(next)
     }
 
-    fn start(&mut self, id: &str, now: Timestamp) -> Result<ActionOutput, RuntimeError> {
+    pub(super) fn start(&mut self, id: &str, now: Timestamp) -> Result<ActionOutput, RuntimeError> {
         let health = if self.has_check(id) { ContainerHealth::Starting } else { ContainerHealth::Unchecked };
         let container = self.containers.get_mut(id).ok_or_else(|| RuntimeError::NotFound(id.to_owned()))?;
         if !container.status.is_running() {

@@ -69,6 +69,8 @@ pub enum ComposeCommand {
     /// `None` = all services.
     Stop(Option<Part>),
     Start,
+    /// Stops the database, and starts its container with `docker start`.
+    StartInDocker,
     Restart,
     Down {
         volumes: bool,
@@ -209,7 +211,8 @@ impl ComposeCommand {
         let commands = [
             (12, Self::Up { with_tools: rng.percent(25), accepts_change: rng.percent(15) }),
             (4, Self::Stop(rng.percent(30).then_some(part))),
-            (3, Self::Start),
+            (2, Self::Start),
+            (1, Self::StartInDocker),
             (2, Self::Restart),
             (3, Self::Down { volumes: rng.percent(35) }),
             (4, Self::Run(part)),

@@ -83,6 +83,9 @@ commands() {
     stop_in_docker
     compose start app
     is_run 8
+    compose stop app
+    docker start forge
+    is_run 9
     compose scale app=2 2>&1 | grep -q 'has a container_name'
 
     docker kill shop-worker-1

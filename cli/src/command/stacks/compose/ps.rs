@@ -6,7 +6,6 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde_json::{Value, json};
 use skein_common::{
-    cause::recorded::STOPPED_IN_DOCKER,
     instance::InstanceCause,
     service::{PortPublishing, ServiceSpec},
 };
@@ -118,7 +117,7 @@ pub fn state(one: &Instance) -> &'static str {
         _ if has_terminated(one) => "exited",
         _ if one.lost || instance::state(one) == RunState::Unknown => "unknown",
         phase if phase >= Phase::Running => "running",
-        _ if one.observed.as_ref().is_some_and(|observed| observed.message == STOPPED_IN_DOCKER) => "exited",
+        _ if one.observed.as_ref().is_some_and(|own| own.known_cause() == InstanceCause::StoppedInDocker) => "exited",
         _ if one.observed.as_ref().is_some_and(|observed| observed.attempt > 1) => "restarting",
         _ => "created",
     }

@@ -2,9 +2,9 @@
 
 use skein_common::{
     ServiceId,
-    instance::{Slot, assignment::AssignmentContent},
+    instance::{InstanceCause, Slot, assignment::AssignmentContent},
     node::Liveness,
-    service::{RestartCondition, Schedule},
+    service::{ProjectMembership, RestartCondition, Schedule},
 };
 use skein_master_state::{
     assignment_sync::SentAssignments,
@@ -427,5 +427,22 @@ fn a_pruned_service_can_be_listed_again_while_its_exited_container_remains() {
         assert!(test.deploy(again(ServiceMode::Global)).unwrap_err().to_string().contains("still stopping"));
         test.cluster.report(old, InstancePhase::Stopped);
         assert_eq!(test.finish(again(mode)), Succeeded);
+    }
+}
+
+#[test]
+fn docker_start_resumes_only_its_service_and_only_from_the_current_container() {
+    let mut web = after("db", service("web", "v1"));
+    web.container.change_options(|options| options.project = Some(ProjectMembership::default()));
+    let mut test = Test::deployed(stack([service("db", "v1"), web]));
+    let first = test.cluster.live(test.service("web").id)[0].id;
+    for expected in [&["web=v1"][..], &[]] {
+        test.control(StackAction::Stop);
+        test.run(2);
+        for cause in [Some(InstanceCause::StartedInDocker), None] {
+            test.cluster.report_change(first, |observed| observed.reported_cause = cause);
+        }
+        test.run(2);
+        assert_eq!(test.running(), expected);
     }
 }

@@ -1,9 +1,10 @@
 //! Records what outlives the instance of a project: its container, and the evidence that its service is a server.
 
-use skein_common::instance::{Instance, InstancePhase, PortBinding};
+use skein_common::instance::{Instance, InstanceCause, InstancePhase, ObservedState, PortBinding};
 
 use crate::{
-    apply::ApplyContext,
+    apply::{ApplyContext, jobs::scheduled_jobs, workloads::stops},
+    command::DependencyRelease,
     state::{ClusterState, Service},
 };
 
@@ -20,6 +21,19 @@ pub(in crate::apply) fn inherit(state: &ClusterState, instance: &mut Instance) {
     };
     if donor.observed.progress.phase != InstancePhase::Rejected && donor.ports.iter().all(is_free) {
         instance.ports.clone_from(&donor.ports);
+    }
+}
+
+/// Starts a stopped service whose container a user has started. As in Docker, it does not wait for its dependencies.
+pub(in crate::apply) fn follow_start(step: &mut ApplyContext<'_>, before: &ObservedState, instance: &Instance) {
+    let is_started = |observed: &ObservedState| observed.reported_cause == Some(InstanceCause::StartedInDocker);
+    if is_started(&instance.observed)
+        && !is_started(before)
+        && step.state.may_resume_in(instance)
+        && let Some(generation) = step.state.service(instance.service).map(|one| one.generation)
+    {
+        stops::resume(step, instance.service);
+        scheduled_jobs::release(step, DependencyRelease { service: instance.service, generation });
     }
 }
 

@@ -68,6 +68,7 @@ fn advance(step: &mut ApplyContext<'_>, before: &Instance, observed: &ObservedSt
     node_data::record(step, &instance);
     completions::record(step, &instance);
     containers::record_server(step, &instance);
+    containers::follow_start(step, &before.observed, &instance);
     emit_progress_event(step, &before.observed, &instance);
     emit_readiness_event(step, &before.observed, &instance);
     emit_warning_event(step, &before.observed, &instance);

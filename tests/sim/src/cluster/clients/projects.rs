@@ -71,6 +71,9 @@ impl SimCluster {
             }
             ComposeCommand::Stop(part) => self.control_project(StackAction::Stop, part),
             ComposeCommand::Start => self.control_project(StackAction::Start(rerun), None),
+            ComposeCommand::StartInDocker => {
+                self.control_project(StackAction::Stop, Some(Part::Db)).map(|()| _ = self.start_in_docker())
+            }
             ComposeCommand::Restart => self.control_project(StackAction::Restart(rerun), None),
             ComposeCommand::Down { volumes } => {
                 let volumes = stack.volumes.into_iter().filter(|_| volumes).collect();
@@ -187,6 +190,20 @@ impl SimCluster {
         let services = part.into_iter().map(Part::service).collect();
         let command = StackCommand { services, ..StackCommand::new(PROJECT, action) };
         self.submit(CommandKind::ControlStack(Arc::new(command)), false)
+    }
+
+    fn start_in_docker(&mut self) -> Option<()> {
+        self.wait(20_000);
+        let state = &self.raft.state;
+        let mut instances = state.instances_of(state.service_by_name(&Part::Db.service())?.id);
+        let stopped = instances.find(|one| one.occupies().is_none() && state.may_resume_in(one))?;
+        let node = self.nodes.iter().position(|one| Some(one.id) == stopped.node && one.is_connected())?;
+        let (instance, container, now) = (stopped.id, stopped.observed.container_id.clone(), self.node_time(node));
+        self.nodes[node].engine.start(&container, now).ok()?;
+        self.notify(node, instance, container);
+        self.count_event("StartedInDocker");
+        self.wait(20_000);
+        Some(())
     }
 
     /// `run --no-deps`, which deploys a missing service without replicas.
