@@ -53,8 +53,9 @@ pub async fn init_join_and_removal_leave_the_machine_working() -> Result<()> {
     let running = "docker ps -qf label=io.skein.node";
     let earlier = node.run(&format!("docker stop $({running})")).await?;
     succeeds(node, &format!("{running} | grep .")).await?;
-    // That start fails if the agent takes the interface back before it has finished.
-    node.output(&format!("docker start {}", earlier.trim())).await?;
+    // The agent is paused, so that it cannot take the interface back before that start has finished.
+    let agent = "$(systemctl show --property MainPID --value skein-agent)";
+    node.run(&format!("kill -STOP {agent} && docker start {} && kill -CONT {agent}", earlier.trim())).await?;
     succeeds(node, "skein service ps app_web | grep 'lost its network'").await?;
     succeeds(node, by_name).await?;
     node.run("sysctl net.ipv4.ip_forward=0").await?;
