@@ -16,7 +16,7 @@ mod exposure;
 mod port_claim;
 mod weights;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     InstanceId, ServiceId,
@@ -28,7 +28,7 @@ use skein_common::{
 pub use self::book::{EndpointBook, SentEndpoints, touched};
 use crate::{
     state::{ClusterState, Service},
-    workloads::handovers::{self, Frontend},
+    workloads::{handovers::{self, Frontend}, lifecycle::StopPhase},
 };
 
 impl ClusterState {
@@ -85,13 +85,19 @@ impl ClusterState {
                 endpoint.place = self.place(endpoint.instance, prefer);
             });
         }
+        let mut policy = self.policy_of(service, &earlier, &ports);
+        // No instance is going to start, so ports refuse connections as in Docker, and routes fail immediately.
+        if service.stop_phase() == Some(StopPhase::Stopped) {
+            ports.iter_mut().for_each(|port| port.published = None);
+            policy.timeouts.hold = Some(Duration::ZERO);
+        }
         Some(ServiceEndpoints {
             service: id,
             name: service.spec.name.clone(),
             stack: service.spec.stack().to_owned(),
             aliases: service.spec.aliases.clone(),
             address: service.address.filter(|_| !uses_host),
-            policy: self.policy_of(service, &earlier, &ports),
+            policy,
             route_keys_on_disk: !routes.is_empty() && self.settings.config.networking.route_keys_on_disk(),
             port_claim: self.port_claim(service, &ports, &routes),
             ports,
