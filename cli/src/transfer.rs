@@ -22,7 +22,7 @@ use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_c
 use tokio::task;
 
 pub use self::{
-    home::{HomeOptions, released_paths, settle_home, tie_notice, warn_of_snapshots, writes_in_place},
+    home::{HomeOptions, released_paths, sent_versions, settle_home, tie_notice, warn_of_snapshots, writes_in_place},
     path_checks::check_paths,
     project_images::{BuildWhen, images},
     withheld_source::check_source_files,
@@ -44,10 +44,10 @@ pub async fn files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
     settle_files(app, stack, true).await
 }
 
-/// Like [`files`], for a start or a restart. Containers see the paths at a home without any transfer.
+/// Like [`files`], for a start or a restart. Of the paths at a home, only that checkout sends snapshots for other nodes.
 pub async fn copied_files(app: &App, stack: &mut Stack) -> Result<(), Failure> {
     let mounts = if stack.paths.is_empty() { Vec::new() } else { deployed_mounts(app, stack).await? };
-    stack.paths.retain(|path| mounts.iter().all(|one| one.source != path.name || one.options.home.is_none()));
+    Box::pin(home::select_snapshots(app, stack, &mounts)).await?;
     files(app, stack).await
 }
 

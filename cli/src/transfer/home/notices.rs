@@ -8,7 +8,7 @@ use skein_output::{
 };
 use skein_proto::v1::Service;
 
-use super::{PathUse, SettledHome};
+use super::{PathUse, SettledHome, sent_versions};
 use crate::{app::App, failure::Failure, images::spec_of};
 
 /// Why the service runs on only one node, and the remedy.
@@ -17,10 +17,10 @@ pub fn tie_notice(spec: &ServiceSpec) -> Option<String> {
 }
 
 /// Names the replicas to which a start or a restart has not brought the edits at home.
-pub async fn warn_of_snapshots(app: &App, services: &[Service]) -> Result<(), Failure> {
+pub async fn warn_of_snapshots(app: &App, stack: &Stack, services: &[Service]) -> Result<(), Failure> {
     for spec in services.iter().filter_map(spec_of) {
         let mut paths = spec.container.mounts.iter().filter_map(|mount| mount.options.home.as_deref());
-        let Some(path) = paths.find(|path| path.travels) else { continue };
+        let Some(path) = paths.find(|path| path.travels && sent_versions(stack).all(|(key, _)| key != path.path)) else { continue };
         let instances = app.api.instances(&spec.name, "").await?;
         let placed =
             instances.iter().filter(|one| is_wanted(one) && !has_terminated(one) && !one.node_id.is_empty());
@@ -28,7 +28,8 @@ pub async fn warn_of_snapshots(app: &App, services: &[Service]) -> Result<(), Fa
         let names = Vec::from_iter(away.map(|one| one.name.as_str())).join(", ");
         if !names.is_empty() {
             app.terminal.print_stderr(&printable(&format!(
-                "warning: edits since the last up, as in {path}, do not reach {names} on other nodes: run skein compose up -d"
+                "warning: edits since the last up, as in {path}, do not reach {names} on other nodes: run skein compose up -d in {}",
+                path.project
             )));
         }
     }

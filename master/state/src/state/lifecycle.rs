@@ -131,8 +131,10 @@ impl ClusterState {
         } else if !service.is_stopped() {
             return None;
         }
-        for mount in spec.container.mounts.iter_mut().filter(|mount| mount.options.home.is_none()) {
-            if let Some((files, newer)) = mount.options.files.as_mut().zip(options.files.get(&mount.source)) {
+        for mount in &mut spec.container.mounts {
+            // Only the home sends a version under its own path, so other checkouts cannot change the snapshot of a live one.
+            let key = mount.options.home.as_ref().map_or(Some(&mount.source), |home| home.travels.then_some(&home.path));
+            if let Some((files, newer)) = mount.options.files.as_mut().zip(key.and_then(|key| options.files.get(key))) {
                 files.clone_from(newer);
             }
         }

@@ -112,7 +112,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
     let others = services.iter().filter(|one| args.wait && started.iter().all(|new| new.id != one.id));
     progress::wait(app, others.map(WaitGoal::running).collect(), &wait).await?;
     Box::pin(transfer::check_source_files(app, &stack)).await?;
-    Box::pin(transfer::warn_of_snapshots(app, &started)).await?;
+    Box::pin(transfer::warn_of_snapshots(app, &stack, &started)).await?;
     edited_files::check(&stack, &started, &edited)
 }
 
@@ -201,7 +201,7 @@ pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result
     let wait = WaitArgs { until_ready: true, ..wait_for_stops(&services, args.timeout) };
     follow_start(app, project, &restarted, "restarting", &wait).await?;
     Box::pin(transfer::check_source_files(app, &stack)).await?;
-    Box::pin(transfer::warn_of_snapshots(app, &restarted)).await?;
+    Box::pin(transfer::warn_of_snapshots(app, &stack, &restarted)).await?;
     edited_files::check(&stack, &restarted, &edited)
 }
 
@@ -338,11 +338,7 @@ fn start_options(stack: &Stack) -> v1::StartOptions {
         stack.services.iter().filter(|one| one.spec.restart.condition == RestartCondition::OnFailure);
     v1::StartOptions {
         rerun: true,
-        files: stack
-            .paths
-            .iter()
-            .filter_map(|path| Some((path.name.clone(), path.reference.clone()?)))
-            .collect(),
+        files: transfer::sent_versions(stack).collect(),
         restart_on_failure: on_failure.map(|one| one.spec.name.clone()).collect(),
     }
 }
