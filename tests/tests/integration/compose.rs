@@ -1,6 +1,7 @@
 //! Tests that the flags of `skein compose` have their effect, with the real CLI and in-memory engines.
 
 mod deployments;
+mod docker_habits;
 mod preparation;
 mod readiness;
 
@@ -143,7 +144,7 @@ async fn a_first_run_does_not_switch_off_a_service_that_is_deployed_concurrently
 async fn cp_does_not_skip_a_replica_without_a_container() -> Result<()> {
     let shop = Shop::up("web: { image: 'a:1', deploy: { placement: { max_replicas_per_node: 1 } } }").await?;
     shop.succeeds("service scale shop_web=2 --detach").await?;
-    wait_for(&shop, "{{.Name}}", "shop_web.2").await?;
+    wait_for(&shop, "{{.Name}}", "shop-web-2").await?;
     shop.fails("compose cp .env web:/tmp", "shop_web.2 has no reachable container").await?;
     shop.cluster.stop().await
 }

@@ -11,7 +11,6 @@ mod reader;
 use std::{num::ParseIntError, time::SystemTime};
 
 use clap_complete::ArgValueCompleter;
-use skein_common::InstanceId;
 use skein_output::service::name;
 use skein_proto::v1::{Service, stream_logs_request::Source};
 
@@ -195,13 +194,11 @@ async fn resolve(
         Err(failure) if failure.is_not_found() => failure,
         Err(failure) => return Err(failure),
     };
-    if target.parse::<InstanceId>().is_ok() {
         match app.api.instance(target).await {
             Ok(instance) => return Ok((Source::Instance(instance.id), previous)),
             Err(failure) if failure.is_not_found() => {}
             Err(failure) => return Err(failure),
         }
-    }
     let Some((service, _)) = target.rsplit_once('.') else { return Err(not_found) };
     let instances = match app.api.instances(service, "").await {
         Ok(instances) => instances,

@@ -3,7 +3,6 @@
 //! Invariant: a name refers to the latest instance with that name. Replaced instances are kept for their logs.
 
 use clap_complete::ArgValueCompleter;
-use skein_common::InstanceId;
 use skein_proto::v1::Instance;
 
 use crate::{
@@ -117,12 +116,10 @@ pub async fn run(app: &App, command: InstanceCommand) -> Result<(), Failure> {
 }
 
 async fn find(app: &App, reference: &str) -> Result<Instance, Failure> {
-    if reference.parse::<InstanceId>().is_ok() {
         match app.api.instance(reference).await {
             Err(failure) if failure.is_not_found() => {}
             found => return found,
         }
-    }
     if let Some((service, _)) = reference.rsplit_once('.') {
         let instances = match app.api.instances(service, "").await {
             Err(failure) if failure.is_not_found() => Vec::new(),

@@ -85,10 +85,11 @@ pub fn node(state: &ClusterState, reference: &str) -> Result<Arc<Node>, Rejectio
         .ok_or_else(|| missing(ObjectKind::Node, reference))
 }
 
-/// The instance with this id.
+/// The instance with this id, or the latest one whose container has this name in a project.
 pub fn instance(state: &ClusterState, reference: &str) -> Result<Arc<Instance>, Rejection> {
     let by_id = reference.parse().ok().and_then(|id| state.instance(id));
-    by_id.cloned().ok_or_else(|| missing(ObjectKind::Instance, reference))
+    let found = by_id.or_else(|| state.instance_by_container_name(reference));
+    found.cloned().ok_or_else(|| missing(ObjectKind::Instance, reference))
 }
 
 /// Applies `look` to a filter; an empty filter matches everything.

@@ -43,6 +43,22 @@ impl ClusterState {
             && instance.node.and_then(|id| self.node(id)).is_some_and(|node| node.takes_instances())
     }
 
+    /// The latest instance whose container has this name. A name that could also mean anything else finds none, so that
+    /// no project can capture the commands for another.
+    #[must_use]
+    pub fn instance_by_container_name(&self, name: &str) -> Option<&Arc<Instance>> {
+        let prefix = name.rsplit_once('.').map_or(name, |(service, _)| service);
+        if name.parse().is_ok_and(|id| self.service(id).is_some()) || [name, prefix].iter().any(|one| self.service_by_name(one).is_some()) {
+            return None;
+        }
+        let services = self.services().filter(|one| one.owner.is_none() && one.spec.container.is_kept());
+        let mut found = services.filter_map(|service| {
+            let is_named = |slot| service.spec.container_name(if let Slot::Number(number) = slot { number } else { 0 }) == name;
+            self.instances_of(service.id).filter(|one| is_named(one.slot)).max_by_key(|one| one.created_revision)
+        });
+        found.next().filter(|_| found.next().is_none())
+    }
+
     fn has_yielded(&self, successor: &Instance) -> bool {
         let holder = successor.beside.and_then(|id| self.instance(id));
         holder.is_some_and(|holder| {

@@ -83,7 +83,7 @@ pub async fn images(app: &App, project: &Project, args: &ImagesArgs) -> Result<(
             let name = with_tag(ps::image_name(spec_of(&service).as_ref(), &one));
             let (repository, tag) = name.rsplit_once(':').unwrap_or((&name, ""));
             rows.push(
-                json!({ "ContainerName": one.name, "Repository": repository, "Tag": tag, "ID": one.image }),
+                json!({ "ContainerName": ps::container_name(&service, &one), "Repository": repository, "Tag": tag, "ID": one.image }),
             );
         }
     }

@@ -13,7 +13,7 @@ use skein_compose::{STACK_LABEL, stack::image_pins::pinned_name};
 use skein_output::{
     OutputFormat,
     instance::{self, has_terminated, is_wanted, phase},
-    service::name,
+    service::{is_run, name},
     text,
 };
 use skein_proto::v1::{Instance, Observed, Phase, RunState, Service};
@@ -180,6 +180,12 @@ pub fn image_name<'a>(spec: Option<&'a ServiceSpec>, one: &'a Instance) -> &'a s
     written.or_else(|| one.image.split('@').next()).unwrap_or_default()
 }
 
+/// The name of the container in Docker. A run has only that of its instance.
+pub fn container_name(service: &Service, one: &Instance) -> String {
+    let spec = spec_of(service).filter(|spec| spec.container.is_kept() && !is_run(service));
+    spec.map_or_else(|| one.name.clone(), |spec| spec.container_name(one.slot))
+}
+
 fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value {
     let (spec, observed) = (spec_of(service), one.observed.clone().unwrap_or_default());
     let started_at = observed.process.and_then(|process| process.started_at).or(observed.at);
@@ -208,10 +214,12 @@ fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value
         format!("{address}:{published}->{target}/{protocol}"),
         json!({ "URL": address, "TargetPort": target, "PublishedPort": published, "Protocol": protocol }),
     )).unzip();
+    let name = container_name(service, one);
     json!({
         "ID": observed.container_id,
-        "Name": one.name,
-        "Names": one.name,
+        "Name": name,
+        "Names": name,
+        "Instance": one.name,
         "Image": image_name(spec.as_ref(), one),
         "Project": project.name,
         "Service": key,
