@@ -239,6 +239,10 @@ impl Project {
             .map_err(Failure::File)
     }
 
+    pub const fn has_files(&self) -> bool {
+        !self.sources.is_empty()
+    }
+
     pub fn has_name_variable(&self) -> bool {
         self.environment.contains_key("COMPOSE_PROJECT_NAME")
     }

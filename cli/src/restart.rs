@@ -30,3 +30,15 @@ pub fn use_current_files(spec: &mut ServiceSpec, stack: &Stack) -> bool {
     }
     spec.container.mounts != before
 }
+
+/// The keys of the other services that `depends_on` restarts with these, directly or indirectly.
+pub fn dependents(stack: &Stack, keys: &[String]) -> Vec<String> {
+    let mut found = Vec::new();
+    // A service comes after its dependencies.
+    for service in stack.services.iter().filter(|one| !keys.contains(&one.key)) {
+        if service.restarts_with.iter().any(|key| keys.contains(key) || found.contains(key)) {
+            found.push(service.key.clone());
+        }
+    }
+    found
+}

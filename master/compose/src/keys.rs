@@ -242,7 +242,7 @@ pub const ENV_FILE: KeyTable = &[("format", Read), ("path", Read), ("required", 
 pub const DEPENDENCY: KeyTable = &[
     ("condition", Read),
     ("required", Read),
-    ("restart", Ignored("ignored: a service is not restarted when one of its dependencies restarts")),
+    ("restart", Read),
 ];
 pub const PREFERENCE: KeyTable = &[("spread", Read)];
 pub const GENERIC_RESOURCE: KeyTable = &[("discrete_resource_spec", Read)];

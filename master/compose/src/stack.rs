@@ -49,7 +49,7 @@ use crate::{
 const MAX_NAME: usize = 255;
 
 /// The result of reading Compose files.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stack {
     pub name: String,
     /// In the order of the file, except that a service comes after its dependencies.
@@ -86,6 +86,11 @@ pub struct Stack {
 }
 
 impl Stack {
+    /// A project of which only the name is known.
+    pub fn without_files(name: &str) -> Self {
+        Self { name: name.to_owned(), is_project: true, ..Self::default() }
+    }
+
     /// Converts the cluster's message about a service field into a diagnostic at the position that set the field.
     pub fn diagnostic_for_field(&self, service: &StackService, field: &str, message: String) -> Diagnostic {
         let origin = service.origins.find(field);

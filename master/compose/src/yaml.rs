@@ -30,6 +30,13 @@ pub struct YamlNode {
     pub tag: Option<MergeTag>,
 }
 
+/// An empty document.
+impl Default for YamlNode {
+    fn default() -> Self {
+        Self { at: SourcePosition { file: 0, line: 1, column: 1 }, value: YamlValue::Map(Vec::new()), tag: None }
+    }
+}
+
 /// Merge tags of Compose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MergeTag {

@@ -15,6 +15,7 @@ mod logs;
 mod one_off;
 mod ps;
 mod pull;
+mod stats;
 mod up;
 mod version;
 mod wait;
@@ -99,6 +100,7 @@ pub enum ComposeCommand {
     Ps(ps::PsArgs),
     Logs(logs::LogsArgs),
     Top(containers::TopArgs),
+    Stats(stats::StatsArgs),
     Events(events::EventsArgs),
     Wait(wait::WaitForExitArgs),
     Images(inspect::ImagesArgs),
@@ -135,6 +137,7 @@ impl ComposeCommand {
             | Self::Ps(_)
             | Self::Logs(_)
             | Self::Top(_)
+            | Self::Stats(_)
             | Self::Events(_)
             | Self::Wait(_)
             | Self::Images(_)
@@ -208,6 +211,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Ps(args) => ps::run(app, &project().await?, &args).await,
         ComposeCommand::Logs(args) => Box::pin(logs::run(app, &project().await?, args)).await,
         ComposeCommand::Top(args) => Box::pin(containers::top(app, &project().await?, &args)).await,
+        ComposeCommand::Stats(args) => Box::pin(stats::run(app, &project().await?, &args)).await,
         ComposeCommand::Events(args) => {
             app.until_stdout_closes(Box::pin(events::run(app, &project().await?, &args))).await
         }

@@ -80,6 +80,19 @@ pub fn optional(field: &Field<'_>, names: &ServiceNameResolver<'_>) -> Vec<Strin
     optional.map(|(name, _)| names.full(name)).collect()
 }
 
+/// The names in the file of the dependencies with `restart: true`.
+pub fn restarting(field: &Field<'_>, is_project: bool, report: &mut DiagnosticReport) -> Vec<String> {
+    let Some(section) = field.map() else { return Vec::new() };
+    let restarting = section.all().filter_map(|(name, field)| {
+        let restart = field.map()?.get("restart")?;
+        if !is_project {
+            restart.warn(report, keys::USE_COMPOSE);
+        }
+        (field.node.flag("restart") == Some(true)).then(|| name.to_owned())
+    });
+    restarting.collect()
+}
+
 /// `docker stack deploy` ignores the order, so its files may depend on services that do not exist.
 fn is_known(
     field: &Field<'_>,

@@ -15,6 +15,8 @@ pub struct StackService {
     pub spec: ServiceSpec,
     pub build: Option<ImageBuild>,
     pub depends_on: Vec<StackDependency>,
+    /// The keys of the dependencies with `restart: true`.
+    pub restarts_with: Vec<String>,
     /// Indexes of the constraints in the spec that come from Swarm's `node.role`.
     pub roles: Vec<usize>,
     /// The ports that the file binds to the address of a private network.

@@ -18,9 +18,9 @@ const COSMETIC: &[(&str, &str)] = &[
     ("create", "--quiet-pull -y --yes"),
     ("ls", "-a --all"),
     ("ps", "--no-trunc --orphans"),
-    ("restart", "--no-deps"),
     ("rm", "-v --volumes"),
     ("run", "--quiet-build --quiet-pull --rm"),
+    ("stats", "--no-trunc"),
     ("up", "--menu --no-color --quiet-build --quiet-pull -y --yes"),
 ];
 /// Another name of `--no-prefix`; and `--master`, which rejects a memory size once it is parsed.

@@ -14,3 +14,39 @@ async fn ps_shows_container_names_that_other_commands_accept() -> Result<()> {
     shop.fails("instance restart main", "main").await?;
     shop.cluster.stop().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dependent_restarts_with_its_dependency_if_it_asks_for_that() -> Result<()> {
+    let others = "web: { image: 'a:1', depends_on: { db: { restart: true } } }, worker: { image: 'a:1', depends_on: [db] }";
+    let shop = Shop::up(&format!("db: {{ image: 'a:1' }}, {others}")).await?;
+    assert_eq!(shop.succeeds("compose restart db").await?, "shop_db restarting\nshop_web restarting\n");
+    assert_eq!(shop.succeeds("compose restart --no-deps db").await?, "shop_db restarting\n");
+    assert!(!shop.succeeds("compose up -d").await?.contains("updated"));
+    shop.write(&format!("db: {{ image: 'a:2' }}, {others}"))?;
+    assert_eq!(shop.succeeds("compose up -d").await?, "shop_db updated\nshop_web updated\nshop_worker unchanged\n");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_project_is_managed_by_its_name_alone() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    std::fs::remove_file(shop.directory.path().join("compose.yaml"))?;
+    for (command, running) in [("stop", ""), ("start", "shop-db-1\n"), ("restart db", "shop-db-1\n")] {
+        shop.succeeds(&format!("compose {command}")).await?;
+        assert_eq!(shop.succeeds("compose stats --no-stream --format {{.Name}}").await?, running);
+    }
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn down_of_one_service_deletes_only_the_volumes_that_no_other_uses() -> Result<()> {
+    let shop = Shop::up("web: { image: 'a:1' }").await?;
+    std::fs::write(shop.directory.path().join("compose.override.yaml"), "volumes: { rows: {}, media: {} }")?;
+    shop.write("db: { image: 'a:1', volumes: ['rows:/r', 'media:/m'] }, web: { image: 'a:1', volumes: ['media:/m'] }")?;
+    shop.succeeds("compose up -d").await?;
+    shop.succeeds("compose stop web").await?;
+    shop.succeeds("compose down -v db").await?;
+    let volumes = shop.succeeds("volume ls").await?;
+    assert!(volumes.contains("shop_media") && !volumes.contains("shop_rows"), "{volumes}");
+    shop.cluster.stop().await
+}

@@ -35,7 +35,7 @@ use crate::{
     images::{self, spec_of},
     progress::WaitArgs,
     project::Project,
-    restart::{has_exited, now},
+    restart::{dependents, has_exited, now},
     transfer::{self, BuildWhen, HomeOptions},
 };
 
@@ -279,6 +279,21 @@ pub async fn to_stop(
         .map(|one| one.spec.name.clone())
         .filter(|name| !kept.contains(&name.as_str()))
         .collect())
+}
+
+/// Restarts the running services that have `restart: true` for a dependency whose containers are replaced.
+pub async fn restart_dependents(app: &App, stack: &mut Stack, known: &[Service], args: &DeployArgs) -> Result<(), Failure> {
+    let is_running = |one: &StackService| find(known, &one.spec.name).is_some_and(is_active);
+    if stack.services.iter().all(|one| one.restarts_with.is_empty() || !is_running(one)) {
+        return Ok(());
+    }
+    let renewed = to_stop(app, stack, known, args).await?;
+    let replaced = stack.services.iter().filter(|one| is_running(one) && renewed.contains(&one.spec.name));
+    let keys = dependents(stack, &Vec::from_iter(replaced.map(|one| one.key.clone())));
+    for service in stack.services.iter_mut().filter(|one| is_running(one) && keys.contains(&one.key)) {
+        service.spec.container.mark_restart(&now());
+    }
+    Ok(())
 }
 
 fn omit(stack: &mut Stack, services: &[Service]) {

@@ -31,7 +31,7 @@ use crate::{
     legacy,
     progress::{self, WaitArgs, WaitGoal},
     project::Project,
-    restart::use_current_files,
+    restart::{dependents, use_current_files},
     stop_timeout::StopTimeout,
     transfer,
 };
@@ -152,7 +152,7 @@ async fn with_sidecars(app: &App, project: &Project, keys: &[String]) -> Result<
         let loses_network =
             keys.iter().any(|key| project.service_name(key) == spec.container.options().network_of);
         if loses_network && spec.restart.condition == RestartCondition::None && !spec.mode.is_job() {
-            let known = project.all_keys().unwrap_or_default();
+            let known = project.all_keys().unwrap_or_else(|| vec![project.key(&spec.name).to_owned()]);
             all.extend(known.into_iter().filter(|key| project.service_name(key) == spec.name));
         }
     }
@@ -160,7 +160,11 @@ async fn with_sidecars(app: &App, project: &Project, keys: &[String]) -> Result<
 }
 
 pub async fn restart(app: &App, project: &Project, args: &RestartArgs) -> Result<(), Failure> {
-    let keys = with_sidecars(app, project, &args.names).await?;
+    let mut keys = args.names.clone();
+    if !args.no_deps && project.has_files() {
+        keys.extend(dependents(&project.read_quietly(&keys)?, &keys));
+    }
+    let keys = with_sidecars(app, project, &keys).await?;
     let (mut stack, services) = selection(app, project, &keys, false).await?;
     // As with Docker Compose, this is no error.
     let absent =
@@ -232,17 +236,17 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
             stack.services.iter().filter(|one| one.build.as_ref().is_some_and(|build| !build.is_unnamed));
         built.extend(named.filter(loses_image).map(|one| with_tag(&one.spec.container.image)));
         let active: Vec<_> = stack.services.iter().map(|one| &one.spec).collect();
-        let inactive = services
-            .iter()
-            .filter(|one| stack.inactive.iter().any(|key| project.service_name(key) == name(one)));
-        let others: Vec<_> = inactive.chain(&orphans).filter_map(spec_of).collect();
+        let mut others: Vec<_> = project.deployed(app, &[]).await?.iter().filter_map(spec_of).collect();
+        others.retain(|other| {
+            stack.inactive.iter().any(|key| project.service_name(key) == other.name) || services.iter().all(|one| name(one) != other.name)
+        });
         let paths =
             if args.volumes { Box::pin(transfer::released_paths(app, &stack)).await? } else { Vec::new() };
         for volume in stack.volumes.iter().chain(&paths).filter(|_| args.volumes) {
             if is_disposable(volume, &active, &others) {
                 request.volumes.push(volume.clone());
             } else {
-                app.terminal.note(&format!("keeping {volume}, which may belong to another profile or file"));
+                app.terminal.note(&format!("keeping {volume}, which may belong to another service, profile or file"));
             }
         }
     }
@@ -327,6 +331,9 @@ async fn selection(
     keys: &[String],
     with_dependencies: bool,
 ) -> Result<(Stack, Vec<Service>), Failure> {
+    if !project.has_files() {
+        return Ok((Stack::without_files(&project.stack), project.deployed(app, keys).await?));
+    }
     let stack = project.read(app, keys, with_dependencies)?;
     let mut services = project.deployed(app, &[]).await?;
     services.retain(|service| stack.services.iter().any(|one| one.spec.name == name(service)));

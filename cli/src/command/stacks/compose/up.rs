@@ -250,6 +250,7 @@ async fn start(
         kept.to_start.iter_mut().chain([&mut *stack]).for_each(|part| disable_restarts(part, &known));
     }
     let stopped = if starts {
+        Box::pin(deploy::restart_dependents(app, stack, &known, &args.deploy)).await?;
         kept.waiting.clone()
     } else {
         Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?

@@ -65,9 +65,9 @@ pub struct RestartArgs {
     pub names: Vec<String>,
     #[command(flatten)]
     pub timeout: StopTimeout,
-    /// Dependents are never restarted
-    #[arg(long, hide = true)]
-    no_deps: bool,
+    /// Do not restart the services that depend on them with restart: true
+    #[arg(long)]
+    pub no_deps: bool,
 }
 
 /// Remove the project's services
@@ -81,8 +81,8 @@ pub struct DownArgs {
     pub names: Vec<String>,
     #[command(flatten)]
     pub timeout: StopTimeout,
-    /// Also delete the named volumes that only the active services use
-    #[arg(long, short, conflicts_with = "names")]
+    /// Also delete the named volumes that only the removed services use
+    #[arg(long, short)]
     pub volumes: bool,
     /// Also remove images from the cluster, and named builds from the local Docker, so that the next up builds or resolves them again
     #[arg(long, value_name = "WHICH")]

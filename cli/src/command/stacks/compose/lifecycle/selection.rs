@@ -45,8 +45,8 @@ pub async fn select(
     Ok(SelectedServices { deployed, orphans })
 }
 
-/// Whether `down --volumes` may delete a declared volume. `active` are the services of the active profiles, and
-/// `others` the deployed services of other profiles and files.
+/// Whether `down --volumes` may delete a declared volume. `active` are the selected services, and `others` the
+/// deployed ones that stay or belong to other profiles.
 pub fn is_disposable(volume: &str, active: &[&ServiceSpec], others: &[ServiceSpec]) -> bool {
     let mounts = |spec: &ServiceSpec| spec.container.mounts.iter().any(|mount| mount.source == volume);
     // A service that only `run` has created keeps no container.
