@@ -76,14 +76,15 @@ pub async fn the_chores_work_on_a_server_that_then_grows() -> Result<()> {
     }
     run(home, "cd forge && skein compose up -d --scale proxy=3").await?;
     prints(home, &format!("{PROXIES} | grep -c snapshot"), "2").await?;
-    ensure!(home.run("cd forge && skein compose restart proxy 2>&1").await?.contains("do not reach"));
+    run(home, "cd forge && sed -i s/second/third/ nginx/forge.conf && skein compose restart proxy").await?;
+    others[0].run("docker exec $(docker ps -qf name=proxy) grep -rq 'third edition' /etc/nginx").await?;
     prints(home, "skein explain instance forge_db.1", "it can write to ./postgres").await?;
     run(home, "cd forge && skein compose up -d --wait").await?;
 
     // The proxy continues with its snapshot, while the services with data wait for their home.
     let fetch = |path| format!("curl -fsS --max-time 5 http://{}:8080/{path}", others[0].address());
     home.power_off().await?;
-    prints(&others[0], &fetch("edition"), "second edition").await?;
+    prints(&others[0], &fetch("edition"), "third edition").await?;
     prints(&others[0], PROXIES, "snapshot").await?;
     home.boot().await?;
     prints(&others[0], &fetch("ann"), "Forge").await?;
