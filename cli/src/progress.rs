@@ -285,9 +285,7 @@ impl<'a> GoalTracker<'a> {
                     let on_node: Vec<&Instance> =
                         self.instances.values().filter(|i| i.node_id == *id).collect();
                     let node = app.api.node(id).await?;
-                    let mut standing = of_drained(name, &on_node, &node.local_volumes);
-                    standing.reached &= node.instances == 0;
-                    standing.stuck.take_if(|_| node.instances > 0);
+                    let mut standing = of_drained(name, &on_node, node.instances, &node.local_volumes);
                     if let Some(why) = unplaced(app, &on_node).await? {
                         standing.text = format!("{}; {why}", standing.text);
                     }

@@ -138,13 +138,16 @@ pub fn of_removed(name: &str, service: Option<&Service>, instances: &[&Instance]
     }
 }
 
-/// Returns the progress of a node that is being drained.
-pub fn of_drained(name: &str, instances: &[&Instance], volumes: &[LocalVolume]) -> GoalStatus {
+/// Returns the progress of a node that is being drained. `count` is from the node, which can be ahead of `instances`.
+pub fn of_drained(name: &str, instances: &[&Instance], count: u32, volumes: &[LocalVolume]) -> GoalStatus {
     let left: Vec<&str> = instances
         .iter()
         .filter(|instance| !has_terminated(instance))
         .map(|instance| instance.name.as_str())
         .collect();
+    if left.is_empty() && count > 0 {
+        return GoalStatus::new(format!("{name} draining ({count} left)"), false);
+    }
     if left.is_empty() {
         let waiting = volumes.iter().filter(|volume| volume.is_awaited);
         let waiting: Vec<_> =
@@ -227,13 +230,14 @@ mod tests {
         let stopping = instance(Desired::Remove, Phase::Stopping);
         assert_eq!(of_removed("web", Some(&service), &[&stopping]).text, "web stopping (1 left)");
         assert!(of_removed("web", None, &[]).reached);
-        assert!(!of_drained("n1", &[&stopping], &[]).reached);
+        assert!(!of_drained("n1", &[&stopping], 1, &[]).reached);
+        assert_eq!(of_drained("n1", &[], 1, &[]).text, "n1 draining (1 left)");
         let stopped = instance(Desired::Stop, Phase::Stopped);
         let (name, instance_name) = ("pgdata".to_owned(), "db.1".to_owned());
         let mut volume = LocalVolume { name, instance_name, is_awaited: false };
-        assert!(of_drained("n1", &[&stopped], std::slice::from_ref(&volume)).reached);
+        assert!(of_drained("n1", &[&stopped], 0, std::slice::from_ref(&volume)).reached);
         volume.is_awaited = true;
-        let status = of_drained("n1", &[&stopped], &[volume]);
+        let status = of_drained("n1", &[&stopped], 0, &[volume]);
         assert_eq!(
             status.text,
             "n1 drained; these instances stay down until the node is reactivated: db.1 (volume pgdata)"

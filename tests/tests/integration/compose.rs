@@ -251,6 +251,8 @@ async fn a_failed_script_runs_again_only_with_the_next_command() -> Result<()> {
     engine.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(200), 7)));
     shop.fails("compose up seed", "seed").await?;
     assert!(shop.succeeds("service ps shop_seed").await?.contains("without a restart key"));
+    let errors = shop.run("compose up -d seed").await?.expect_err("the script fails again");
+    assert!(errors.contains("shop_seed.1 has failed") && !errors.contains("rollback"), "{errors}");
     engine.set_faults(|faults| faults.exit_after = Some((Duration::from_millis(200), 0)));
     shop.succeeds("compose up seed").await?;
     shop.cluster.stop().await

@@ -45,7 +45,7 @@ const PACK: &[DefaultRuleRow] = &[
      "Node {{ $labels.node }} uses {{ $value | humanizePercentage }} of its memory",
      "When it runs out, instances above their reservation are killed. See: skein top instances"),
     ("NodeCpuOverloaded", "skein_node_overloaded{resource=\"cpu\"} == 1 or skein_node_usage_ratio{resource=\"cpu\"} > 0.95", 15, "warning",
-     "Node {{ $labels.node }} has been short of CPU for 15 minutes",
+     "Node {{ $labels.node }} is short of CPU",
      "Its instances are slowed down, and no move or new node has relieved it. See: skein top instances, skein pool ls"),
     ("NodeReliefBlocked", "skein_node_relief_blocked == 1", 10, "warning",
      "Service {{ $labels.service }} cannot leave the overloaded node {{ $labels.node }}",

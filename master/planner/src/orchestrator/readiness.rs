@@ -21,7 +21,7 @@ use skein_common::{
 };
 
 use skein_master_state::{
-    state::{ClusterState, Service},
+    state::{ClusterState, Service, completions::may_be_one_shot},
     status::{RunState, ServiceStatus},
 };
 
@@ -172,6 +172,7 @@ fn assess(state: &ClusterState, service: &Service, required: RequiredReplicas) -
         service.runs_now().then(|| dependencies(state, service)).flatten().or_else(|| of_job(run))
     } else {
         rollout_obstacle(service)
+            .map(|obstacle| failed_script(state, service, &obstacle).unwrap_or(obstacle))
             .or_else(|| dependencies(state, service))
             .or_else(|| exited(state, service))
             .or_else(|| instances(state, service, required))
@@ -256,6 +257,17 @@ fn rollout_obstacle(service: &Service) -> Option<ReadinessObstacle> {
         ),
         (RolloutPhase::Completed | RolloutPhase::Running, _) => None,
     }
+}
+
+/// A script that fails also pauses its rollout, but neither resuming nor a rollback would finish its work.
+fn failed_script(state: &ClusterState, service: &Service, paused: &ReadinessObstacle) -> Option<ReadinessObstacle> {
+    let is_script = service.spec.is_in_project() && may_be_one_shot(&service.spec) && !service.lifecycle.has_served;
+    let mut current = state.instances_of(service.id).filter(|one| one.desired == DesiredState::Run && state.is_current(one));
+    let failed = current.find(|one| one.has_failed() && one.observed.exit_code.is_some())?;
+    (is_script && paused.cause == ObstacleCause::RolloutPaused).then(|| ReadinessObstacle {
+        cause: ObstacleCause::Exited,
+        message: format!("{} has failed{}", state.instance_name(failed), because(state, failed)),
+    })
 }
 
 fn dependencies(state: &ClusterState, service: &Service) -> Option<ReadinessObstacle> {

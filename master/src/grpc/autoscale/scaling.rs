@@ -209,7 +209,7 @@ fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&LatestD
     ));
     lines.extend(default_target(service));
     for proposal in &record.proposals {
-        lines.push(sentence(proposal));
+        lines.push(sentence(proposal, service.spec.autoscale.as_ref().is_some_and(|own| own.uses_default_target())));
     }
     if record.proposals.iter().any(|one| one.metric.is_traffic() && one.value_milli == 0) {
         lines.push(
@@ -268,11 +268,14 @@ fn default_target(service: &Service) -> Option<String> {
     ))
 }
 
-fn sentence(proposal: &ProposalRecord) -> String {
+fn sentence(proposal: &ProposalRecord, has_default_target: bool) -> String {
     let what = if proposal.source == ProposalSource::Forecast { "The forecast for " } else { "" };
     let metric = &proposal.metric;
     match proposal.replicas {
         Err(broken) => format!("{metric} cannot be read: {broken}."),
+        Ok(replicas) if has_default_target && *metric == AutoscaleMetric::InFlight => {
+            format!("The requests in flight keep the count from falling below {replicas}.")
+        }
         Ok(replicas) => format!(
             "{what}{metric} is {} of its target, for a desired count of {replicas}.",
             percent(number(proposal.pressure_permille))

@@ -98,7 +98,7 @@ pub(crate) fn warnings(store: &Store, state: &ClusterState, spec: &ServiceSpec) 
             data_dirs(store).into_iter().find(|data| data.starts_with(&path) || path.starts_with(data))?;
         can_run_on_master().then(|| format!(
             "spec.container.mounts[{position}]: on a master's machine, this mount exposes the data directory {}, \
-             which gives full access to the cluster; add the constraint node.role == worker to avoid this",
+             which gives full access to the cluster; unless you trust the image, mount only the paths that it needs",
             data.display()
         ))
     };

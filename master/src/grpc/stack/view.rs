@@ -179,9 +179,9 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
         let paths = volume.conflicts.iter().map(|path| format!("{}/{path}", volume.target.trim_end_matches('/')));
         let paths: Vec<_> = paths.map(|path| path.trim_end_matches('/').to_owned()).collect();
         format!(
-            "{} keeps its own version of {}, which may be data, so the project's changes to it were not merged. List data \
-             in .gitignore, and mount build output with :ro. To update a file that Git tracks, empty it in the container, then restart \
-             the service. To discard all of the cluster's copy, remove the service, then run skein volume rm {}",
+            "{} did not receive your version of {}, because a container has written there. To replace all of the cluster's \
+             copy with yours, as for a restore, run skein compose down, skein volume rm {} and skein compose up -d. To keep \
+             it, move your copy of the data out of the project",
             state.instance_name(one),
             paths.join(", "),
             volume.name

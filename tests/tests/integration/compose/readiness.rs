@@ -12,8 +12,9 @@ async fn only_wait_outlasts_the_default_monitoring() -> Result<()> {
     shop.write("web: { image: 'a:2' }")?;
     for (line, last) in [("up -d", true), ("restart", true), ("up --wait", false)] {
         let progress = String::from_utf8(shop.output(&format!("compose {line}")).await?.stderr)?;
-        let is_monitored = progress.trim_end().ends_with("1 serving, 1 of 1 updated (rollout in progress)");
+        let is_monitored = progress.trim_end().ends_with("1/1 ready (monitored for failures)");
         ensure!(is_monitored == last && !progress.contains("error"), "{line}: {progress}");
+        ensure!(line != "restart" || !progress.contains("rollout"), "{progress}");
     }
     Ok(())
 }

@@ -111,7 +111,7 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
         service.lifecycle.finished().filter(|slot| here.iter().all(|one| one.slot != *slot)).count();
     let ready = new.iter().filter(|one| RunState::of(state, one) == RunState::Ready).count();
     let desired = service.wanted_replicas().map_or(here.len() + away.len(), |replicas| replicas as usize);
-    let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
+    let mut rollout = service.rollout.as_ref().filter(|rollout| rollout.is_in_progress());
     if rollout.is_none() && desired > 0 && completed.len() == desired {
         return format!("{desired}/{desired} completed");
     }
@@ -124,6 +124,18 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
     parts.extend((stopping > 0).then(|| format!("{stopping} stopping")));
     let is_global = service.spec.mode.is_per_node();
     parts.extend((missing > 0 && !is_global).then(|| format!("{missing} not created yet")));
+    // A project's user sees a rollout only while it replaces containers with another version, or has a problem.
+    let is_routine = |rollout: &Rollout| {
+        let is_restart = || state.spec(service.id, rollout.from).is_some_and(|from| service.spec.is_restart_of(from) || service.spec.keeps_containers_of(from));
+        service.spec.is_in_project()
+            && rollout.phase == RolloutPhase::Running
+            && !rollout.is_rollback
+            && rollout.reason.is_empty()
+            && (ready + completed.len() >= desired || is_restart())
+    };
+    if rollout.take_if(|rollout| is_routine(rollout)).is_some() && ready >= desired && parts.is_empty() {
+        parts.push("monitored for failures".to_owned());
+    }
     parts.extend(rollout.map(of_rollout));
     parts.extend(
         state.is_held_for_handover(service.id).then(|| "serves until its replacement is ready".to_owned()),
