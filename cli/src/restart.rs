@@ -25,7 +25,10 @@ pub fn has_exited(service: &Service) -> bool {
 pub fn use_current_files(spec: &mut ServiceSpec, stack: &Stack) -> bool {
     let before = spec.container.mounts.clone();
     for mount in spec.container.mounts.iter_mut().filter(|mount| mount.options.files.is_some()) {
-        let path = stack.paths.iter().find(|path| path.name == mount.source && stack.home_path(&path.name).is_none());
+        let path = stack
+            .paths
+            .iter()
+            .find(|path| path.name == mount.source && stack.home_path(&path.name).is_none());
         mount.options.files = path.and_then(|path| path.reference.clone()).or(mount.options.files.take());
     }
     spec.container.mounts != before

@@ -22,7 +22,10 @@ use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_c
 use tokio::task;
 
 pub use self::{
-    home::{HomeOptions, released_paths, sent_versions, settle_home, tie_notice, warn_of_snapshots, writes_in_place},
+    home::{
+        HomeOptions, released_paths, sent_versions, settle_home, tie_notice, warn_of_snapshots,
+        writes_in_place,
+    },
     path_checks::check_paths,
     project_images::{BuildWhen, images},
     withheld_source::check_source_files,

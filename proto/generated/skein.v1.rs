@@ -11847,6 +11847,10 @@ pub enum InstanceCause {
     NeverHealthy = 6,
     /// The container engine has not created, started or stopped the container within the deadline.
     Stalled = 10,
+    /// A user has stopped a project's container with docker stop, and the instance waits for its start.
+    StoppedInDocker = 11,
+    /// A user has started the container of a stopped instance with docker start, and it is still running.
+    StartedInDocker = 12,
 }
 impl InstanceCause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -11863,6 +11867,8 @@ impl InstanceCause {
             Self::MissingPath => "INSTANCE_CAUSE_MISSING_PATH",
             Self::NeverHealthy => "INSTANCE_CAUSE_NEVER_HEALTHY",
             Self::Stalled => "INSTANCE_CAUSE_STALLED",
+            Self::StoppedInDocker => "INSTANCE_CAUSE_STOPPED_IN_DOCKER",
+            Self::StartedInDocker => "INSTANCE_CAUSE_STARTED_IN_DOCKER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -11876,6 +11882,8 @@ impl InstanceCause {
             "INSTANCE_CAUSE_MISSING_PATH" => Some(Self::MissingPath),
             "INSTANCE_CAUSE_NEVER_HEALTHY" => Some(Self::NeverHealthy),
             "INSTANCE_CAUSE_STALLED" => Some(Self::Stalled),
+            "INSTANCE_CAUSE_STOPPED_IN_DOCKER" => Some(Self::StoppedInDocker),
+            "INSTANCE_CAUSE_STARTED_IN_DOCKER" => Some(Self::StartedInDocker),
             _ => None,
         }
     }
@@ -23260,6 +23268,7 @@ pub struct StartOptions {
     #[prost(bool, tag = "1")]
     pub rerun: bool,
     /// New versions of a project's files: the reference of each pushed version, by the source of the mount.
+    /// For the snapshot of a path at the project's home, the key is HomePath.path.
     #[prost(map = "string, string", tag = "2")]
     pub files: ::std::collections::HashMap<
         ::prost::alloc::string::String,

@@ -221,7 +221,9 @@ fn run(
             remove_action(container)
         }
         // A running container that did not fit has been replaced by this one.
-        Some((_, ContainerStatus::Created)) if situation.has_rival && assignment.lineage.is_some() => LifecycleStep::Wait(None),
+        Some((_, ContainerStatus::Created)) if situation.has_rival && assignment.lineage.is_some() => {
+            LifecycleStep::Wait(None)
+        }
         Some((container, ContainerStatus::Created)) => {
             record.set_obstacle("", situation.now);
             record.advance(TransitionCause::Start, situation.now);

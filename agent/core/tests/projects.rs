@@ -242,7 +242,11 @@ fn docker_stop_lasts_until_the_engine_restarts() {
 
 #[test]
 fn docker_start_of_a_stopped_instance_lasts_only_with_a_successor_that_passes_its_checks() {
-    let named = |number, desired| Assignment { container_name: Some("db".to_owned()), slot: 1, ..member(number, desired) };
+    let named = |number, desired| Assignment {
+        container_name: Some("db".to_owned()),
+        slot: 1,
+        ..member(number, desired)
+    };
     let twin = EngineFault::Create(RuntimeError::MissingFile("a twin".to_owned()));
     for (successor, fault, stops) in [
         (Some(named(2, Run)), None, (false, false)),

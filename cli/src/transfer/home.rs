@@ -97,14 +97,20 @@ pub async fn released_paths(app: &App, stack: &Stack) -> Result<Vec<String>, Fai
 }
 
 /// Removes the paths that are deployed at a home from the stack, except those that travel from this checkout.
-pub(super) async fn select_snapshots(app: &App, stack: &mut Stack, deployed: &[Mount]) -> Result<(), Failure> {
+pub(super) async fn select_snapshots(
+    app: &App,
+    stack: &mut Stack,
+    deployed: &[Mount],
+) -> Result<(), Failure> {
     let homes = || deployed.iter().filter_map(|mount| Some((&mount.source, mount.options.home.as_deref()?)));
     let is_here = homes().any(|(_, home)| home.travels) && {
         let cluster = locate(app, stack, false).await?;
         cluster.home == cluster.checkout
     };
     for (name, home) in homes() {
-        let is_live = |path: &ProjectPath| is_here && home.travels && PhysicalPath::of(&path.local).path == Path::new(&home.path);
+        let is_live = |path: &ProjectPath| {
+            is_here && home.travels && PhysicalPath::of(&path.local).path == Path::new(&home.path)
+        };
         stack.paths.retain(|path| path.name != *name || is_live(path));
         if home.travels {
             stack.set_home_path(name, home);
@@ -116,7 +122,9 @@ pub(super) async fn select_snapshots(app: &App, stack: &mut Stack, deployed: &[M
 /// The key and the reference of each version that a start or a restart has sent.
 pub fn sent_versions(stack: &Stack) -> impl Iterator<Item = (String, String)> {
     stack.paths.iter().filter_map(|path| {
-        let key = stack.home_path(&path.name).map_or(Some(&path.name), |home| home.travels.then_some(&home.path))?;
+        let key = stack
+            .home_path(&path.name)
+            .map_or(Some(&path.name), |home| home.travels.then_some(&home.path))?;
         Some((key.clone(), path.reference.clone()?))
     })
 }

@@ -239,11 +239,7 @@ pub const UPDATE: KeyTable = &[
     ("parallelism", Read),
 ];
 pub const ENV_FILE: KeyTable = &[("format", Read), ("path", Read), ("required", Read)];
-pub const DEPENDENCY: KeyTable = &[
-    ("condition", Read),
-    ("required", Read),
-    ("restart", Read),
-];
+pub const DEPENDENCY: KeyTable = &[("condition", Read), ("required", Read), ("restart", Read)];
 pub const PREFERENCE: KeyTable = &[("spread", Read)];
 pub const GENERIC_RESOURCE: KeyTable = &[("discrete_resource_spec", Read)];
 pub const DISCRETE_RESOURCE: KeyTable = &[("kind", Read), ("value", Read)];

@@ -131,7 +131,10 @@ pub fn read(
         spec,
         build,
         depends_on,
-        restarts_with: section.get("depends_on").map(|field| depends_on::restarting(&field, around.files.variables.is_project, report)).unwrap_or_default(),
+        restarts_with: section
+            .get("depends_on")
+            .map(|field| depends_on::restarting(&field, around.files.variables.is_project, report))
+            .unwrap_or_default(),
         roles,
         private_ports,
         inherited_overrides: environment::inherited_overrides(&section),

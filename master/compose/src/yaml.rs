@@ -33,7 +33,11 @@ pub struct YamlNode {
 /// An empty document.
 impl Default for YamlNode {
     fn default() -> Self {
-        Self { at: SourcePosition { file: 0, line: 1, column: 1 }, value: YamlValue::Map(Vec::new()), tag: None }
+        Self {
+            at: SourcePosition { file: 0, line: 1, column: 1 },
+            value: YamlValue::Map(Vec::new()),
+            tag: None,
+        }
     }
 }
 

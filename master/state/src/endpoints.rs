@@ -28,7 +28,10 @@ use skein_common::{
 pub use self::book::{EndpointBook, SentEndpoints, touched};
 use crate::{
     state::{ClusterState, Service},
-    workloads::{handovers::{self, Frontend}, lifecycle::StopPhase},
+    workloads::{
+        handovers::{self, Frontend},
+        lifecycle::StopPhase,
+    },
 };
 
 impl ClusterState {

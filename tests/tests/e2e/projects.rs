@@ -104,7 +104,7 @@ pub async fn project_files_move_and_never_replace_what_a_container_wrote() -> Re
     // Git shows that the withheld files are source, so the command must not report success.
     let said = format!("{:#}", up("echo 3 >a && echo 3 >b").await.unwrap_err());
     ensure!(said.contains("runs without your latest source files"), "{said}");
-    ensure!(said.contains("own version of /site, /site/b,") && said.contains("./site: 2 files"), "{said}");
+    ensure!(said.contains("your version of /site, /site/b,") && said.contains("./site: 2 files"), "{said}");
     ensure!(inside("cd /site && echo $(ls) $(cat *)").await? == "a b d 2 own own\n");
     let export = format!("{skein} stack export blog >old.yaml && {skein} stack deploy -c old.yaml blog");
     ensure!(laptop.run(&export).await? == "blog_web unchanged\n");

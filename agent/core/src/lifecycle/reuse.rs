@@ -43,7 +43,12 @@ pub(crate) fn kept<'a>(
 }
 
 /// Offers a stopped instance's running container to a successor, unless another one on this node has taken its place.
-pub(crate) fn notice_start(record: &mut InstanceRecord, situation: &LifecycleInput<'_>, instance: InstanceId, assignments: &Assignments) {
+pub(crate) fn notice_start(
+    record: &mut InstanceRecord,
+    situation: &LifecycleInput<'_>,
+    instance: InstanceId,
+    assignments: &Assignments,
+) {
     let Some(own) = assignments.get(instance).filter(|own| own.desired > DesiredState::Run) else { return };
     let is_replacement = |other: &Assignment| {
         (other.service, other.slot, other.desired) == (own.service, own.slot, DesiredState::Run)

@@ -110,13 +110,7 @@ impl NodeState {
         }
     }
 
-    fn fail(
-        &mut self,
-        action: &EngineAction,
-        at: ObservationSequence,
-        error: &RuntimeError,
-        now: Timestamp,
-    ) {
+    fn fail(&mut self, action: &EngineAction, at: ObservationSequence, error: &RuntimeError, now: Timestamp) {
         let Some(record) = action.instance().and_then(|instance| self.records.get_mut(&instance)) else {
             return;
         };

@@ -26,7 +26,9 @@ impl InstanceRecord {
         let warns = runs && self.obstacle.is_empty() && !warning.is_empty();
         let (message, reported_cause) = match (self.obstacle.as_str(), self.cause.as_str()) {
             _ if let Some(error) = self.stall_error() => (error.clone(), Some(InstanceCause::Stalled)),
-            _ if let Some((text, cause)) = self.user_action.and_then(UserAction::report) => (text.to_owned(), Some(cause)),
+            _ if let Some((text, cause)) = self.user_action.and_then(UserAction::report) => {
+                (text.to_owned(), Some(cause))
+            }
             _ if warns => (warning.clone(), Some(warning_kind)),
             ("", "") => (String::new(), None),
             ("", cause) if runs => (format!("previous attempt: {cause}"), self.cause_kind),

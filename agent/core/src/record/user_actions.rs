@@ -26,9 +26,10 @@ pub(super) enum UserAction {
 impl UserAction {
     pub(super) const fn report(self) -> Option<(&'static str, InstanceCause)> {
         match self {
-            Self::Stopped => {
-                Some(("stopped in Docker: run docker start or skein compose start", InstanceCause::StoppedInDocker))
-            }
+            Self::Stopped => Some((
+                "stopped in Docker: run docker start or skein compose start",
+                InstanceCause::StoppedInDocker,
+            )),
             Self::Started(_) => Some(("started in Docker", InstanceCause::StartedInDocker)),
             Self::StartSettled => None,
         }

@@ -36,8 +36,12 @@ impl DockerRuntime {
         let original = kept.config.as_ref().and_then(|config| config.labels.as_ref());
         let creator = original.filter(|all| labels::belongs_to(all, owner)).and_then(labels::read);
         let Some((creator, present)) = creator.zip(kept.host_config.as_ref()) else { return Ok(false) };
-        if view::is_running(&kept) && routed_address(&kept).is_some_and(|own| Some(own) != config.network.address()) {
-            return Err(RuntimeError::NetworkPending("the container must stop to change its address".to_owned()));
+        if view::is_running(&kept)
+            && routed_address(&kept).is_some_and(|own| Some(own) != config.network.address())
+        {
+            return Err(RuntimeError::NetworkPending(
+                "the container must stop to change its address".to_owned(),
+            ));
         }
         config.image = kept.image.clone().unwrap_or_default();
         let volumes = present.mounts.iter().flatten().filter(|mount| mount.typ == Some(MountType::VOLUME));

@@ -194,11 +194,11 @@ async fn resolve(
         Err(failure) if failure.is_not_found() => failure,
         Err(failure) => return Err(failure),
     };
-        match app.api.instance(target).await {
-            Ok(instance) => return Ok((Source::Instance(instance.id), previous)),
-            Err(failure) if failure.is_not_found() => {}
-            Err(failure) => return Err(failure),
-        }
+    match app.api.instance(target).await {
+        Ok(instance) => return Ok((Source::Instance(instance.id), previous)),
+        Err(failure) if failure.is_not_found() => {}
+        Err(failure) => return Err(failure),
+    }
     let Some((service, _)) = target.rsplit_once('.') else { return Err(not_found) };
     let instances = match app.api.instances(service, "").await {
         Ok(instances) => instances,

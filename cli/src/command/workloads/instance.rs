@@ -116,10 +116,10 @@ pub async fn run(app: &App, command: InstanceCommand) -> Result<(), Failure> {
 }
 
 async fn find(app: &App, reference: &str) -> Result<Instance, Failure> {
-        match app.api.instance(reference).await {
-            Err(failure) if failure.is_not_found() => {}
-            found => return found,
-        }
+    match app.api.instance(reference).await {
+        Err(failure) if failure.is_not_found() => {}
+        found => return found,
+    }
     if let Some((service, _)) = reference.rsplit_once('.') {
         let instances = match app.api.instances(service, "").await {
             Err(failure) if failure.is_not_found() => Vec::new(),

@@ -20,7 +20,11 @@ pub fn tie_notice(spec: &ServiceSpec) -> Option<String> {
 pub async fn warn_of_snapshots(app: &App, stack: &Stack, services: &[Service]) -> Result<(), Failure> {
     for spec in services.iter().filter_map(spec_of) {
         let mut paths = spec.container.mounts.iter().filter_map(|mount| mount.options.home.as_deref());
-        let Some(path) = paths.find(|path| path.travels && sent_versions(stack).all(|(key, _)| key != path.path)) else { continue };
+        let Some(path) =
+            paths.find(|path| path.travels && sent_versions(stack).all(|(key, _)| key != path.path))
+        else {
+            continue;
+        };
         let instances = app.api.instances(&spec.name, "").await?;
         let placed =
             instances.iter().filter(|one| is_wanted(one) && !has_terminated(one) && !one.node_id.is_empty());

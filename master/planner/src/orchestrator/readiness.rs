@@ -260,9 +260,16 @@ fn rollout_obstacle(service: &Service) -> Option<ReadinessObstacle> {
 }
 
 /// A script that fails also pauses its rollout, but neither resuming nor a rollback would finish its work.
-fn failed_script(state: &ClusterState, service: &Service, paused: &ReadinessObstacle) -> Option<ReadinessObstacle> {
-    let is_script = service.spec.is_in_project() && may_be_one_shot(&service.spec) && !service.lifecycle.has_served;
-    let mut current = state.instances_of(service.id).filter(|one| one.desired == DesiredState::Run && state.is_current(one));
+fn failed_script(
+    state: &ClusterState,
+    service: &Service,
+    paused: &ReadinessObstacle,
+) -> Option<ReadinessObstacle> {
+    let is_script =
+        service.spec.is_in_project() && may_be_one_shot(&service.spec) && !service.lifecycle.has_served;
+    let mut current = state
+        .instances_of(service.id)
+        .filter(|one| one.desired == DesiredState::Run && state.is_current(one));
     let failed = current.find(|one| one.has_failed() && one.observed.exit_code.is_some())?;
     (is_script && paused.cause == ObstacleCause::RolloutPaused).then(|| ReadinessObstacle {
         cause: ObstacleCause::Exited,

@@ -209,7 +209,10 @@ fn sentences(service: &Service, record: &DecisionRecord, latest: Option<&LatestD
     ));
     lines.extend(default_target(service));
     for proposal in &record.proposals {
-        lines.push(sentence(proposal, service.spec.autoscale.as_ref().is_some_and(|own| own.uses_default_target())));
+        lines.push(sentence(
+            proposal,
+            service.spec.autoscale.as_ref().is_some_and(|own| own.uses_default_target()),
+        ));
     }
     if record.proposals.iter().any(|one| one.metric.is_traffic() && one.value_milli == 0) {
         lines.push(

@@ -39,7 +39,9 @@ impl ClusterState {
             && !(service.deleting || service.spec.mode.is_job() || service.lifecycle.has_finished(slot))
             && self.recovery().is_none()
             && self.placement_holds(service, slot, service.generation).next().is_none()
-            && self.container_donor(service.id, slot, service.generation).is_some_and(|one| one.id == instance.id)
+            && self
+                .container_donor(service.id, slot, service.generation)
+                .is_some_and(|one| one.id == instance.id)
             && instance.node.and_then(|id| self.node(id)).is_some_and(|node| node.takes_instances())
     }
 
@@ -48,13 +50,19 @@ impl ClusterState {
     #[must_use]
     pub fn instance_by_container_name(&self, name: &str) -> Option<&Arc<Instance>> {
         let prefix = name.rsplit_once('.').map_or(name, |(service, _)| service);
-        if name.parse().is_ok_and(|id| self.service(id).is_some()) || [name, prefix].iter().any(|one| self.service_by_name(one).is_some()) {
+        if name.parse().is_ok_and(|id| self.service(id).is_some())
+            || [name, prefix].iter().any(|one| self.service_by_name(one).is_some())
+        {
             return None;
         }
         let services = self.services().filter(|one| one.owner.is_none() && one.spec.container.is_kept());
         let mut found = services.filter_map(|service| {
-            let is_named = |slot| service.spec.container_name(if let Slot::Number(number) = slot { number } else { 0 }) == name;
-            self.instances_of(service.id).filter(|one| is_named(one.slot)).max_by_key(|one| one.created_revision)
+            let is_named = |slot| {
+                service.spec.container_name(if let Slot::Number(number) = slot { number } else { 0 }) == name
+            };
+            self.instances_of(service.id)
+                .filter(|one| is_named(one.slot))
+                .max_by_key(|one| one.created_revision)
         });
         found.next().filter(|_| found.next().is_none())
     }

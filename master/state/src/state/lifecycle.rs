@@ -133,8 +133,14 @@ impl ClusterState {
         }
         for mount in &mut spec.container.mounts {
             // Only the home sends a version under its own path, so other checkouts cannot change the snapshot of a live one.
-            let key = mount.options.home.as_ref().map_or(Some(&mount.source), |home| home.travels.then_some(&home.path));
-            if let Some((files, newer)) = mount.options.files.as_mut().zip(key.and_then(|key| options.files.get(key))) {
+            let key = mount
+                .options
+                .home
+                .as_ref()
+                .map_or(Some(&mount.source), |home| home.travels.then_some(&home.path));
+            if let Some((files, newer)) =
+                mount.options.files.as_mut().zip(key.and_then(|key| options.files.get(key)))
+            {
                 files.clone_from(newer);
             }
         }

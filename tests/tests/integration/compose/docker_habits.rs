@@ -23,7 +23,10 @@ async fn a_dependent_restarts_with_its_dependency_if_it_asks_for_that() -> Resul
     assert_eq!(shop.succeeds("compose restart --no-deps db").await?, "shop_db restarting\n");
     assert!(!shop.succeeds("compose up -d").await?.contains("updated"));
     shop.write(&format!("db: {{ image: 'a:2' }}, {others}"))?;
-    assert_eq!(shop.succeeds("compose up -d").await?, "shop_db updated\nshop_web updated\nshop_worker unchanged\n");
+    assert_eq!(
+        shop.succeeds("compose up -d").await?,
+        "shop_db updated\nshop_web updated\nshop_worker unchanged\n"
+    );
     shop.cluster.stop().await
 }
 

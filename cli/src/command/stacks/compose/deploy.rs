@@ -282,7 +282,12 @@ pub async fn to_stop(
 }
 
 /// Restarts the running services that have `restart: true` for a dependency whose containers are replaced.
-pub async fn restart_dependents(app: &App, stack: &mut Stack, known: &[Service], args: &DeployArgs) -> Result<(), Failure> {
+pub async fn restart_dependents(
+    app: &App,
+    stack: &mut Stack,
+    known: &[Service],
+    args: &DeployArgs,
+) -> Result<(), Failure> {
     let is_running = |one: &StackService| find(known, &one.spec.name).is_some_and(is_active);
     if stack.services.iter().all(|one| one.restarts_with.is_empty() || !is_running(one)) {
         return Ok(());

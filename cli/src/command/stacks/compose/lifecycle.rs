@@ -238,7 +238,8 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         let active: Vec<_> = stack.services.iter().map(|one| &one.spec).collect();
         let mut others: Vec<_> = project.deployed(app, &[]).await?.iter().filter_map(spec_of).collect();
         others.retain(|other| {
-            stack.inactive.iter().any(|key| project.service_name(key) == other.name) || services.iter().all(|one| name(one) != other.name)
+            stack.inactive.iter().any(|key| project.service_name(key) == other.name)
+                || services.iter().all(|one| name(one) != other.name)
         });
         let paths =
             if args.volumes { Box::pin(transfer::released_paths(app, &stack)).await? } else { Vec::new() };
@@ -246,7 +247,8 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
             if is_disposable(volume, &active, &others) {
                 request.volumes.push(volume.clone());
             } else {
-                app.terminal.note(&format!("keeping {volume}, which may belong to another service, profile or file"));
+                app.terminal
+                    .note(&format!("keeping {volume}, which may belong to another service, profile or file"));
             }
         }
     }

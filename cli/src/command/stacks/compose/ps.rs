@@ -117,7 +117,9 @@ pub fn state(one: &Instance) -> &'static str {
         _ if has_terminated(one) => "exited",
         _ if one.lost || instance::state(one) == RunState::Unknown => "unknown",
         phase if phase >= Phase::Running => "running",
-        _ if one.observed.as_ref().is_some_and(|own| own.known_cause() == InstanceCause::StoppedInDocker) => "exited",
+        _ if one.observed.as_ref().is_some_and(|own| own.known_cause() == InstanceCause::StoppedInDocker) => {
+            "exited"
+        }
         _ if one.observed.as_ref().is_some_and(|observed| observed.attempt > 1) => "restarting",
         _ => "created",
     }

@@ -451,7 +451,9 @@ fn docker_start_resumes_only_its_service_and_only_from_the_current_container() {
 fn a_published_port_is_closed_while_its_service_is_stopped() {
     let port = PortPublishing::Ingress { port: Some(8080) };
     let mut test = Test::deployed(stack([publishing(service("web", "v1"), 80, port)]));
-    for (action, expected) in [(StackAction::Stop, (None, Some(Duration::ZERO))), (start(false), (Some(8080), None))] {
+    for (action, expected) in
+        [(StackAction::Stop, (None, Some(Duration::ZERO))), (start(false), (Some(8080), None))]
+    {
         test.control(action);
         test.run(1);
         let sent = test.cluster.state.endpoints_of(test.service("web").id).unwrap();

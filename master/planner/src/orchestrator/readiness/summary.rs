@@ -126,7 +126,11 @@ fn of_instances(state: &ClusterState, service: &Service) -> String {
     parts.extend((missing > 0 && !is_global).then(|| format!("{missing} not created yet")));
     // A project's user sees a rollout only while it replaces containers with another version, or has a problem.
     let is_routine = |rollout: &Rollout| {
-        let is_restart = || state.spec(service.id, rollout.from).is_some_and(|from| service.spec.is_restart_of(from) || service.spec.keeps_containers_of(from));
+        let is_restart = || {
+            state.spec(service.id, rollout.from).is_some_and(|from| {
+                service.spec.is_restart_of(from) || service.spec.keeps_containers_of(from)
+            })
+        };
         service.spec.is_in_project()
             && rollout.phase == RolloutPhase::Running
             && !rollout.is_rollback

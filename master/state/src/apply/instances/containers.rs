@@ -25,8 +25,13 @@ pub(in crate::apply) fn inherit(state: &ClusterState, instance: &mut Instance) {
 }
 
 /// Starts a stopped service whose container a user has started. As in Docker, it does not wait for its dependencies.
-pub(in crate::apply) fn follow_start(step: &mut ApplyContext<'_>, before: &ObservedState, instance: &Instance) {
-    let is_started = |observed: &ObservedState| observed.reported_cause == Some(InstanceCause::StartedInDocker);
+pub(in crate::apply) fn follow_start(
+    step: &mut ApplyContext<'_>,
+    before: &ObservedState,
+    instance: &Instance,
+) {
+    let is_started =
+        |observed: &ObservedState| observed.reported_cause == Some(InstanceCause::StartedInDocker);
     if is_started(&instance.observed)
         && !is_started(before)
         && step.state.may_resume_in(instance)

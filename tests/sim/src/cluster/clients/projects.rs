@@ -198,7 +198,8 @@ impl SimCluster {
         let mut instances = state.instances_of(state.service_by_name(&Part::Db.service())?.id);
         let stopped = instances.find(|one| one.occupies().is_none() && state.may_resume_in(one))?;
         let node = self.nodes.iter().position(|one| Some(one.id) == stopped.node && one.is_connected())?;
-        let (instance, container, now) = (stopped.id, stopped.observed.container_id.clone(), self.node_time(node));
+        let (instance, container, now) =
+            (stopped.id, stopped.observed.container_id.clone(), self.node_time(node));
         self.nodes[node].engine.start(&container, now).ok()?;
         self.notify(node, instance, container);
         self.count_event("StartedInDocker");
