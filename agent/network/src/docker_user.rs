@@ -1,6 +1,6 @@
-//! Makes the rules in `DOCKER-USER` apply to the balancer's ports, whose packets pass `INPUT` instead of `FORWARD`.
+//! Makes the rules in `DOCKER-USER` and the bans in `FORWARD` apply to the balancer's ports, whose packets pass `INPUT`.
 //!
-//! Invariant: the machine's other ports are unaffected, and nothing is added before that chain has a rule. Each change
+//! Invariant: the machine's other ports are unaffected, and nothing is added before there is such a rule. Each change
 //! is one transaction, and stays when the agent exits.
 
 use std::{
@@ -93,7 +93,9 @@ fn apply(ports: &Ports) -> io::Result<()> {
 
 /// An existing jump stays while a firewall's reload has emptied the chain.
 fn is_wanted(table: FilterTable<'_>, port_rules: &[String]) -> bool {
-    let is_used = table.has_chain(CHAIN) || table.targets(DOCKER_USER).any(|(_, target)| target != "RETURN");
+    let is_used = table.has_chain(CHAIN)
+        || table.targets(DOCKER_USER).any(|(_, target)| target != "RETURN")
+        || !ban_rules(table, port_rules).is_empty();
     is_used && table.has_chain(DOCKER_USER) && !port_rules.is_empty()
 }
 
@@ -147,6 +149,28 @@ fn port_rules(ports: &Ports, is_ipv6: bool) -> Vec<String> {
     rules.collect()
 }
 
+/// Repeats for each port the bans of single addresses that are in `FORWARD` or in a chain that it calls. A jump to such a
+/// chain would keep its owner, such as fail2ban, from deleting it.
+fn ban_rules(table: FilterTable<'_>, port_rules: &[String]) -> Vec<String> {
+    let calls = table.rules("FORWARD").filter_map(|rule| rule.split_once(" -j "));
+    let calls =
+        calls.filter(|(only, chain)| ["", " -p tcp", " -p udp"].contains(only) && *chain != DOCKER_USER);
+    let mut found = Vec::new();
+    for (protocol, chain) in calls.chain([("", "FORWARD")]) {
+        for (source, target) in
+            table.rules(chain).filter_map(|rule| rule.strip_prefix(" -s ")?.split_once(" -j "))
+        {
+            let is_single =
+                !source.contains(' ') && source.ends_with(if source.contains(':') { "/128" } else { "/32" });
+            if is_single && (target == "DROP" || target.starts_with("REJECT ")) {
+                let ports = port_rules.iter().filter(|rule| rule.contains(protocol));
+                found.extend(ports.map(|rule| format!(" -s {source}{}", rule.replace(DOCKER_USER, target))));
+            }
+        }
+    }
+    found
+}
+
 /// The input for `iptables-restore`; `None` = the table is correct.
 fn changes(table: FilterTable<'_>, port_rules: &[String]) -> Option<String> {
     let (jump, exists) = (format!(" -j {CHAIN}"), table.has_chain(CHAIN));
@@ -160,7 +184,8 @@ fn changes(table: FilterTable<'_>, port_rules: &[String]) -> Option<String> {
         None => return exists.then(|| script(&format!("-X {CHAIN}"))),
     };
     let exemptions = inner_interfaces(table).into_iter().map(|name| format!(" -i {name} -j RETURN"));
-    let rules = Vec::from_iter(exemptions.chain(port_rules.iter().cloned()));
+    let rules =
+        Vec::from_iter(exemptions.chain(ban_rules(table, port_rules)).chain(port_rules.iter().cloned()));
     let is_correct = found == Some(&jump.as_str()) && table.rules(CHAIN).eq(rules.iter().map(String::as_str));
     let additions = Vec::from_iter(rules.iter().map(|rule| format!("-A {CHAIN}{rule}"))).join("\n");
     (!is_correct).then(|| script(&format!("{additions}\n{command} INPUT{jump}")))
@@ -200,6 +225,26 @@ mod tests {
             let found = blocking_rule(FilterTable(&listing), DOCKER_USER, &[[10, 0, 0, 1].into()]);
             assert_eq!(found.is_some(), blocks, "{rule}");
         }
+    }
+
+    #[test]
+    fn a_ban_in_forward_applies_to_published_ports_while_it_lasts() {
+        let ports =
+            [Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, "[::]:80".parse().unwrap())).into();
+        let after = |rules: &str| {
+            let listing = format!("-P INPUT ACCEPT\n-N DOCKER-USER\n-A FORWARD -p tcp -j jail\n{rules}");
+            changes(FilterTable(&listing), &port_rules(&ports, false))
+        };
+        for rule in
+            ["-s 10.0.0.0/8 -j DROP", "-s 192.0.2.1/32 -d 10.0.0.9/32 -j DROP", "-s 192.0.2.1/32 -j ACCEPT"]
+        {
+            assert_eq!(after(&format!("-A jail {rule}")), None);
+        }
+        let added =
+            after("-A jail -s 192.0.2.1/32 -j DROP").unwrap().replace("-I", "-A") + "-N SKEIN-PORTS\n";
+        let bans = Vec::from_iter(added.lines().filter(|line| line.contains("DROP")));
+        assert_eq!(bans, ["-A SKEIN-PORTS -s 192.0.2.1/32 -p tcp -m tcp --dport 80 -j DROP"]);
+        assert!(!after(&added).unwrap().contains("DROP"));
     }
 
     #[test]
