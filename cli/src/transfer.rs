@@ -1,5 +1,6 @@
 //! Gives the cluster what a project has only on this computer: its images, files and directories.
 
+mod external_networks;
 mod home;
 mod local_node;
 mod originals;
@@ -22,6 +23,7 @@ use skein_project_files::{PackCache, PackedFiles, WritableMount, lacks_ignored_c
 use tokio::task;
 
 pub use self::{
+    external_networks::create_external_networks,
     home::{
         HomeOptions, released_paths, sent_versions, settle_home, tie_notice, warn_of_snapshots,
         writes_in_place,

@@ -113,6 +113,17 @@ pub async fn inspect(image: &str) -> Option<ImageProvenance> {
     serde_json::from_slice::<Vec<ImageProvenance>>(&output.stdout).ok()?.pop()
 }
 
+/// `None` = the local Docker does not have the network, or is not installed.
+pub async fn inspect_network(name: &str) -> Option<serde_json::Value> {
+    let mut command = Command::new("docker");
+    let output = command.args(["network", "inspect", "--", name]).kill_on_drop(true).output().await.ok()?;
+    // Docker also accepts the start of an ID.
+    serde_json::from_slice::<Vec<serde_json::Value>>(&output.stdout)
+        .ok()?
+        .pop()
+        .filter(|one| one["Name"] == name)
+}
+
 /// The IDs of the images of those containers that the local Docker has.
 pub(super) async fn images_of(containers: &[String]) -> Vec<String> {
     let mut command = Command::new("docker");

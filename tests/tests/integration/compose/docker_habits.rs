@@ -1,6 +1,9 @@
 //! Tests commands that guides for Docker Compose rely on.
 
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
 use anyhow::Result;
+use serde_json::json;
 
 use super::Shop;
 
@@ -33,7 +36,7 @@ async fn a_dependent_restarts_with_its_dependency_if_it_asks_for_that() -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_project_is_managed_by_its_name_alone() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1' }").await?;
-    std::fs::remove_file(shop.directory.path().join("compose.yaml"))?;
+    fs::remove_file(shop.directory.path().join("compose.yaml"))?;
     for (command, running) in [("stop", ""), ("start", "shop-db-1\n"), ("restart db", "shop-db-1\n")] {
         shop.succeeds(&format!("compose {command}")).await?;
         assert_eq!(shop.succeeds("compose stats --no-stream --format {{.Name}}").await?, running);
@@ -44,12 +47,32 @@ async fn a_project_is_managed_by_its_name_alone() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn down_of_one_service_deletes_only_the_volumes_that_no_other_uses() -> Result<()> {
     let shop = Shop::up("web: { image: 'a:1' }").await?;
-    std::fs::write(shop.directory.path().join("compose.override.yaml"), "volumes: { rows: {}, media: {} }")?;
+    fs::write(shop.directory.path().join("compose.override.yaml"), "volumes: { rows: {}, media: {} }")?;
     shop.write("db: { image: 'a:1', volumes: ['rows:/r', 'media:/m'] }, web: { image: 'a:1', volumes: ['media:/m'] }")?;
     shop.succeeds("compose up -d").await?;
     shop.succeeds("compose stop web").await?;
     shop.succeeds("compose down -v db").await?;
     let volumes = shop.succeeds("volume ls").await?;
     assert!(volumes.contains("shop_media") && !volumes.contains("shop_rows"), "{volumes}");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_external_network_is_taken_from_docker_unless_it_has_containers() -> Result<()> {
+    let shop = Shop::up("web: { image: 'a:1' }").await?;
+    fs::write(
+        shop.directory.path().join("compose.override.yaml"),
+        "networks: { proxy: { external: true } }",
+    )?;
+    shop.write("web: { image: 'a:1', networks: [proxy] }")?;
+    let docker = shop.directory.path().join("docker");
+    for (members, is_created) in [(json!({ "other": {} }), false), (json!({}), true)] {
+        let found = json!([{ "Name": "proxy", "Driver": "bridge", "Containers": members }]);
+        fs::write(&docker, format!("#!/bin/sh\n[ $1 = network ] && echo '{found}'"))?;
+        fs::set_permissions(&docker, fs::Permissions::from_mode(0o755))?;
+        let errors = String::from_utf8(shop.output("compose up -d").await?.stderr)?;
+        assert_eq!(errors.contains("network proxy created"), is_created, "{errors}");
+        shop.succeeds("compose down").await?;
+    }
     shop.cluster.stop().await
 }

@@ -200,6 +200,7 @@ pub async fn prepare(
         home.keep_unchanged(stack);
         Box::pin(preview_images(app, stack, &known, build, resolve)).await?;
     } else {
+        Box::pin(transfer::create_external_networks(app, stack)).await;
         Box::pin(transfer::files(app, stack)).await?;
         home.keep_unchanged(stack);
         Box::pin(transfer::images(app, stack, &known, build, resolve)).await?;
