@@ -353,7 +353,7 @@ impl<'a> RequestRetry<'a> {
         if self.left().is_zero() || (nobody && round_is_over && self.began.elapsed() >= FIRST_CONTACT) {
             return Err(self.give_up(attempt, nobody));
         }
-        if self.began.elapsed() >= NOTICE_AFTER && self.noticed.insert(attempt.to_string()) {
+        if !nobody && self.began.elapsed() >= NOTICE_AFTER && self.noticed.insert(attempt.to_string()) {
             (self.masters.notice)(&format!("waiting for a response ({attempt})"));
         }
         if round_is_over {

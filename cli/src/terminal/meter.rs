@@ -11,6 +11,8 @@ use skein_proto::{
 use crate::terminal::Terminal;
 
 const BAR_WIDTH: u64 = 16;
+/// A shorter transfer needs only its result.
+const BAR_AFTER: Duration = Duration::from_secs(1);
 
 /// Shows a task's progress: as one updating line on a terminal, and otherwise as one line per 10%.
 pub struct ProgressMeter<'a> {
@@ -30,6 +32,9 @@ impl<'a> ProgressMeter<'a> {
 
     /// Like [`Self::show`], with a bar, for a transfer whose size is known.
     pub fn show_bar(&mut self, name: &str, done_bytes: u64, total_bytes: u64, elapsed: Duration) {
+        if elapsed < BAR_AFTER {
+            return;
+        }
         let elapsed = Some(duration_to_wire(elapsed));
         let progress = VolumeProgress { done_bytes, total_bytes, elapsed, ..VolumeProgress::default() };
         let filled = done_bytes.saturating_mul(BAR_WIDTH) / total_bytes.max(1);

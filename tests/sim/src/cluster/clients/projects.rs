@@ -194,7 +194,7 @@ impl SimCluster {
 
     fn start_in_docker(&mut self) -> Option<()> {
         self.wait(20_000);
-        let state = &self.raft.state;
+        let state = self.raft.state.clone();
         let mut instances = state.instances_of(state.service_by_name(&Part::Db.service())?.id);
         let stopped = instances.find(|one| one.occupies().is_none() && state.may_resume_in(one))?;
         let node = self.nodes.iter().position(|one| Some(one.id) == stopped.node && one.is_connected())?;
