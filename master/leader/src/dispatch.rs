@@ -209,7 +209,7 @@ impl<C: RoutingCodec> Dispatcher<C> {
             return;
         }
         let (LeaderTime { now, elapsed }, balancers) = ((pass.clock)(), drain::balancers(pass.state));
-        let released = pass.books.drains.lock().release(now, &balancers);
+        let released = pass.books.drains.lock().release(now, balancers);
         self.release_at = released.next.map(|at| elapsed + at.since(now));
         let notice = |id| Some((Some(pass.state.instance(id)?.node?), SessionNews::Drained(id)));
         self.notices.extend(released.instances.into_iter().filter_map(notice));

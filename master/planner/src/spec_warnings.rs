@@ -35,10 +35,18 @@ pub fn spec_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
             access.settings().join(", ")
         ));
     }
-    let nodes: Vec<&Node> = state.nodes().map(AsRef::as_ref).collect();
-    if nodes.is_empty() {
-        return words;
+    // One node that can run the service rules out every warning, and that is usually the first.
+    let can_run = |node: &Node| {
+        node.satisfies(&spec.placement.constraints) && node_warnings(vec![node], spec).is_empty()
+    };
+    if state.node_count() > 0 && !state.nodes().any(|node| can_run(node)) {
+        words.extend(node_warnings(state.nodes().map(AsRef::as_ref).collect(), spec));
     }
+    words
+}
+
+fn node_warnings(nodes: Vec<&Node>, spec: &ServiceSpec) -> Vec<String> {
+    let mut words = Vec::new();
     constraints(&nodes, spec, &mut words);
     let nodes = usable(nodes, spec, &mut words);
     sizes(&nodes, spec.resources.reservation, &mut words);

@@ -30,9 +30,11 @@ impl ServedCertificates {
     }
 
     #[must_use]
-    pub fn respond_to_challenges(&self, nodes: &[NodeId], host: &str) -> bool {
+    pub fn respond_to_challenges<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>, host: &str) -> bool {
         let reports = self.0.lock();
-        nodes.iter().all(|node| reports.get(node).is_some_and(|report| report.challenge_hosts.contains(host)))
+        nodes
+            .into_iter()
+            .all(|node| reports.get(node).is_some_and(|report| report.challenge_hosts.contains(host)))
     }
 
     /// What each node serves for a host and source whose current certificate has the fingerprint `expected`.

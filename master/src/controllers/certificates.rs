@@ -122,7 +122,7 @@ impl Environment for CertificateLoop {
 
     async fn wait_for_nodes(&self, host: &str) {
         let deadline = Instant::now() + NODES_WITHIN;
-        while !self.served.respond_to_challenges(&drain::balancers(&self.state()), host)
+        while !self.served.respond_to_challenges(drain::balancers(&self.state()), host)
             && Instant::now() < deadline
         {
             sleep(LOOK_EVERY / 4).await;

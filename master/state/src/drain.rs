@@ -11,10 +11,11 @@ use std::{
     time::Duration,
 };
 
+use imbl::{OrdSet, ordset::DiffItem};
 use skein_common::{
     InstanceId, NodeId, Timestamp,
     instance::{DesiredState, Instance, InstancePhase},
-    node::Liveness,
+    node::{Liveness, Node},
 };
 
 use crate::ClusterState;
@@ -44,10 +45,12 @@ pub fn limit(state: &ClusterState, instance: &Instance) -> Duration {
 
 /// The nodes whose balancers must confirm that they no longer use an instance.
 #[must_use]
-pub fn balancers(state: &ClusterState) -> Vec<NodeId> {
-    let nodes = state.nodes();
-    let waited = nodes.filter(|node| node.description.balances && node.liveness != Liveness::Down);
-    waited.map(|node| node.id).collect()
+pub const fn balancers(state: &ClusterState) -> &OrdSet<NodeId> {
+    &state.index.balancers
+}
+
+pub(crate) fn is_awaited(node: &Node) -> bool {
+    node.description.balances && node.liveness != Liveness::Down
 }
 
 /// The instances that are being drained, and what the balancers have confirmed.
@@ -55,6 +58,11 @@ pub fn balancers(state: &ClusterState) -> Vec<NodeId> {
 pub struct ConnectionDrains {
     leaving: BTreeMap<InstanceId, DrainingInstance>,
     balancers: BTreeMap<NodeId, BalancerProgress>,
+    /// The [`balancers`] at the last release. The following sets index their progress.
+    awaited: OrdSet<NodeId>,
+    /// `None` sorts first, and stands for a balancer that has confirmed nothing.
+    confirmed: BTreeSet<(Option<u64>, NodeId)>,
+    busy: BTreeSet<(InstanceId, NodeId)>,
 }
 
 #[derive(Debug)]
@@ -66,7 +74,7 @@ struct DrainingInstance {
     is_released: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone)]
 struct BalancerProgress {
     /// The latest entry of the endpoint book that the balancer uses.
     number: u64,
@@ -102,12 +110,23 @@ impl ConnectionDrains {
     /// The balancer of this node uses the entry `number` of the endpoint book and still has requests in flight to the
     /// instances in `busy`.
     pub fn record_confirmation(&mut self, node: NodeId, number: u64, busy: BTreeSet<InstanceId>) {
-        self.balancers.insert(node, BalancerProgress { number, busy });
+        self.set_progress(node, Some(BalancerProgress { number, busy }));
     }
 
     /// The balancer's session has closed. The balancer must confirm again after it reconnects.
     pub fn balancer_disconnected(&mut self, node: NodeId) {
-        self.balancers.remove(&node);
+        self.set_progress(node, None);
+    }
+
+    fn set_progress(&mut self, node: NodeId, progress: Option<BalancerProgress>) {
+        let before = self.balancers.remove(&node);
+        self.confirmed.remove(&(before.as_ref().map(|before| before.number), node));
+        before.iter().flat_map(|before| &before.busy).for_each(|one| _ = self.busy.remove(&(*one, node)));
+        if self.awaited.contains(&node) {
+            self.confirmed.insert((progress.as_ref().map(|progress| progress.number), node));
+            self.busy.extend(progress.iter().flat_map(|progress| &progress.busy).map(|one| (*one, node)));
+        }
+        self.balancers.extend(progress.map(|progress| (node, progress)));
     }
 
     /// Whether the agent may be instructed to stop the instance.
@@ -123,15 +142,17 @@ impl ConnectionDrains {
     }
 
     /// Releases the instances that no balancer uses any more. `nodes` are the nodes with a balancer that are not down.
-    pub fn release(&mut self, now: Timestamp, nodes: &[NodeId]) -> DrainedInstances {
+    pub fn release(&mut self, now: Timestamp, nodes: &OrdSet<NodeId>) -> DrainedInstances {
         let mut released = DrainedInstances::default();
-        let reports = || nodes.iter().map(|node| self.balancers.get(node));
-        // `None` sorts first, and stands for a balancer that has confirmed nothing.
-        let slowest = reports().map(|report| report.map(|report| report.number)).min();
-        let busy: BTreeSet<_> = reports().flatten().flat_map(|report| &report.busy).collect();
+        let before = std::mem::replace(&mut self.awaited, nodes.clone());
+        for DiffItem::Add(node) | DiffItem::Remove(node) in before.diff(nodes) {
+            self.set_progress(*node, self.balancers.get(node).cloned());
+        }
+        let slowest = self.confirmed.first().map(|(number, _)| *number);
         for (instance, leaving) in self.leaving.iter_mut().filter(|(_, leaving)| !leaving.is_released) {
             let is_unheard = slowest.is_some_and(|confirmed| confirmed < Some(leaving.number));
-            match wait(leaving, is_unheard, busy.contains(instance), now) {
+            let next = self.busy.range((*instance, NodeId::from_random(0))..).next();
+            match wait(leaving, is_unheard, next.is_some_and(|(busy, _)| busy == instance), now) {
                 None => {
                     leaving.is_released = true;
                     released.instances.push(*instance);
@@ -185,18 +206,18 @@ mod tests {
         drains.record_confirmation(nodes[0], 6, BTreeSet::new());
         drains.track_instance(&instance, 7, LIMIT, at(0));
         let held = |next| DrainedInstances { instances: Vec::new(), next: Some(at(next)) };
-        assert_eq!(drains.release(at(0), &nodes), held(5), "none has heard of it");
+        assert_eq!(drains.release(at(0), &nodes[..].into()), held(5), "none has heard of it");
         drains.record_confirmation(nodes[0], 7, BTreeSet::new());
-        assert_eq!(drains.release(at(1), &nodes), held(5), "one has not");
+        assert_eq!(drains.release(at(1), &nodes[..].into()), held(5), "one has not");
         drains.record_confirmation(nodes[1], 8, BTreeSet::from([instance.id]));
-        assert_eq!(drains.release(at(1), &nodes), held(30), "one still answers");
+        assert_eq!(drains.release(at(1), &nodes[..].into()), held(30), "one still answers");
         assert!(!drains.may_stop(&instance));
         drains.record_confirmation(nodes[1], 8, BTreeSet::new());
         let released = DrainedInstances { instances: vec![instance.id], next: None };
-        assert_eq!(drains.release(at(1), &nodes), released);
+        assert_eq!(drains.release(at(1), &nodes[..].into()), released);
         assert!(drains.may_stop(&instance));
         drains.track_instance(&instance, 9, LIMIT, at(2));
-        assert_eq!(drains.release(at(2), &nodes), DrainedInstances::default(), "once is enough");
+        assert_eq!(drains.release(at(2), &nodes[..].into()), DrainedInstances::default(), "once is enough");
         assert!(drains.may_stop(&instance));
     }
 
@@ -215,12 +236,16 @@ mod tests {
             }
             drains.track_instance(&instance, 7, LIMIT, at(0));
             let case = format!("{confirmed:?}, busy: {is_busy}");
-            assert_eq!(drains.release(at(until - 1), &nodes[..1]).instances, [], "{case}");
-            assert_eq!(drains.release(at(until), &nodes[..1]).instances, [instance.id], "{case}");
+            assert_eq!(drains.release(at(until - 1), &nodes[..1].into()).instances, [], "{case}");
+            assert_eq!(drains.release(at(until), &nodes[..1].into()).instances, [instance.id], "{case}");
         }
         let mut drains = ConnectionDrains::default();
         drains.track_instance(&instance, 7, LIMIT, at(0));
-        assert_eq!(drains.release(at(0), &[]).instances, [instance.id], "without balancers at once");
+        assert_eq!(
+            drains.release(at(0), &OrdSet::new()).instances,
+            [instance.id],
+            "without balancers at once"
+        );
     }
 
     #[test]
@@ -230,9 +255,20 @@ mod tests {
         drains.record_confirmation(nodes[0], 9, BTreeSet::new());
         drains.balancer_disconnected(nodes[0]);
         drains.track_instance(&instance, 7, LIMIT, at(0));
-        assert_eq!(drains.release(at(0), &nodes[..1]).instances, []);
+        assert_eq!(drains.release(at(0), &nodes[..1].into()).instances, []);
         drains.record_confirmation(nodes[0], 9, BTreeSet::new());
-        assert_eq!(drains.release(at(0), &nodes[..1]).instances, [instance.id]);
+        assert_eq!(drains.release(at(0), &nodes[..1].into()).instances, [instance.id]);
+    }
+
+    #[test]
+    fn a_balancer_that_goes_down_holds_nothing_back() {
+        let (instance, nodes) = leaving();
+        let mut drains = ConnectionDrains::default();
+        drains.track_instance(&instance, 7, LIMIT, at(0));
+        drains.record_confirmation(nodes[0], 7, BTreeSet::new());
+        drains.record_confirmation(nodes[1], 6, BTreeSet::from([instance.id]));
+        assert_eq!(drains.release(at(0), &nodes[..].into()).next, Some(at(30)));
+        assert_eq!(drains.release(at(0), &nodes[..1].into()).instances, [instance.id]);
     }
 
     #[test]
@@ -243,6 +279,6 @@ mod tests {
         instance.observed.progress.phase = InstancePhase::Stopped;
         drains.track_instance(&instance, 7, LIMIT, at(0));
         assert!(drains.may_stop(&instance));
-        assert_eq!(drains.release(at(99), &nodes), DrainedInstances::default());
+        assert_eq!(drains.release(at(99), &nodes[..].into()), DrainedInstances::default());
     }
 }

@@ -15,6 +15,8 @@ use skein_common::{
 
 use crate::{
     apply::MAX_EVENTS,
+    drain,
+    networks::{addresses::block_after, tunnel_facts::tunnel_facts},
     state::{ClusterState, Service, StateIndexes},
 };
 
@@ -214,6 +216,9 @@ fn check_index(state: &ClusterState, broken: &mut Vec<InvariantViolation>) {
         ("services_by_stack", kept.services_by_stack == told.services_by_stack),
         ("nodes_by_name", kept.nodes_by_name == told.nodes_by_name),
         ("blocks", kept.blocks == told.blocks),
+        ("blocks_before_gaps", kept.blocks_before_gaps == told.blocks_before_gaps),
+        ("tunnel_facts", kept.tunnel_facts == told.tunnel_facts),
+        ("balancers", kept.balancers == told.balancers),
         ("ingress_ports", kept.ingress_ports == told.ingress_ports),
         ("routes", kept.routes == told.routes),
         ("repelling", kept.repelling == told.repelling),
@@ -244,8 +249,16 @@ fn recompute(state: &ClusterState) -> StateIndexes {
         slots: state.instances().map(|i| (i.service, i.slot, i.id)).collect(),
         on_node: state.instances().filter_map(|i| Some((i.node?, i.id))).collect(),
         requests_by_time: state.requests.iter().map(|(id, request)| (request.at, id.clone())).collect(),
+        tunnel_facts: state.nodes().flat_map(|node| tunnel_facts(node)).collect(),
+        balancers: state.nodes().filter(|node| drain::is_awaited(node)).map(|node| node.id).collect(),
         ..StateIndexes::default()
     };
+    index.blocks_before_gaps = index
+        .blocks
+        .iter()
+        .copied()
+        .filter(|block| !index.blocks.contains(&block_after(*block, 1)))
+        .collect();
     for service in state.services() {
         index.stopping_services.extend(service.is_stopping().then_some(service.id));
         index.runs.extend(service.owner.map(|owner| (owner, service.id)));

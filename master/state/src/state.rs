@@ -64,6 +64,7 @@ use crate::{
     certificates::AcmeState,
     command::{CommandOutcome, Rejection},
     feature_level::FeatureLevel,
+    networks::tunnel_facts::TunnelFact,
     owners::OwnerTable,
     scaling::sizing::{NodePressure, ServiceSizing},
     storage::{backup_holders::BackupHolders, volume_tasks::VolumeTasks},
@@ -194,6 +195,11 @@ pub(crate) struct StateIndexes {
     pub(crate) addresses: OrdMap<Ipv4Addr, ServiceId>,
     /// The blocks of instance addresses that nodes have.
     pub(crate) blocks: OrdSet<Ipv4Network>,
+    /// Those that a free block follows.
+    pub(crate) blocks_before_gaps: OrdSet<Ipv4Network>,
+    pub(crate) tunnel_facts: OrdSet<(TunnelFact, NodeId)>,
+    /// See [`crate::drain::balancers`].
+    pub(crate) balancers: OrdSet<NodeId>,
     pub(crate) services_by_name: OrdMap<String, ServiceId>,
     pub(crate) services_by_stack: OrdSet<(String, ServiceId)>,
     pub(crate) nodes_by_name: OrdMap<String, NodeId>,

@@ -21,6 +21,7 @@ use crate::{
     networks::{
         CreatedNetwork, NetworkCommand,
         addresses::{block_of, held_address},
+        tunnel_facts::TunnelFact,
     },
     owners::{NameKind, Owner},
 };
@@ -100,10 +101,10 @@ fn report(
     let mut node = Node::clone(node);
     if let Some(key) = status.map(|status| status.key).filter(|key| key_of(&node) != Some(*key)) {
         // WireGuard identifies a peer by its key, so a duplicate would take over the other node's traffic.
-        if let Some(other) = step.state.nodes().find(|other| key_of(other) == Some(key)) {
+        if let Some(other) = step.state.first_node_with(TunnelFact::Key(key)) {
             let message = format!(
                 "node {} has the same tunnel key: do not copy data directories",
-                other.description.name
+                step.state.node_name(other)
             );
             return Err(precondition(Precondition::NodeConflict, message));
         }

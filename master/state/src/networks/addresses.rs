@@ -18,6 +18,10 @@ pub(crate) const fn block_of(address: Ipv4Addr) -> Ipv4Network {
     Ipv4Network::cut(address, BLOCK_PREFIX)
 }
 
+pub(crate) fn block_after(block: Ipv4Network, distance: i32) -> Ipv4Network {
+    block_of(block.base().to_bits().wrapping_add_signed(distance << (32 - BLOCK_PREFIX)).into())
+}
+
 /// The address of an instance whose container may exist.
 pub(crate) fn held_address(instance: &Instance) -> Option<Ipv4Addr> {
     instance.occupies().and(instance.address)
@@ -39,10 +43,13 @@ impl ClusterState {
     /// The first block is never assigned, because it contains the gateway.
     pub(crate) fn free_block(&self) -> Option<Ipv4Network> {
         self.instance_ranges().iter().enumerate().find_map(|(index, range)| {
-            let numbers = u32::from(index == 0)..block_count(*range);
-            let mut blocks = numbers.map(|number| block_of(range.host(number * BLOCK_SIZE))).peekable();
-            let mut taken = self.index.blocks.range(*blocks.peek()?..);
-            blocks.find(|block| taken.next() != Some(block))
+            let first = (u32::from(index == 0)..block_count(*range)).next()?;
+            let first = block_of(range.host(first * BLOCK_SIZE));
+            if !self.index.blocks.contains(&first) {
+                return Some(first);
+            }
+            let free = block_after(*self.index.blocks_before_gaps.get_next(&first)?, 1);
+            range.contains(free.base()).then_some(free)
         })
     }
 

@@ -64,7 +64,10 @@ impl NetworkBook {
         let has_new_settings = before.settings.config.networking != state.settings.config.networking;
         let nodes = changed_keys(&before.nodes, &state.nodes);
         if has_new_settings || !nodes.is_empty() {
-            self.sources.retain(|node, _| !nodes.contains(node) || state.nodes.contains_key(node));
+            nodes
+                .iter()
+                .filter(|node| state.node(**node).is_none())
+                .for_each(|node| _ = self.sources.remove(node));
             self.snapshot.set(NetworkKey::Settings, state.network_settings().map(NetworkEntry::Settings));
             let rotated = std::mem::replace(&mut self.rotating, state.rotating_node());
             for node in nodes.iter().copied().chain(rotated).chain(self.rotating) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use skein_common::{
-    NodeId,
+    NodeId, Timestamp,
     cluster::{NetworkMode, NetworkingConfig},
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Liveness, Node},
@@ -12,45 +12,44 @@ use skein_common::{
     service::RESERVED_NAMES_LABEL,
 };
 
-use super::addresses::held_address;
+use super::{addresses::held_address, tunnel_facts::TunnelFact};
 use crate::{ClusterState, state::Service};
 
 /// WireGuard over IPv6, which is more than VXLAN needs.
 const TUNNEL_OVERHEAD: u16 = 80;
 
 impl ClusterState {
-    /// `None` = the cluster uses host ports. This reads all nodes.
+    /// `None` = the cluster uses host ports.
     #[must_use]
     pub fn network_settings(&self) -> Option<NetworkSettings> {
         let config = Some(&self.settings.config.networking)
             .filter(|config| config.mode() != NetworkMode::HostPorts)?;
-        let statuses = || self.nodes().filter_map(|node| Some((node, node.network.status.as_ref()?)));
         // One node's report must not make the network unusable for all.
-        let mtus =
-            statuses().map(|(_, status)| status.mtu).filter(|mtu| mtu >= NetworkingConfig::MTUS.start());
-        let relays =
-            statuses().filter(|(node, status)| !status.behind_nat && node.network.problem().is_none());
-        // The node that has been ready for longest, so that a returning node does not move the traffic again.
-        let relay = relays.min_by_key(|(node, _)| {
-            (node.liveness != Liveness::Ready, node.withdrawn.is_some(), node.liveness_at)
-        });
-        let needs_relay = statuses().any(|(_, status)| status.behind_nat);
+        let mtu = match self.tunnel_fact_from(TunnelFact::Mtu(*NetworkingConfig::MTUS.start())) {
+            Some((TunnelFact::Mtu(lowest), _)) => lowest.min(config.mtu()),
+            _ => config.mtu(),
+        };
+        let best = TunnelFact::CanRelay {
+            is_unready: false,
+            is_withdrawn: false,
+            since: Timestamp::from_unix_ms(0),
+        };
+        let relay =
+            self.tunnel_fact_from(best).filter(|(fact, _)| matches!(fact, TunnelFact::CanRelay { .. }));
         Some(NetworkSettings {
             encrypted: config.encryption(),
             isolated: config.mode() == NetworkMode::Routed,
             instance_addresses: config.instance_addresses().to_vec(),
             service_addresses: config.service_addresses(),
             gateway: config.instance_addresses().first()?.host(0),
-            mtu: mtus.fold(config.mtu(), u16::min) - TUNNEL_OVERHEAD,
-            relay: relay.filter(|_| needs_relay).map(|(node, _)| node.id),
+            mtu: mtu - TUNNEL_OVERHEAD,
+            relay: self.first_node_with(TunnelFact::BehindNat).and(relay).map(|(_, node)| node),
         })
     }
 
     /// The node whose turn it is to replace its tunnel key, which pauses its traffic briefly.
     pub(super) fn rotating_node(&self) -> Option<NodeId> {
-        let mut due =
-            self.nodes().filter(|node| node.network.has_old_key && node.network.problem().is_none());
-        due.find(|node| node.liveness == Liveness::Ready).map(|node| node.id)
+        self.first_node_with(TunnelFact::CanReplaceOldKey)
     }
 
     /// `None` = no container can look the service up.

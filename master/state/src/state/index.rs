@@ -16,7 +16,11 @@ use skein_common::{
 };
 
 use super::{ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Service, StateIndexes};
-use crate::scaling::sizing::{ReplicaLoad, ServiceSizing};
+use crate::{
+    drain,
+    networks::{addresses::block_after, tunnel_facts::tunnel_facts},
+    scaling::sizing::{ReplicaLoad, ServiceSizing},
+};
 
 /// The data of an instance that the indexes depend on.
 #[derive(PartialEq)]
@@ -194,11 +198,9 @@ impl ClusterState {
     pub(crate) fn put_node(&mut self, node: Arc<Node>) {
         let before = self.nodes.get(&node.id).cloned();
         if let Some(before) = &before {
-            self.index.nodes_by_name.remove(&before.description.name);
-            before.network.blocks.iter().for_each(|block| _ = self.index.blocks.remove(block));
+            self.index.remove_node(before);
         }
-        self.index.blocks.extend(node.network.blocks.iter().copied());
-        self.index.nodes_by_name.insert(node.description.name.clone(), node.id);
+        self.index.add_node(&node);
         if let Some(before) = before.filter(|b| b.description.address != node.description.address) {
             self.move_ports(node.id, &before.description.address, &node.description.address);
         }
@@ -230,8 +232,7 @@ impl ClusterState {
         self.pressures.remove(&id);
         self.saved_revisions.remove(&id);
         self.forget_volumes_on(id);
-        self.index.nodes_by_name.remove(&node.description.name);
-        node.network.blocks.iter().for_each(|block| _ = self.index.blocks.remove(block));
+        self.index.remove_node(&node);
         Some(node)
     }
 
@@ -373,6 +374,32 @@ impl ClusterState {
 }
 
 impl StateIndexes {
+    fn add_node(&mut self, node: &Node) {
+        self.nodes_by_name.insert(node.description.name.clone(), node.id);
+        self.blocks.extend(node.network.blocks.iter().copied());
+        self.update_gaps(node);
+        self.tunnel_facts.extend(tunnel_facts(node));
+        self.balancers.extend(drain::is_awaited(node).then_some(node.id));
+    }
+
+    fn remove_node(&mut self, node: &Node) {
+        self.nodes_by_name.remove(&node.description.name);
+        node.network.blocks.iter().for_each(|block| _ = self.blocks.remove(block));
+        self.update_gaps(node);
+        tunnel_facts(node).for_each(|fact| _ = self.tunnel_facts.remove(&fact));
+        self.balancers.remove(&node.id);
+    }
+
+    fn update_gaps(&mut self, node: &Node) {
+        for block in node.network.blocks.iter().flat_map(|block| [block_after(*block, -1), *block]) {
+            if self.blocks.contains(&block) && !self.blocks.contains(&block_after(block, 1)) {
+                self.blocks_before_gaps.insert(block);
+            } else {
+                self.blocks_before_gaps.remove(&block);
+            }
+        }
+    }
+
     fn stop_repelling(&mut self, name: &str, service: ServiceId) {
         let Some(services) = self.repelling.get_mut(name) else { return };
         services.remove(&service);
