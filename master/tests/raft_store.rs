@@ -9,6 +9,7 @@ mod harness;
 mod recover;
 mod state_comparison;
 mod strangers;
+mod write_cost;
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
 //! A proxy in front of a master's cluster port that tests can close.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -9,6 +10,7 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep_until},
 };
+use tokio_util::io::InspectReader;
 
 use super::harness::retry_until_some;
 
@@ -25,12 +27,21 @@ pub enum LinkState {
 
 pub const ONE_WAY: Duration = Duration::from_millis(100);
 
+/// What a master has received through its open gate.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Received {
+    /// Each wakes the master. There are at most as many as the senders' writes to their sockets.
+    pub reads: u64,
+    pub bytes: u64,
+}
+
 /// Only incoming connections of the master pass through the gate. Its own calls are not affected.
 pub struct FaultProxy {
     outside: SocketAddr,
     inside: SocketAddr,
     link_state: watch::Sender<LinkState>,
     accepting: Option<JoinHandle<()>>,
+    pub received: Arc<Mutex<Received>>,
 }
 
 impl FaultProxy {
@@ -38,8 +49,9 @@ impl FaultProxy {
     pub fn new(outside: TcpListener, inside: SocketAddr) -> Self {
         let (link_state, seen) = watch::channel(LinkState::Open);
         let address = outside.local_addr().unwrap();
-        let accepting = Some(tokio::spawn(accept(outside, inside, seen)));
-        Self { outside: address, inside, link_state, accepting }
+        let received = Arc::default();
+        let accepting = Some(tokio::spawn(accept(outside, inside, seen, Arc::clone(&received))));
+        Self { outside: address, inside, link_state, accepting, received }
     }
 
     pub async fn set(&mut self, link_state: LinkState) {
@@ -53,24 +65,46 @@ impl FaultProxy {
             let listener =
                 retry_until_some("the port is free", async || TcpListener::bind(self.outside).await.ok())
                     .await;
-            self.accepting = Some(tokio::spawn(accept(listener, self.inside, self.link_state.subscribe())));
+            self.accepting = Some(tokio::spawn(accept(
+                listener,
+                self.inside,
+                self.link_state.subscribe(),
+                self.received.clone(),
+            )));
         }
     }
 }
 
-async fn accept(outside: TcpListener, inside: SocketAddr, link_state: watch::Receiver<LinkState>) {
+async fn accept(
+    outside: TcpListener,
+    inside: SocketAddr,
+    link_state: watch::Receiver<LinkState>,
+    received: Arc<Mutex<Received>>,
+) {
     while let Ok((caller, _)) = outside.accept().await {
-        tokio::spawn(pass(caller, inside, link_state.clone()));
+        tokio::spawn(pass(caller, inside, link_state.clone(), received.clone()));
     }
 }
 
-async fn pass(mut caller: TcpStream, inside: SocketAddr, mut link_state: watch::Receiver<LinkState>) {
+async fn pass(
+    mut caller: TcpStream,
+    inside: SocketAddr,
+    mut link_state: watch::Receiver<LinkState>,
+    received: Arc<Mutex<Received>>,
+) {
     let began = *link_state.borrow();
     if matches!(began, LinkState::Open | LinkState::Distant) {
         let Ok(mut master) = TcpStream::connect(inside).await else { return };
         let _ = (caller.set_nodelay(true), master.set_nodelay(true));
         let copy = async {
             if began == LinkState::Open {
+                let (from, to) = caller.split();
+                let count = |bytes: &[u8]| {
+                    let mut received = received.lock();
+                    received.reads += 1;
+                    received.bytes += bytes.len() as u64;
+                };
+                let mut caller = tokio::io::join(InspectReader::new(from, count), to);
                 let _ = tokio::io::copy_bidirectional(&mut caller, &mut master).await;
                 return;
             }

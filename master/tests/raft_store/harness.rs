@@ -23,7 +23,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::gate::{FaultProxy, LinkState};
+use super::gate::{FaultProxy, LinkState, Received};
 
 /// Timeout for every wait; long enough for a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -264,6 +264,10 @@ impl StoreTestCluster {
     }
 
     /// The formation that calls between the members carry.
+    pub fn received(&self, node: usize) -> Received {
+        *self.nodes[node].gate.received.lock()
+    }
+
     pub fn formation(&self) -> String {
         FormationId::of(&self.initial).text()
     }
