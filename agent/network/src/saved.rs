@@ -91,8 +91,7 @@ impl SavedNetwork {
         let view = with_state(self.view.clone(), &fallbacks, MemberState::Unready);
         let stored =
             Stored { keys: &self.keys, view, hosts: self.hosts.clone(), fallbacks, id: rand::random() };
-        let content = skein_msgpack::to_vec(&stored).map_err(io::Error::other)?;
-        durable_file::replace_private(directory, FILE, &FORMAT.encode(&content))?;
+        FORMAT.stream_private(directory, FILE, |file| skein_msgpack::write(file, &stored))?;
         Journal::begin(directory, stored.id)
     }
 }

@@ -7,7 +7,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt as _,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -36,12 +36,29 @@ impl FileFormat {
     /// Returns the content with its header.
     #[must_use]
     pub fn encode(&self, content: &[u8]) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(HEADER + content.len());
-        bytes.extend_from_slice(&self.mark);
-        bytes.extend_from_slice(&self.version.to_le_bytes());
-        bytes.extend_from_slice(&crc32c::crc32c(content).to_le_bytes());
-        bytes.extend_from_slice(content);
-        bytes
+        [&self.header(crc32c::crc32c(content)), content].concat()
+    }
+
+    fn header(&self, checksum: u32) -> Vec<u8> {
+        [&self.mark[..], &self.version.to_le_bytes(), &checksum.to_le_bytes()].concat()
+    }
+
+    /// Like [`replace_private`] with [`Self::encode`], without holding the content in memory.
+    ///
+    /// # Errors
+    /// The file system or `write` reports an error. The old file is still there.
+    pub fn stream_private(
+        &self,
+        folder: &Path,
+        name: &str,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let staged = StagedFile::create(folder.join(format!("{name}.new")), 0o600)?;
+        staged.file().write_all(&[0; HEADER])?;
+        let mut content = crc32c::Crc32cWriter::new(staged.file());
+        write(&mut content)?;
+        staged.file().write_all_at(&self.header(content.crc32c()), 0)?;
+        staged.commit(&folder.join(name))
     }
 
     /// Verifies the header and returns the content.
