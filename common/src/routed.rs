@@ -3,7 +3,9 @@
 //! See `service::ServiceNetworking` for the networks of a service, and `networks` in `master/state` for how addresses
 //! are assigned.
 
+mod network_names;
 mod node;
+mod shard;
 mod view;
 
 use std::net::Ipv4Addr;
@@ -11,7 +13,9 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    network_names::NetworkNames,
     node::{HostFault, LARGE_PACKETS_LOST, NetworkStatus, NodeNetwork, TUNNEL_PORT, TunnelKey},
+    shard::{Shard, ShardSums},
     view::{
         MemberState, NetworkChange, NetworkEntry, NetworkKey, NetworkMember, NetworkPeer, NetworkService,
         NetworkSettings, NetworkUpdate, NetworkView, NodeLocation, SHARED_NETWORK,

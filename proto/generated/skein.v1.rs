@@ -3876,7 +3876,7 @@ pub struct NetworkUpdate {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkEntry {
     /// Agents ignore an entry of an unknown kind.
-    #[prost(oneof = "network_entry::Entry", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "network_entry::Entry", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20")]
     pub entry: ::core::option::Option<network_entry::Entry>,
 }
 /// Nested message and enum types in `NetworkEntry`.
@@ -3914,6 +3914,10 @@ pub mod network_entry {
         /// An address that is no longer in use.
         #[prost(string, tag = "10")]
         RemovedMember(::prost::alloc::string::String),
+        /// Removes a shard's entries and endpoints, except those in this update. Sent only after Hello.routing_shard_sums.
+        /// A service, its members and its endpoints are in the shard ID % 224, a node in 224 + ID % 32, the settings in 255.
+        #[prost(uint32, tag = "20")]
+        RemovedShard(u32),
     }
 }
 #[derive(Debug)]
@@ -10026,6 +10030,10 @@ pub struct RoutingUpdate {
     /// In the last part, identifies the resulting network and endpoints, even to another leader.
     #[prost(bytes = "bytes", tag = "4")]
     pub digest: ::prost::bytes::Bytes,
+    /// In the last part, the checksums of the shards that have changed. A full update and the first one of a session
+    /// replace all earlier checksums.
+    #[prost(map = "uint32, fixed64", tag = "5")]
+    pub shard_sums: ::std::collections::HashMap<u32, u64>,
 }
 /// The content of a RoutingUpdate.
 #[derive(Debug)]
@@ -13794,6 +13802,10 @@ pub struct Hello {
     /// With routing_digest: the agent needs only the instances in its own networks, and the endpoints that it uses.
     #[prost(bool, tag = "58")]
     pub scoped_routing: bool,
+    /// With routing_digest: the accumulated RoutingUpdate.shard_sums. A leader that does not know the digest replaces only
+    /// the shards that differ.
+    #[prost(map = "uint32, fixed64", tag = "59")]
+    pub routing_shard_sums: ::std::collections::HashMap<u32, u64>,
     /// Other owners of containers in the agent's container engine. An agent that lost its data directory has a new ID and
     /// finds its predecessor here. On a machine with several agents, it finds the other agents.
     #[prost(message, repeated, tag = "9")]

@@ -4,12 +4,20 @@
 
 mod patch;
 
-use std::{collections::HashMap, io::Read as _, mem};
+use std::{
+    collections::{BTreeSet, HashMap},
+    io::Read as _,
+    mem,
+};
 
 use flate2::{Compress, Compression, FlushCompress, read::DeflateDecoder};
 use prost::{Message as _, bytes::Bytes};
+use skein_common::routed::Shard;
 
-use crate::{InvalidMessage, v1};
+use crate::{
+    InvalidMessage,
+    v1::{self, network_entry::Entry},
+};
 
 /// Other messages of a session can be sent between two parts.
 pub const PART_BYTES: usize = 32 * 1024;
@@ -68,7 +76,13 @@ impl PackedChanges {
         if compressed {
             copied.extend(FINAL_BLOCK);
         }
-        let last = v1::RoutingUpdate { part: copied.into(), header: Some(header), compressed, digest };
+        let last = v1::RoutingUpdate {
+            part: copied.into(),
+            header: Some(header),
+            compressed,
+            digest,
+            ..Default::default()
+        };
         pieces
             .into_iter()
             .map(|part| v1::RoutingUpdate { part, ..Default::default() })
@@ -111,11 +125,23 @@ impl RoutingJoiner {
     }
 }
 
+impl v1::RoutingUpdate {
+    /// Updates the checksums for the agent's next Hello.
+    pub fn update_shard_sums(&self, sums: &mut HashMap<u32, u64>) {
+        // A leader of 0.5 sends none, which must not leave those of its predecessor in place.
+        if self.header.as_ref().is_some_and(|header| header.from_generation.unwrap_or(0) == 0) {
+            sums.clear();
+        }
+        sums.extend(&self.shard_sums);
+    }
+}
+
 /// Decodes the updates that one agent receives. It outlasts sessions, because patches refer to earlier updates.
 #[derive(Debug, Default)]
 pub struct RoutingDecoder {
     /// By ID. They stay encoded, which takes a fraction of the memory.
     services: HashMap<String, Bytes>,
+    pub shard_sums: HashMap<u32, u64>,
 }
 
 impl RoutingDecoder {
@@ -133,12 +159,14 @@ impl RoutingDecoder {
         }
         let changes =
             v1::RoutingChanges::decode(if update.compressed { inflated.into() } else { update.part.clone() });
-        let v1::RoutingChanges { entries, mut services, removals, patches } =
+        let v1::RoutingChanges { entries, mut services, mut removals, patches } =
             changes.map_err(|error| InvalidMessage::invalid("part", error))?;
         let network = v1::NetworkUpdate { complete: header.from_generation.is_none(), entries, more: false };
         if network.complete {
             self.services.clear();
         }
+        update.update_shard_sums(&mut self.shard_sums);
+        removals.extend(self.removed_with_shards(&network, &services));
         for id in &removals {
             self.services.remove(id);
         }
@@ -148,6 +176,22 @@ impl RoutingDecoder {
         }
         self.services.extend(services.iter().map(|one| (one.service_id.clone(), one.encode_to_vec().into())));
         Ok((network, v1::EndpointsUpdate { services, removals, ..header }))
+    }
+
+    fn removed_with_shards(&self, network: &v1::NetworkUpdate, kept: &[v1::ServiceEndpoints]) -> Vec<String> {
+        let shards = BTreeSet::from_iter(network.entries.iter().filter_map(|entry| match entry.entry {
+            Some(Entry::RemovedShard(number)) => number.try_into().ok().map(Shard),
+            _ => None,
+        }));
+        if shards.is_empty() {
+            return Vec::new();
+        }
+        let kept = BTreeSet::from_iter(kept.iter().map(|service| &service.service_id));
+        let others = self.services.keys().filter(|id| !kept.contains(id));
+        others
+            .filter(|id| id.parse().is_ok_and(|id| shards.contains(&Shard::of_service(id))))
+            .cloned()
+            .collect()
     }
 
     fn complete(&self, patch: v1::EndpointsPatch) -> Option<v1::ServiceEndpoints> {
@@ -199,7 +243,7 @@ mod tests {
         #[test]
         fn corrupt_content_never_panics(part: Vec<u8>, compressed: bool) {
             let header = Some(v1::EndpointsUpdate::default());
-            let update = v1::RoutingUpdate { part: part.into(), header, compressed, digest: Bytes::new() };
+            let update = v1::RoutingUpdate { part: part.into(), header, compressed, ..Default::default() };
             drop(RoutingDecoder::default().unpack(&update));
         }
     }

@@ -84,7 +84,7 @@ impl NodePlan {
         settings.instance_addresses.iter_mut().for_each(|range| *range = claimed_part(*range, view));
         let local = view.members.values().filter(|member| member.node == node);
         let local: BTreeMap<_, _> = local.map(|member| (member.address, member.clone())).collect();
-        let names = local.values().flat_map(|member| &member.networks);
+        let names = local.values().flat_map(|member| member.networks.iter());
         let mut host_ports = facts.host_ports.clone();
         host_ports.retain(|_, target| local.contains_key(target.ip()));
         let mut plan = Self {
@@ -332,7 +332,7 @@ mod tests {
     fn backends_share_a_network_with_the_local_clients() {
         let mut view = view();
         add_member(&mut view, (2, 2), 1, "a");
-        add_member(&mut view, (2, 3), 1, "a").networks.insert("b".to_owned());
+        add_member(&mut view, (2, 3), 1, "a").networks = ["a", "b"].map(str::to_owned).into();
         let service = view.members[&address(2, 3)].service;
         view.services[&service].networks.insert("b".to_owned(), Vec::new());
         add_member(&mut view, (1, 2), 2, "a");

@@ -198,6 +198,7 @@ pub(crate) async fn open<'a>(
     let mut hello = v1::Hello::from(&Hello { instances, ..hello });
     hello.revision = parts.revision.latest();
     hello.routing_digest = parts.network.as_ref().map(|network| network.routing_digest().into());
+    hello.routing_shard_sums.clone_from(&parts.routing.shard_sums);
     hello.scoped_routing = true;
     let hello = session_request::Message::Hello(hello);
     outbox.try_send(v1::SessionRequest { message: Some(hello) }).map_err(|_| DisconnectReason::Ending)?;

@@ -8,10 +8,10 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use imbl::OrdMap;
+use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
-use super::TunnelKey;
+use super::{NetworkNames, Shard, TunnelKey};
 use crate::{InstanceId, NodeId, ServiceId, network::Ipv4Network, service::Protocol};
 
 /// The network that contains everything while a cluster is being switched. It is not a valid name for other networks.
@@ -116,7 +116,7 @@ pub struct NetworkMember {
     /// The spec's host name with its placeholders filled in; empty = the spec sets none.
     pub hostname: String,
     /// Those of its spec, [`SHARED_NETWORK`] during the switch, and the stack's own that its service has joined since.
-    pub networks: BTreeSet<String>,
+    pub networks: NetworkNames,
     /// The instance reaches neither the outside nor the ports of its node.
     pub internal: bool,
     pub state: MemberState,
@@ -153,6 +153,8 @@ pub enum NetworkKey {
     Peer(NodeId),
     Service(ServiceId),
     Member(Ipv4Addr),
+    /// Only in removals: all entries of the shard.
+    Shard(Shard),
 }
 
 /// A message from the leader. An entry overrides a removal and earlier entries with the same key.
@@ -184,6 +186,14 @@ impl NetworkEntry {
     }
 }
 
+impl NetworkUpdate {
+    #[must_use]
+    pub fn removed_shards(&self) -> BTreeSet<Shard> {
+        let shard = |key: &NetworkKey| if let NetworkKey::Shard(shard) = key { Some(*shard) } else { None };
+        self.removals.iter().filter_map(shard).collect()
+    }
+}
+
 impl NetworkView {
     /// Whether the node `from` uses instances on `to` only as a last resort. A withdrawn node keeps using its own,
     /// because it may not reach any others.
@@ -201,9 +211,12 @@ impl NetworkView {
 
     /// Like [`Self::apply`], without holding all changes in memory.
     pub fn apply_with(&mut self, update: NetworkUpdate, mut on_change: impl FnMut(NetworkChange)) {
+        let shards = update.removed_shards();
         let NetworkUpdate { complete, entries, mut removals } = update;
-        if complete {
-            removals = self.keys().collect();
+        if complete || !shards.is_empty() {
+            removals.extend(
+                self.keys().filter(|(_, shard)| complete || shards.contains(shard)).map(|(key, _)| key),
+            );
         }
         let kept: BTreeSet<_> = entries.iter().map(NetworkEntry::key).collect();
         let mut report = |before, after| {
@@ -217,6 +230,19 @@ impl NetworkView {
         for entry in entries {
             report(self.insert(entry.clone()), Some(entry));
         }
+    }
+
+    /// Whether the updates since `before` concern only members that are not lost. The cost depends on their size.
+    #[must_use]
+    pub fn differs_only_in_live_members(&self, before: &Self) -> bool {
+        self.settings == before.settings
+            && self.nodes.ptr_eq(&before.nodes)
+            && self.peers.ptr_eq(&before.peers)
+            && self.services.ptr_eq(&before.services)
+            && before.members.diff(&self.members).all(|change| match change {
+                DiffItem::Add(_, member) | DiffItem::Remove(_, member) => member.state != MemberState::Lost,
+                DiffItem::Update { old, new } => ![old.1.state, new.1.state].contains(&MemberState::Lost),
+            })
     }
 
     /// Whether the address belongs to this instance, so that rules made from this view are right for its container.
@@ -249,12 +275,13 @@ impl NetworkView {
         self.peers.get(&self.settings.as_ref()?.relay?)
     }
 
-    fn keys(&self) -> impl Iterator<Item = NetworkKey> {
-        std::iter::once(NetworkKey::Settings)
-            .chain(self.nodes.keys().copied().map(NetworkKey::Node))
-            .chain(self.peers.keys().copied().map(NetworkKey::Peer))
-            .chain(self.services.keys().copied().map(NetworkKey::Service))
-            .chain(self.members.keys().copied().map(NetworkKey::Member))
+    fn keys(&self) -> impl Iterator<Item = (NetworkKey, Shard)> {
+        let members = self.members.iter();
+        std::iter::once((NetworkKey::Settings, Shard::SETTINGS))
+            .chain(self.nodes.keys().map(|id| (NetworkKey::Node(*id), Shard::of_node(*id))))
+            .chain(self.peers.keys().map(|id| (NetworkKey::Peer(*id), Shard::of_node(*id))))
+            .chain(self.services.keys().map(|id| (NetworkKey::Service(*id), Shard::of_service(*id))))
+            .chain(members.map(|(at, member)| (NetworkKey::Member(*at), Shard::of_service(member.service))))
     }
 
     fn insert(&mut self, entry: NetworkEntry) -> Option<NetworkEntry> {
@@ -274,6 +301,7 @@ impl NetworkView {
             NetworkKey::Peer(node) => self.peers.remove(&node).map(NetworkEntry::Peer),
             NetworkKey::Service(service) => self.services.remove(&service).map(NetworkEntry::Service),
             NetworkKey::Member(address) => self.members.remove(&address).map(NetworkEntry::Member),
+            NetworkKey::Shard(_) => None,
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Invariant: one update takes a node from its part of one version to its part of another, so a node that knows a local
 //! instance also knows that instance's networks. A digest depends only on what the replicated state determines, so an
-//! agent that is up to date can continue with a new leader without receiving everything again.
+//! agent that is up to date can continue with a new leader without receiving everything again. One that is behind
+//! receives the shards that differ.
 //!
 //! See `topics` for the parts, `dispatch` for the writer and `session` for the readers.
 
@@ -12,6 +13,7 @@ mod writer;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
+    mem,
     sync::Arc,
 };
 
@@ -20,7 +22,7 @@ use parking_lot::Mutex;
 use skein_common::{
     NodeId, ServiceId,
     endpoint::ServiceEndpoints,
-    routed::{NetworkEntry, NetworkKey},
+    routed::{NetworkEntry, NetworkKey, Shard, ShardSums},
 };
 
 use self::topics::{Scope, Topic, TopicContent, Topics};
@@ -30,6 +32,8 @@ pub use self::{
 };
 
 const SUM_BYTES: usize = size_of::<u128>();
+/// A full update compresses better than more shards than these.
+const MAX_REPLACED_SHARDS: usize = 128;
 
 /// The format in which a driver sends updates.
 pub trait RoutingCodec: Debug + Default + Clone {
@@ -81,23 +85,29 @@ pub struct RoutingPosition {
 #[derive(Debug, PartialEq, Eq)]
 enum HeldVersion {
     /// From an earlier session; empty = nothing.
-    Digest(Vec<u8>),
+    Digest(Vec<u8>, ShardSums),
     Number(u64),
 }
 
 impl RoutingPosition {
     /// The position that a Hello describes.
     #[must_use]
-    pub fn new(node: NodeId, digest: Vec<u8>, is_scoped: bool) -> Self {
+    pub fn new(node: NodeId, digest: Vec<u8>, shard_sums: ShardSums, is_scoped: bool) -> Self {
         let ids = digest.get(SUM_BYTES..digest.len().saturating_sub(SUM_BYTES)).unwrap_or_default();
         let used =
             ids.as_chunks().0.iter().map(|id| ServiceId::from_random(u64::from_be_bytes(*id))).collect();
-        Self { node, is_scoped, held: HeldVersion::Digest(digest), used, newly_used: BTreeSet::new() }
+        Self {
+            node,
+            is_scoped,
+            held: HeldVersion::Digest(digest, shard_sums),
+            used,
+            newly_used: BTreeSet::new(),
+        }
     }
 
     /// Makes the next update a full one.
     pub fn restart(&mut self) {
-        self.held = HeldVersion::Digest(Vec::new());
+        self.held = HeldVersion::Digest(Vec::new(), ShardSums::new());
     }
 
     /// Whether the agent has received an update since its Hello or the last restart.
@@ -117,10 +127,16 @@ pub struct RoutingStep<C: RoutingCodec> {
     /// The digest and the entry of the endpoint book that the update leads to.
     pub digest: Vec<u8>,
     pub book_number: u64,
+    /// Those that have changed. A full update and the first one of a session have all.
+    pub shard_sums: ShardSums,
 }
 
-/// A topic, the version in which the agent's copy of it was last changed, and whether the agent keeps it.
-type ChangesKey = (Topic, u64, bool);
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ChangesKey {
+    /// With the version in which the agent's copy was last changed, and whether the agent keeps the topic.
+    Since(Topic, u64, bool),
+    Shard(Topic, Shard),
+}
 
 /// The content at one time, and the most recent versions before it.
 #[derive(Debug)]
@@ -165,13 +181,33 @@ impl<C: RoutingCodec> RoutingVersion<C> {
     /// Returns the update that leads to this version, and moves the position there.
     pub fn step_from(&self, position: &mut RoutingPosition) -> RoutingStep<C> {
         let (before, is_resumed) = (self.held_scope(position), !position.has_started());
-        position.held = HeldVersion::Number(self.topics.number);
+        let held = mem::replace(&mut position.held, HeldVersion::Number(self.topics.number));
         position.used.append(&mut position.newly_used);
         position.used.retain(|id| self.topics.entry(&Topic::Common, RoutingKey::Endpoints(*id)).is_some());
         let scope = self.topics.scope(position);
         let before = before.filter(|before| before.is_everything == scope.is_everything);
-        let is_full = before.is_none();
-        let held = before.map(|before| before.topics).unwrap_or_default();
+        let sums = scope.shard_sums();
+        let known = before.as_ref().filter(|_| !is_resumed).map_or([0; _], Scope::shard_sums);
+        let shard_sums = differing(&sums, |shard| known[usize::from(shard.0)]);
+        let partial = match &before {
+            Some(before) => Some(self.changed_topics(&before.topics, &scope)),
+            None => self.changed_shards(&held, &scope),
+        };
+        let is_full = partial.is_none();
+        let mut changes = partial.unwrap_or_else(|| self.changed_topics(&BTreeMap::new(), &scope));
+        // The digest does not cover the source addresses.
+        if is_resumed && !is_full && scope.is_everything {
+            changes.push(self.changes(&Topic::Sources, None, true));
+        }
+        let digest = digest(&self.topics, &scope, &position.used);
+        RoutingStep { changes, is_full, digest, book_number: self.book_number, shard_sums }
+    }
+
+    fn changed_topics(
+        &self,
+        held: &BTreeMap<&Topic, &TopicContent<C>>,
+        scope: &Scope<'_, C>,
+    ) -> Vec<Arc<TopicChanges<C>>> {
         // Dropping a topic restores samples, which a later topic may replace.
         let dropped = held.iter().filter(|(topic, _)| !scope.topics.contains_key(**topic));
         let mut changes: Vec<_> = dropped.map(|(topic, old)| self.changes(topic, Some(old), false)).collect();
@@ -181,12 +217,29 @@ impl<C: RoutingCodec> RoutingVersion<C> {
                 changes.push(self.changes(topic, old, true));
             }
         }
-        // The digest does not cover the source addresses.
-        if is_resumed && !is_full && scope.is_everything {
-            changes.push(self.changes(&Topic::Sources, None, true));
+        changes
+    }
+
+    /// For an agent whose version is unknown. `None` = it needs a full update.
+    fn changed_shards(&self, held: &HeldVersion, scope: &Scope<'_, C>) -> Option<Vec<Arc<TopicChanges<C>>>> {
+        let HeldVersion::Digest(digest, sums) = held else { return None };
+        let shards = differing(&scope.shard_sums(), |shard| sums.get(&shard).copied().unwrap_or(0));
+        let is_same_kind = !digest.is_empty() && (digest.len() == SUM_BYTES) == scope.is_everything;
+        if !is_same_kind || sums.is_empty() || shards.len() > MAX_REPLACED_SHARDS {
+            return None;
         }
-        let digest = digest(&self.topics, &scope, &position.used);
-        RoutingStep { changes, is_full, digest, book_number: self.book_number }
+        let (mut changes, mut requested) = (Vec::new(), self.requested.lock());
+        for (&topic, content) in &scope.topics {
+            for &shard in
+                shards.keys().filter(|shard| topic.is_base() || content.shard_sums.contains_key(shard))
+            {
+                let new = || Arc::new(TopicChanges::of_shard(topic, shard, &self.topics));
+                changes.push(
+                    requested.entry(ChangesKey::Shard(topic.clone(), shard)).or_insert_with(new).clone(),
+                );
+            }
+        }
+        Some(changes)
     }
 
     /// `None` = the log does not have the agent's version.
@@ -194,7 +247,7 @@ impl<C: RoutingCodec> RoutingVersion<C> {
         let mut versions = std::iter::once(&self.topics).chain(self.earlier.iter().rev());
         match &position.held {
             HeldVersion::Number(number) => Some(versions.find(|one| one.number == *number)?.scope(position)),
-            HeldVersion::Digest(held) => {
+            HeldVersion::Digest(held, _) => {
                 let topics = versions.find(|one| held.ends_with(&one.sum().to_be_bytes()))?;
                 Some(topics.scope(position)).filter(|scope| digest(topics, scope, &position.used) == *held)
             }
@@ -202,10 +255,14 @@ impl<C: RoutingCodec> RoutingVersion<C> {
     }
 
     fn changes(&self, topic: &Topic, held: Option<&TopicContent<C>>, is_kept: bool) -> Arc<TopicChanges<C>> {
-        let key = (topic.clone(), held.map_or(0, |held| held.changed_in), is_kept);
+        let key = ChangesKey::Since(topic.clone(), held.map_or(0, |held| held.changed_in), is_kept);
         let new = || Arc::new(TopicChanges::new(held, is_kept.then_some(topic), &self.topics));
         self.requested.lock().entry(key).or_insert_with(new).clone()
     }
+}
+
+fn differing(sums: &[u64], known: impl Fn(Shard) -> u64) -> ShardSums {
+    (0..=u8::MAX).map(Shard).zip(sums.iter().copied()).filter(|(shard, sum)| known(*shard) != *sum).collect()
 }
 
 /// Ends with the sum of all entries, which identifies the version, and is the whole digest for masters of 0.4. An agent

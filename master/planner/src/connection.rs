@@ -115,8 +115,10 @@ impl<'a> Party<'a> {
     }
 
     fn networks(self, state: &ClusterState) -> BTreeSet<String> {
-        let own =
-            self.instance.and_then(|instance| state.network_member(instance)).map(|member| member.networks);
+        let own = self
+            .instance
+            .and_then(|instance| state.network_member(instance))
+            .map(|member| member.networks.iter().cloned().collect());
         own.or_else(|| Some(state.network_service(self.service)?.networks.into_keys().collect()))
             .unwrap_or_default()
     }

@@ -11,7 +11,8 @@ use skein_proto::{ProtocolRange, convert::Hello, v1::session_request};
 use tokio::time::timeout;
 
 use super::{
-    SessionCloseReason, SessionContext, SessionRequestStream, outdated_masters, protocol, succession,
+    SessionCloseReason, SessionContext, SessionRequestStream, outdated_masters, protocol, routing_codec,
+    succession,
 };
 use crate::{
     measurements::node_conditions::AgentProcess,
@@ -58,9 +59,9 @@ async fn receive_hello(
         return Err(SessionError::NoHello { within: HELLO_WITHIN }.into());
     };
     let (digest, is_scoped) = (wire.routing_digest.as_deref().map(<[u8]>::to_vec), wire.scoped_routing);
-    let revision = Revision(wire.revision);
+    let (revision, sums) = (Revision(wire.revision), routing_codec::shard_sums(&wire.routing_shard_sums));
     let mut hello = Hello::try_from(wire)?;
-    let position = digest.map(|digest| RoutingPosition::new(hello.node_id, digest, is_scoped));
+    let position = digest.map(|digest| RoutingPosition::new(hello.node_id, digest, sums, is_scoped));
     let masters = context.store.api_addresses();
     hello.description.mark_manager(masters.iter().map(String::as_str));
     protocol::agree(ProtocolRange::OURS, hello.protocols, &hello.description.agent_version)?;

@@ -3,9 +3,11 @@
 //! Invariant: each change is a [`v1::RoutingChanges`] of its own. Concatenating such messages merges them, so nothing is
 //! encoded again for an update or for a node.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use prost::Message as _;
-use skein_common::routed::NetworkUpdate;
+use skein_common::routed::{NetworkUpdate, Shard, ShardSums};
 use skein_master_leader::routing_log::{RoutingChange, RoutingCodec, RoutingKey, RoutingStep};
 use skein_proto::{routing::PackedChanges, v1};
 use skein_security::crypto;
@@ -72,7 +74,15 @@ pub(super) async fn parts(
         };
         packed.push(changes.cache.get_or_init(pack).await.clone());
     }
-    PackedChanges::join_into_parts(packed, header, step.digest.into())
+    let mut parts = PackedChanges::join_into_parts(packed, header, step.digest.into());
+    if let Some(last) = parts.last_mut() {
+        last.shard_sums = step.shard_sums.into_iter().map(|(shard, sum)| (shard.0.into(), sum)).collect();
+    }
+    parts
+}
+
+pub(super) fn shard_sums(wire: &HashMap<u32, u64>) -> ShardSums {
+    wire.iter().filter_map(|(number, sum)| Some((Shard((*number).try_into().ok()?), *sum))).collect()
 }
 
 #[cfg(test)]

@@ -52,6 +52,7 @@ mirror_checked! {
         neighbours: hello.neighbours.iter().map(owner_to_wire).collect(),
         revision: 0,
         routing_digest: None,
+        routing_shard_sums: [].into(),
         scoped_routing: false,
     }
     from_wire(wire) {

@@ -2,8 +2,8 @@
 
 use skein_common::{
     routed::{
-        MemberState, NetworkEntry, NetworkKey, NetworkMember, NetworkPeer, NetworkService, NetworkSettings,
-        NetworkStatus, NetworkUpdate, NodeLocation, TunnelKey,
+        MemberState, NetworkEntry, NetworkKey, NetworkMember, NetworkNames, NetworkPeer, NetworkService,
+        NetworkSettings, NetworkStatus, NetworkUpdate, NodeLocation, Shard, TunnelKey,
     },
     service::Protocol,
 };
@@ -19,6 +19,7 @@ field!(TunnelKey, prost::bytes::Bytes, |key| key.0.into_iter().collect(), |name,
         .map(TunnelKey)
         .map_err(|_| InvalidMessage::invalid(name, "must be 32 bytes"))
 });
+field!(NetworkNames, Vec<String>, |names| names.to_vec(), |wire| wire.into_iter().collect());
 mirror_enum!(MemberState <=> v1::MemberState { Serving, Fallback, Unready, Stopping, Lost });
 mirror_checked!(NetworkSettings <=> v1::NetworkSettings {
     encrypted, isolated, instance_addresses, service_addresses, gateway, mtu, relay as relay_node_id,
@@ -73,6 +74,7 @@ impl From<&NetworkUpdate> for v1::NetworkUpdate {
             NetworkKey::Peer(node) => Entry::RemovedPeer(node.to_string()),
             NetworkKey::Service(service) => Entry::RemovedService(service.to_string()),
             NetworkKey::Member(address) => Entry::RemovedMember(address.to_string()),
+            NetworkKey::Shard(shard) => Entry::RemovedShard(shard.0.into()),
         });
         let entries = removals.chain(update.entries.iter().map(entry_to_wire));
         let entries = entries.map(|entry| v1::NetworkEntry { entry: Some(entry) }).collect();
@@ -127,6 +129,9 @@ impl TryFrom<v1::NetworkUpdate> for NetworkUpdate {
                     removals.push(NetworkKey::Service(parse("removed_service", &id)?));
                 }
                 Entry::RemovedMember(at) => removals.push(NetworkKey::Member(parse("removed_member", &at)?)),
+                Entry::RemovedShard(number) => {
+                    removals.extend(number.try_into().map(Shard).map(NetworkKey::Shard))
+                }
             }
         }
         Ok(Self { complete: wire.complete, entries, removals })

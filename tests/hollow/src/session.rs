@@ -4,6 +4,7 @@
 //! heartbeats, and a report for every change.
 
 use std::{
+    collections::HashMap,
     mem,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -64,6 +65,7 @@ pub(super) struct HollowAgent {
     has_joined: bool,
     network: Option<NetworkStatus>,
     routing_digest: Vec<u8>,
+    shard_sums: HashMap<u32, u64>,
     /// The last term in which the usage history was sent.
     history_term: u64,
 }
@@ -104,6 +106,7 @@ impl HollowAgent {
                 error: String::new(),
             }),
             routing_digest: Vec::new(),
+            shard_sums: HashMap::new(),
             history_term: 0,
             fleet,
         }
@@ -170,6 +173,7 @@ impl HollowAgent {
             joins_parts: true,
             network: self.network.as_ref().map(Into::into),
             routing_digest: self.network.is_some().then(|| self.routing_digest.clone().into()),
+            routing_shard_sums: self.shard_sums.clone(),
             scoped_routing: self.is_scoped(),
             ..v1::Hello::default()
         };
@@ -278,6 +282,7 @@ impl HollowAgent {
         let Some(header) = &update.header else { return Ok(()) };
         ensure!(header.from_generation.is_none_or(|from| from == stream.generation), "an update is missing");
         (stream.generation, self.routing_digest) = (header.generation, update.digest.to_vec());
+        update.update_shard_sums(&mut self.shard_sums);
         let told = v1::EndpointsApplied { generation: header.generation, busy_instance_ids: Vec::new() };
         send(&stream.requests, session_request::Message::EndpointsApplied(told)).await
     }

@@ -10,7 +10,10 @@ use std::{
 };
 
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
-use skein_common::{NodeId, ServiceId};
+use skein_common::{
+    NodeId, ServiceId,
+    routed::{NetworkKey, Shard, ShardSums},
+};
 
 use super::{RoutingChange, RoutingCodec, RoutingKey, RoutingPosition};
 
@@ -35,6 +38,7 @@ pub(super) enum Topic {
 #[derive(Debug)]
 pub(super) struct Entry<C: RoutingCodec> {
     pub(super) hash: u128,
+    pub(super) shard: Shard,
     pub(super) change: C::Change,
     /// The topic with all endpoints, if these are only a sample. It is compared, so a move sends the sample again.
     pub(super) sampled_from: Option<Topic>,
@@ -53,6 +57,8 @@ pub(super) struct TopicContent<C: RoutingCodec> {
     entries: Entries<C>,
     /// Of the hashes.
     pub(super) sum: u128,
+    /// Lists only shards with entries.
+    pub(super) shard_sums: Arc<ShardSums>,
     /// The number of a version.
     pub(super) changed_in: u64,
 }
@@ -76,7 +82,36 @@ pub(super) struct Scope<'a, C: RoutingCodec> {
     pub(super) topics: BTreeMap<&'a Topic, &'a TopicContent<C>>,
 }
 
+impl<C: RoutingCodec> Scope<'_, C> {
+    /// By the number of the shard.
+    pub(super) fn shard_sums(&self) -> [u64; 256] {
+        let mut sums = [0_u64; 256];
+        for (shard, part) in self.topics.values().flat_map(|content| content.shard_sums.iter()) {
+            let sum = &mut sums[usize::from(shard.0)];
+            *sum = sum.wrapping_add(*part);
+        }
+        sums
+    }
+}
+
+impl<C: RoutingCodec> TopicContent<C> {
+    #[allow(clippy::cast_possible_truncation)] // A shard's sum has the lower halves of the hashes.
+    fn add_hash(&mut self, shard: Shard, hash: u128) {
+        self.sum = self.sum.wrapping_add(hash);
+        let sums = Arc::make_mut(&mut self.shard_sums);
+        match sums.get(&shard).unwrap_or(&0).wrapping_add(hash as u64) {
+            0 => sums.remove(&shard),
+            sum => sums.insert(shard, sum),
+        };
+    }
+}
+
 impl Topic {
+    /// Every scope has exactly one such topic.
+    pub(super) const fn is_base(&self) -> bool {
+        matches!(self, Self::Everything | Self::Common)
+    }
+
     fn audience(&self) -> &[u64] {
         if let Self::Group(audience) = self { audience } else { &[] }
     }
@@ -129,15 +164,18 @@ impl<C: RoutingCodec> Topics<C> {
         if content.entries.is_empty() {
             self.groups.extend(topic.audience().iter().map(|name| (*name, topic.clone())));
         }
-        content.sum = content.sum.wrapping_add(entry.hash);
-        let replaced = content.entries.insert(key, entry).map_or(0, |old| old.hash);
-        (content.sum, content.changed_in) = (content.sum.wrapping_sub(replaced), self.number);
+        content.changed_in = self.number;
+        content.add_hash(entry.shard, entry.hash);
+        if let Some(replaced) = content.entries.insert(key, entry) {
+            content.add_hash(replaced.shard, replaced.hash.wrapping_neg());
+        }
     }
 
     pub(super) fn remove(&mut self, topic: &Topic, key: RoutingKey) {
         let Some(content) = self.contents.get_mut(topic) else { return };
         let Some(removed) = content.entries.remove(&key) else { return };
-        (content.sum, content.changed_in) = (content.sum.wrapping_sub(removed.hash), self.number);
+        content.changed_in = self.number;
+        content.add_hash(removed.shard, removed.hash.wrapping_neg());
         if content.entries.is_empty() {
             self.contents.remove(topic);
             for name in topic.audience() {
@@ -154,6 +192,8 @@ pub struct TopicChanges<C: RoutingCodec> {
     /// `None` = the agent drops the topic.
     after: Option<Entries<C>>,
     common: Entries<C>,
+    /// Only this shard of `after` is sent, and whether its removal precedes it.
+    shard: Option<(Shard, bool)>,
     pub cache: C::Cache,
 }
 
@@ -165,13 +205,24 @@ impl<C: RoutingCodec> TopicChanges<C> {
             before: entries(held),
             after: kept.map(|topic| entries(topics.content(topic))),
             common: entries(topics.content(&Topic::Common)),
+            shard: None,
             cache: C::Cache::default(),
         }
     }
 
-    /// The cost depends on the number of changes.
+    pub(super) fn of_shard(topic: &Topic, shard: Shard, topics: &Topics<C>) -> Self {
+        Self { shard: Some((shard, topic.is_base())), ..Self::new(None, Some(topic), topics) }
+    }
+
+    /// The cost depends on the number of changes, or for a shard on the size of the topic.
     pub fn pack(&self) -> C::Packed {
         let after = self.after.clone().unwrap_or_default();
+        if let Some((shard, is_removed)) = self.shard {
+            let removal = RoutingChange::Removal(RoutingKey::Network(NetworkKey::Shard(shard)));
+            let entries =
+                after.values().filter(|entry| entry.shard == shard).map(|entry| entry.change.clone());
+            return C::pack(is_removed.then(|| C::encode(removal)).into_iter().chain(entries).collect());
+        }
         let changes = self.before.diff(&after).filter_map(|item| match item {
             DiffItem::Add(_, entry) => Some(entry.change.clone()),
             DiffItem::Update { old: (key, old), new: (_, new) } => {

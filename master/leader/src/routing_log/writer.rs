@@ -17,6 +17,7 @@ use skein_common::{
     endpoint::{EndpointsUpdate, ServiceEndpoints},
     routed::{
         MemberState, NetworkEntry, NetworkKey, NetworkMember, NetworkService, NetworkUpdate, NodeLocation,
+        Shard,
     },
     service::BalancingAlgorithm,
 };
@@ -96,7 +97,7 @@ impl<C: RoutingCodec> RoutingLog<C> {
             NetworkEntry::Service(service) => self.note_service(service),
             NetworkEntry::Member(member) => topic = self.place_member(member),
         }
-        let entry = encode(RoutingChange::Network(entry));
+        let entry = encode(Shard::of(&entry), RoutingChange::Network(entry));
         self.topics.insert(&topic, key, entry.clone());
         self.topics.insert(&Topic::Everything, key, entry);
     }
@@ -106,11 +107,12 @@ impl<C: RoutingCodec> RoutingLog<C> {
     fn write_node(&mut self, key: RoutingKey, location: &NodeLocation) {
         let change =
             |source| RoutingChange::Network(NetworkEntry::Node(NodeLocation { source, ..location.clone() }));
-        let mut entry = encode(change(None));
+        let mut entry = encode(Shard::of_node(location.node), change(None));
         self.topics.insert(&Topic::Common, key, entry.clone());
         if location.source.is_some() {
             entry = Arc::new(Entry {
                 hash: entry.hash,
+                shard: entry.shard,
                 change: C::encode(change(location.source)),
                 sampled_from: None,
             });
@@ -157,7 +159,7 @@ impl<C: RoutingCodec> RoutingLog<C> {
     fn remove_network(&mut self, key: NetworkKey) {
         match key {
             NetworkKey::Settings => self.topics.is_isolated = false,
-            NetworkKey::Node(_) | NetworkKey::Peer(_) => {}
+            NetworkKey::Node(_) | NetworkKey::Peer(_) | NetworkKey::Shard(_) => {}
             NetworkKey::Service(service) => {
                 self.services.remove(&service);
                 self.move_endpoints(service);
@@ -171,7 +173,7 @@ impl<C: RoutingCodec> RoutingLog<C> {
 
     fn write_endpoints(&mut self, service: ServiceEndpoints) {
         let (id, sample) = (service.service, sample(&service).map(RoutingChange::Endpoints));
-        let whole = encode(RoutingChange::Endpoints(service));
+        let whole = encode(Shard::of_service(id), RoutingChange::Endpoints(service));
         self.topics.insert(&Topic::Everything, RoutingKey::Endpoints(id), whole.clone());
         self.place_endpoints(id, whole, sample.map(C::encode));
     }
@@ -193,8 +195,9 @@ impl<C: RoutingCodec> RoutingLog<C> {
             self.topics.remove(&left, key);
         }
         let Some(change) = sample else { return self.topics.insert(&Topic::Common, key, whole) };
+        let shard = whole.shard;
         self.topics.insert(&topic, key, whole);
-        let sample = Entry { hash: C::hash(&change), change, sampled_from: Some(topic) };
+        let sample = Entry { hash: C::hash(&change), shard, change, sampled_from: Some(topic) };
         self.topics.insert(&Topic::Common, key, Arc::new(sample));
     }
 
@@ -206,9 +209,9 @@ impl<C: RoutingCodec> RoutingLog<C> {
     }
 }
 
-fn encode<C: RoutingCodec>(change: RoutingChange) -> Arc<Entry<C>> {
+fn encode<C: RoutingCodec>(shard: Shard, change: RoutingChange) -> Arc<Entry<C>> {
     let change = C::encode(change);
-    Arc::new(Entry { hash: C::hash(&change), change, sampled_from: None })
+    Arc::new(Entry { hash: C::hash(&change), shard, change, sampled_from: None })
 }
 
 fn audience<'a>(networks: impl Iterator<Item = &'a String>, stack: &str) -> Audience {

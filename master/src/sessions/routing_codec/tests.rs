@@ -17,7 +17,7 @@ use skein_common::{
 use skein_master_leader::routing_log::{RoutingLog, RoutingPosition, RoutingVersion, SAMPLE_SIZE};
 use skein_master_planner::testing::{Cluster, Planning as _, in_networks, publishing, replicated};
 use skein_master_state::{
-    ClusterState,
+    ClusterState, CommandKind,
     endpoints::{EndpointBook, SentEndpoints},
     networks::{NetworkBook, NetworkSnapshot},
 };
@@ -50,6 +50,7 @@ struct Agent {
     node: NodeId,
     is_scoped: bool,
     position: RoutingPosition,
+    sent: SentEndpoints,
     digest: Vec<u8>,
     decoder: RoutingDecoder,
     view: NetworkView,
@@ -59,18 +60,20 @@ struct Agent {
 impl Agent {
     fn new(node: NodeId, is_scoped: bool) -> Self {
         let (position, (digest, decoder, view, services)) =
-            (RoutingPosition::new(node, Vec::new(), is_scoped), Default::default());
-        Self { node, is_scoped, position, digest, decoder, view, services }
+            (RoutingPosition::new(node, Vec::new(), ShardSums::new(), is_scoped), Default::default());
+        Self { node, is_scoped, position, sent: SentEndpoints::new(1), digest, decoder, view, services }
     }
 
     fn reconnect(&mut self) {
-        self.position = RoutingPosition::new(self.node, self.digest.clone(), self.is_scoped);
+        let sums = shard_sums(&self.decoder.shard_sums);
+        self.sent = SentEndpoints::new(1);
+        self.position = RoutingPosition::new(self.node, self.digest.clone(), sums, self.is_scoped);
     }
 
     /// Returns whether that took a full update, and its size.
     async fn follow(&mut self, version: &Version) -> (bool, usize) {
         let (step, mut joiner) = (version.step_from(&mut self.position), RoutingJoiner::default());
-        let header = SentEndpoints::new(1).header(1, step.is_full, &BTreeMap::new());
+        let header = self.sent.header(1, step.is_full, &BTreeMap::new());
         let whole =
             parts((&header).into(), step).await.into_iter().find_map(|part| joiner.take(part)).unwrap();
         let (network, endpoints) = self.decoder.unpack(&whole).unwrap();
@@ -91,7 +94,7 @@ impl Agent {
         let mut all = NetworkView::default();
         all.apply(NetworkBook::default().follow(state).update_since(None).unwrap());
         let local = Vec::from_iter(all.members.values().filter(|member| member.node == self.node));
-        let networks: BTreeSet<_> = local.iter().flat_map(|member| &member.networks).collect();
+        let networks: BTreeSet<_> = local.iter().flat_map(|member| member.networks.iter()).collect();
         let stacks: BTreeSet<_> = local.iter().map(|member| &all.services[&member.service].stack).collect();
         let is_near = |service: ServiceId, mut names: Vec<&String>| {
             names.retain(|name| networks.contains(name));
@@ -152,10 +155,10 @@ async fn each_agent_has_what_it_needs_after_one_full_update_whoever_leads() {
     let (mut partial_views, mut samples) = (0, 0);
     for round in 0..400 {
         change(&mut cluster, &services, round);
-        let (version, is_elected) = (leader.publish(&cluster.state), round % 50 == 0);
+        let (version, is_elected) = (leader.publish(&cluster.state), round % 10 == 0);
         for (index, agent) in (0..).zip(&mut agents) {
             let [skips, reconnects, uses, service, ..] = mix(round << 8 | index | 1 << 32).to_be_bytes();
-            if skips < 128 && !is_elected {
+            if skips < 128 && round > 0 {
                 continue;
             }
             if reconnects < 64 {
@@ -184,7 +187,7 @@ async fn each_agent_has_what_it_needs_after_one_full_update_whoever_leads() {
 }
 
 #[tokio::test]
-async fn an_agent_whose_position_is_not_in_the_log_receives_everything() {
+async fn an_agent_with_an_unknown_version_and_no_checksums_receives_everything() {
     for (missed, has_new_leader) in [(WireRouting::MAX_VERSIONS + 1, false), (1, true)] {
         let (mut cluster, mut leader) = (Cluster::routed(2), Leader::default());
         let (web, mut agent) = (cluster.create(service(0, 2, None)), Agent::new(cluster.node("n1"), true));
@@ -194,6 +197,7 @@ async fn an_agent_whose_position_is_not_in_the_log_receives_everything() {
         cluster.settle();
         if has_new_leader {
             leader = Leader::default();
+            agent.decoder.shard_sums.clear();
             agent.reconnect();
         }
         let version = (0..missed).map(|_| leader.publish(&cluster.state)).reduce(|_, last| last).unwrap();
@@ -224,4 +228,33 @@ async fn an_agent_receives_everything_while_networks_are_not_isolated() {
     cluster.settle();
     agent.follow(&Leader::default().publish(&cluster.state)).await;
     assert_eq!((agent.endpoints(web), agent.digest.len()), (6, 16), "the digest is that of 0.4");
+}
+
+#[tokio::test]
+async fn a_new_leader_sends_an_agent_that_is_behind_only_the_shards_that_differ() {
+    for is_scoped in [false, true] {
+        let mut cluster = Cluster::routed(2);
+        let services = Vec::from_iter((0..60).map(|number| cluster.create(service(number, 4, None))));
+        cluster.settle();
+        let mut agent = Agent::new(cluster.node("n1"), is_scoped);
+        let (_, whole) = agent.follow(&Leader::default().publish(&cluster.state)).await;
+        cluster.scale(services[0], 2);
+        cluster.accept(CommandKind::DeleteService { id: services[2], expected: None });
+        cluster.settle();
+        agent.reconnect();
+        let (is_full, bytes) = agent.follow(&Leader::default().publish(&cluster.state)).await;
+        assert!(!is_full && bytes * 5 < whole, "{bytes} of {whole} bytes");
+        agent.check(&cluster.state, false);
+    }
+}
+
+#[tokio::test]
+async fn an_agent_forgets_its_checksums_under_a_leader_that_sends_none() {
+    let cluster = Cluster::routed(1);
+    let mut agent = Agent::new(cluster.node("n1"), true);
+    agent.follow(&Leader::default().publish(&cluster.state)).await;
+    assert!(!agent.decoder.shard_sums.is_empty());
+    let header = Some((&SentEndpoints::new(2).header(1, false, &BTreeMap::new())).into());
+    agent.decoder.unpack(&v1::RoutingUpdate { header, ..Default::default() }).unwrap();
+    assert!(agent.decoder.shard_sums.is_empty());
 }

@@ -11,7 +11,7 @@ use skein_common::{
     endpoint::EndpointsUpdate,
     instance::{InstanceReport, assignment::AssignmentUpdate},
     node::maintenance::{MachineOrders, MachineStatus},
-    routed::NetworkUpdate,
+    routed::{NetworkUpdate, ShardSums},
 };
 
 use crate::rng::SimRng;
@@ -47,8 +47,8 @@ pub enum SimMessage {
     },
     HeartbeatAnswer(Option<MachineOrders>),
     Assign(AssignmentUpdate),
-    /// An update from the routing log also has the network view's changes, and a digest.
-    Endpoints(EndpointsUpdate, Option<(NetworkUpdate, Vec<u8>)>),
+    /// An update from the routing log also has the network view's changes, a digest and checksums.
+    Endpoints(EndpointsUpdate, Option<(NetworkUpdate, Vec<u8>, ShardSums)>),
     /// The other side has closed the stream.
     Closed,
 }

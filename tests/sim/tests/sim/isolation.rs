@@ -114,7 +114,7 @@ impl IsolationRun {
         let changes = current.update_since(sent.replace(current.clone()).as_ref());
         let version = log.append(changes.unwrap_or_default(), None, 0);
         for (index, (id, node)) in self.nodes.iter_mut().enumerate() {
-            let hello = || RoutingPosition::new(*id, node.digest.clone(), index != 1);
+            let hello = || RoutingPosition::new(*id, node.digest.clone(), [].into(), index != 1);
             let step = version.step_from(node.position.get_or_insert_with(hello));
             let (update, _) = PlainRouting::unpack(SentEndpoints::new(1).header(0, false, &[].into()), &step);
             let assignments = state.instances_on(*id).map(|instance| {

@@ -162,7 +162,8 @@ fn a_declared_hostname_stays_in_its_stack_without_an_instance() {
 #[test]
 fn a_service_that_the_client_cannot_reach_keeps_its_name() {
     let (mut in_other_network, mut in_host_network) = (view(), view());
-    in_other_network.members.get_mut(&at(WEB)).unwrap().networks.remove("back");
+    let networks = &mut in_other_network.members[&at(WEB)].networks;
+    *networks = networks.iter().filter(|name| *name != "back").cloned().collect();
     check(
         &RoutedZone::new(&Arc::new(in_other_network.clone())),
         ZoneQueryType::A,
@@ -219,7 +220,8 @@ fn the_shared_network_keeps_qualified_names_and_its_uses_are_reported() {
         view.services[id].networks.insert(SHARED_NETWORK.to_owned(), vec![]);
     }
     for address in view.members.clone().keys() {
-        view.members[address].networks.insert(SHARED_NETWORK.to_owned());
+        let networks = &mut view.members[address].networks;
+        *networks = networks.iter().cloned().chain([SHARED_NETWORK.to_owned()]).collect();
     }
     let zone = RoutedZone::new(&Arc::new(view));
     check(&zone, ZoneQueryType::A, &[(PROXY, "db.shop", "2"), (PROXY, "ring", "unknown")]);

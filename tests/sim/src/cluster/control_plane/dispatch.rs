@@ -99,7 +99,7 @@ impl SimCluster {
             self.send(
                 stream,
                 Direction::ToAgent,
-                SimMessage::Endpoints(endpoints, Some((network, step.digest))),
+                SimMessage::Endpoints(endpoints, Some((network, step.digest, step.shard_sums))),
             );
         }
         if let Some(update) = updates.assignments {

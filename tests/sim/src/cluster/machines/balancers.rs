@@ -14,7 +14,7 @@ use skein_common::{
         DesiredState, Instance, InstancePhase,
         assignment::{AssignmentContent, AssignmentUpdate},
     },
-    routed::{MemberState, NetworkEntry, NetworkMember, NetworkUpdate, NetworkView},
+    routed::{MemberState, NetworkEntry, NetworkMember, NetworkUpdate, NetworkView, Shard, ShardSums},
 };
 use skein_master_leader::routing_log::RoutingPosition;
 use skein_master_state::{ClusterState, networks::NetworkBook};
@@ -38,6 +38,7 @@ pub struct SimBalancer {
     /// From the routing log.
     view: NetworkView,
     digest: Vec<u8>,
+    shard_sums: ShardSums,
     /// Removed endpoints that still have requests in flight, and when those finish.
     busy: BTreeMap<InstanceId, u64>,
 }
@@ -68,7 +69,8 @@ impl SimCluster {
     /// What an agent's Hello states; it cannot change before the Welcome. `n3` predates the routing log.
     pub(in crate::cluster) fn routing_digest(&self, node: usize) -> Option<RoutingPosition> {
         let agent = self.nodes[node].agent.as_ref().filter(|_| node != 2)?;
-        Some(RoutingPosition::new(self.nodes[node].id, agent.balancer.digest.clone(), node != UNSCOPED_NODE))
+        let (digest, sums) = (agent.balancer.digest.clone(), agent.balancer.shard_sums.clone());
+        Some(RoutingPosition::new(self.nodes[node].id, digest, sums, node != UNSCOPED_NODE))
     }
 
     pub(in crate::cluster) fn check_release(&mut self, master: usize, id: InstanceId) -> Option<()> {
@@ -93,12 +95,16 @@ impl SimCluster {
         node: usize,
         life: u64,
         stream: StreamId,
-        update: EndpointsUpdate,
-        log: Option<(NetworkUpdate, Vec<u8>)>,
+        mut update: EndpointsUpdate,
+        log: Option<(NetworkUpdate, Vec<u8>, ShardSums)>,
     ) {
         let now = self.now;
         let Some(agent) = self.agent(node, life) else { return };
         let before = agent.balancer.endpoints();
+        let shards = log.as_ref().map(|(network, ..)| network.removed_shards()).unwrap_or_default();
+        let held = agent.balancer.table.services().map(|held| held.service);
+        update.removals.extend(held.filter(|id| shards.contains(&Shard::of_service(*id))));
+        let has_all_sums = update.from.unwrap_or(0) == 0;
         match agent.balancer.table.apply(update) {
             UpdateOutcome::Accepted => {}
             UpdateOutcome::Known => return,
@@ -106,7 +112,9 @@ impl SimCluster {
                 return self.send(stream, Direction::ToMaster, SimMessage::Resync);
             }
         }
-        if let Some((network, digest)) = log {
+        if let Some((network, digest, sums)) = log {
+            agent.balancer.shard_sums.retain(|_, _| !has_all_sums);
+            agent.balancer.shard_sums.extend(sums);
             agent.balancer.view.apply(network);
             agent.balancer.digest = digest;
         }
