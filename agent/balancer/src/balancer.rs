@@ -6,11 +6,13 @@
 //! See `port_listeners`, `http`, `tcp` and `udp` for the data path, and `agent/core` for endpoint selection.
 
 pub(crate) mod certificates;
+mod dormant_services;
 mod down_nodes;
 mod endpoint_feed;
 mod handle;
 mod health_checks;
 mod host_names;
+mod instance_changes;
 pub(crate) mod load_meter;
 mod port_claims;
 mod port_warnings;
@@ -52,6 +54,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     certificates::{CertificateCache, FetchCertificate},
+    dormant_services::DormantServices,
     endpoint_feed::{EndpointFeed, EndpointSnapshot},
     load_meter::LoadMeter,
     saved_endpoints::{EndpointsToSave, SavedEndpoints},
@@ -123,9 +126,13 @@ pub struct Balancer {
     meter: Arc<LoadMeter>,
     signals: PortSignals,
     virtual_addresses: Option<VirtualAddresses>,
+    dormant: DormantServices,
     firewall: Option<FirewallTable>,
     docker_user: Option<DockerUserJump>,
     network: Option<watch::Receiver<Arc<NetworkView>>>,
+    /// The view at its last change.
+    followed: Arc<NetworkView>,
+    has_down_nodes: bool,
     /// The addresses that the threads do not connect to.
     lost: LostAddresses,
     /// The hosts of endpoints on withdrawn nodes.
@@ -178,9 +185,12 @@ impl Balancer {
             signals: PortSignals { demand: Arc::clone(meter.demand()), log: None },
             meter,
             virtual_addresses: None,
+            dormant: DormantServices::default(),
             firewall: None,
             docker_user: None,
             network: None,
+            followed: Arc::default(),
+            has_down_nodes: false,
             lost: Arc::default(),
             avoided: BTreeSet::new(),
             hosts: HostNames::default(),
@@ -210,6 +220,7 @@ impl Balancer {
     /// Stores the sockets of open ports in `sockets`, and reuses the sockets of the previous run.
     #[must_use]
     pub fn with_sockets(mut self, sockets: SocketStore) -> Self {
+        self.dormant.used = sockets.addresses();
         self.sockets = sockets;
         self
     }
@@ -290,6 +301,7 @@ impl Balancer {
                     self.serve().await;
                     self.publish();
                 },
+                (stream, peer) = self.dormant.accept() => self.wake(stream, peer).await.unwrap_or_default(),
                 () = changed(&mut self.network) => self.follow_network().await,
                 _ = repair.tick(), if self.firewall.is_some() => if let Some(table) = &mut self.firewall {
                     table.repair().await;
@@ -316,11 +328,17 @@ impl Balancer {
 
     /// Switches to the latest endpoints.
     async fn apply_latest_endpoints(&mut self) {
-        self.told = self.feed.newest();
+        let before = std::mem::replace(&mut self.told, self.feed.newest());
+        let changed = self.told.changed_instances(&before);
         // Before certificates are fetched, so that saving these endpoints does not delete them.
-        let (services, labels) = (self.services(), self.told.table.labels().clone());
-        self.remembered.send_replace(EndpointsToSave { services, labels });
-        self.serve().await;
+        if changed.as_ref().is_none_or(|changed| !changed.is_empty()) {
+            let (services, labels) = (self.services(), self.told.table.labels().clone());
+            self.remembered.send_replace(EndpointsToSave { services, labels });
+        }
+        match changed.filter(|changed| self.knows_hosts(changed)) {
+            Some(changed) => self.replace_instances(&changed).await,
+            None => self.serve().await,
+        }
         self.publish();
     }
 
@@ -346,7 +364,9 @@ impl Balancer {
             endpoints.map(|endpoint| endpoint.host.as_str()).chain(down_nodes::hosts(&view, true)).collect();
         self.retry_at = self.hosts.refresh_due_hosts(hosts.into_iter()).await;
         self.claim_ports(&services).await;
-        self.serve_tcp_ports(&services).await;
+        self.update_dormant_services();
+        let awake = Vec::from_iter(services.iter().filter(|one| self.is_awake(one)).cloned());
+        self.serve_tcp_ports(&awake).await;
         self.resume_sessions().await;
         self.abort_lost_connections().await;
         self.serve_datagrams(&services).await;

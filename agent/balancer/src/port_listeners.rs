@@ -10,7 +10,10 @@ mod passthrough;
 
 use std::{
     io,
-    net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener as StdListener, UdpSocket},
+    net::{
+        Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener as StdListener, TcpStream as StdStream,
+        UdpSocket,
+    },
     rc::Rc,
     sync::Arc,
     thread,
@@ -60,7 +63,7 @@ const BACKLOG: i32 = 4096;
 /// Maximum number of connections per thread. Further connections wait in the accept queue.
 const MAX_CONNECTIONS: usize = 20_000;
 /// Delay after `accept` fails for lack of file descriptors. Connections that close in the meantime free some.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often idle connections to instances are cleaned up.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Ports that a thread has not started to serve yet.
@@ -93,6 +96,7 @@ struct TcpListenCommand {
 #[derive(Debug)]
 enum ListenerCommand {
     Accept(TcpListenCommand),
+    Adopt { stream: StdStream, owner: PortOwner, closing: CancellationToken },
     Resume(Vec<ResumedSession>),
     Abort(LostAddresses, oneshot::Sender<()>),
     Receive { socket: UdpSocket, port: Arc<ServicePort>, stop: CancellationToken, taken: DescriptorPermit },
@@ -112,7 +116,7 @@ pub(crate) struct ListenerThreads {
 /// An open port. It closes when this is dropped.
 #[derive(Debug)]
 pub(crate) struct OpenPort {
-    _listening: DropGuard,
+    listening: DropGuard,
     sockets: SocketStore,
     keys: Vec<SocketKey>,
 }
@@ -173,6 +177,13 @@ impl ListenerThreads {
         for thread in &self.orders {
             drop(thread.send(ListenerCommand::Resume(sessions.by_ref().take(share).collect())).await);
         }
+    }
+
+    /// Serves a connection as if `open` had accepted it.
+    pub(crate) async fn adopt(&self, stream: StdStream, port: &Arc<ServicePort>, open: &OpenPort) {
+        let (owner, closing) = (PortOwner::Service(Arc::clone(port)), open.listening.token().child_token());
+        let thread = &self.orders[rand::random_range(0..self.orders.len())];
+        drop(thread.send(ListenerCommand::Adopt { stream, owner, closing }).await);
     }
 
     /// Listens on `address` on every thread.
@@ -240,9 +251,25 @@ impl ListenerThreads {
             }
         }
         let stop = self.stop.child_token();
-        let _listening = stop.clone().drop_guard();
-        Ok((sockets, OpenPort { _listening, sockets: self.sockets.clone(), keys }, stop))
+        let listening = stop.clone().drop_guard();
+        Ok((sockets, OpenPort { listening, sockets: self.sockets.clone(), keys }, stop))
     }
+}
+
+/// Listens on `address` for the calling task instead of the threads.
+pub(crate) fn listen_alone(
+    sockets: &SocketStore,
+    address: SocketAddr,
+) -> io::Result<(TcpListener, OpenPort)> {
+    let key = SocketKey { part: ListeningPart::Balancer, protocol: PortProtocol::Tcp, address };
+    let socket = sockets.open(key, 1, bind)?.swap_remove(0);
+    let open = OpenPort {
+        listening: CancellationToken::new().drop_guard(),
+        sockets: sockets.clone(),
+        keys: vec![key],
+    };
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(DEFAULT_IDLE_TIMEOUT))?;
+    Ok((TcpListener::from_std(socket.into())?, open))
 }
 
 fn ended() -> io::Error {
@@ -274,6 +301,11 @@ async fn run(
     let pool = Rc::new(ConnectionPool::default());
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let ending = stop.child_token();
+    let admit = |owner: &PortOwner, closing| {
+        let slot = Arc::clone(&permits).try_acquire_owned().ok()?;
+        let held = (slot, owner.admit()?, descriptors.take_always(OF_A_CLIENT));
+        Some(ConnectionPermit::new(held, closing, ending.clone(), store.clone()))
+    };
     let mut sweep = time::interval(SWEEP_EVERY);
     sweep.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
     loop {
@@ -286,13 +318,16 @@ async fn run(
                         task::spawn_local(accept(order, pool, permits, descriptors, store.clone(), ending));
                     }
                     Some(ListenerCommand::Resume(sessions)) => for session in sessions {
-                        let slot = Arc::clone(&permits).try_acquire_owned().ok();
-                        let client = PortOwner::Service(Arc::clone(&session.port)).admit();
-                        let Some((slot, client)) = slot.zip(client) else { continue };
-                        let held = (slot, client, descriptors.take_always(OF_A_CLIENT));
-                        let permit = ConnectionPermit::new(held, ending.clone(), ending.clone(), store.clone());
-                        task::spawn_local(session.serve(permit));
+                        if let Some(permit) = admit(&PortOwner::Service(Arc::clone(&session.port)), ending.clone()) {
+                            task::spawn_local(session.serve(permit));
+                        }
                     },
+                    Some(ListenerCommand::Adopt { stream, owner, closing }) => {
+                        let (peer, permit) = (stream.peer_addr(), admit(&owner, closing));
+                        if let (Ok(stream), Ok(peer), Some(permit)) = (TcpStream::from_std(stream), peer, permit) {
+                            task::spawn_local(serve(stream, peer, owner, Rc::clone(&pool), Rc::new(permit)));
+                        }
+                    }
                     Some(ListenerCommand::Receive { socket, port, stop, taken }) => {
                         let serving = udp::serve(socket, port, Arc::clone(&descriptors), stop);
                         task::spawn_local(async move {

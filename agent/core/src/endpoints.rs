@@ -8,6 +8,7 @@ pub mod ended_instances;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use imbl::{OrdMap, ordmap::DiffItem};
 use skein_common::{
     ServiceId,
     endpoint::{EndpointsUpdate, ServiceEndpoints},
@@ -15,11 +16,11 @@ use skein_common::{
 
 use crate::UpdateOutcome;
 
-/// The endpoints, and how current they are.
+/// The endpoints, and how current they are. Clones share their memory.
 #[derive(Debug, Clone, Default)]
 pub struct EndpointTable {
     generation: u64,
-    services: BTreeMap<ServiceId, Arc<ServiceEndpoints>>,
+    services: OrdMap<ServiceId, Arc<ServiceEndpoints>>,
     /// All endpoints were received in this session, so changes may follow.
     synced: bool,
     /// The labels of this node, as the masters know them.
@@ -38,7 +39,10 @@ impl EndpointTable {
             return UpdateOutcome::Known;
         }
         match update.from {
-            None => self.services.retain(|id, _| update.refused.iter().any(|refused| refused.service == *id)),
+            None => {
+                let kept = update.refused.iter().filter_map(|refused| self.service(refused.service));
+                self.services = kept.map(|one| (one.service, Arc::clone(one))).collect();
+            }
             Some(from) if from != self.generation => {
                 return UpdateOutcome::Gap { held: self.generation, from };
             }
@@ -81,11 +85,39 @@ impl EndpointTable {
     pub fn services(&self) -> impl Iterator<Item = &Arc<ServiceEndpoints>> {
         self.services.values()
     }
+
+    #[must_use]
+    pub fn service(&self, id: ServiceId) -> Option<&Arc<ServiceEndpoints>> {
+        self.services.get(&id)
+    }
+
+    /// The services whose instances differ from those in `before`; `None` = something else differs too. The cost
+    /// depends on the number of changes.
+    #[must_use]
+    pub fn changed_instances(&self, before: &Self) -> Option<Vec<Arc<ServiceEndpoints>>> {
+        let changes = before.services.diff(&self.services).map(|change| match change {
+            DiffItem::Update { old: (_, old), new: (_, new) } => {
+                (without_instances(old) == without_instances(new)).then(|| Arc::clone(new))
+            }
+            DiffItem::Add(..) | DiffItem::Remove(..) => None,
+        });
+        (before.synced && self.synced && before.labels == self.labels).then(|| changes.collect())?
+    }
+}
+
+fn without_instances(service: &ServiceEndpoints) -> ServiceEndpoints {
+    let mut service = service.clone();
+    service.ports.iter_mut().for_each(|port| port.endpoints.clear());
+    service
 }
 
 #[cfg(test)]
 mod tests {
-    use skein_common::{endpoint::RefusedEndpoints, service::BalancePolicy};
+    use skein_common::{
+        InstanceId,
+        endpoint::{BalancedPort, Endpoint, RefusedEndpoints},
+        service::{BalancePolicy, Protocol},
+    };
 
     use super::*;
 
@@ -118,6 +150,36 @@ mod tests {
             refused: Vec::new(),
             removals: removals.iter().copied().map(ServiceId::from_random).collect(),
             labels: None,
+        }
+    }
+
+    #[test]
+    fn changes_of_instances_are_told_apart_from_all_others() {
+        let web = |instance, published| {
+            let instance = InstanceId::from_random(instance);
+            let endpoints =
+                vec![Endpoint { instance, host: String::new(), port: 80, weight: 1, place: None }];
+            let ports =
+                vec![BalancedPort { container_port: 80, protocol: Protocol::Tcp, published, endpoints }];
+            ServiceEndpoints { ports, ..service(1, "web") }
+        };
+        let mut before = EndpointTable::default();
+        before.apply(EndpointsUpdate {
+            services: vec![web(1, None), service(2, "db")],
+            ..update(1, None, &[], &[])
+        });
+        let next = || update(2, Some(1), &[], &[]);
+        for (when, then) in [
+            (next(), Some(vec![])),
+            (EndpointsUpdate { services: vec![web(2, None)], ..next() }, Some(vec![Arc::new(web(2, None))])),
+            (EndpointsUpdate { services: vec![web(2, Some(80))], ..next() }, None),
+            (EndpointsUpdate { labels: Some([("zone".to_owned(), "a".to_owned())].into()), ..next() }, None),
+            (update(2, Some(1), &[(3, "new")], &[]), None),
+            (update(2, Some(1), &[], &[2]), None),
+        ] {
+            let mut table = before.clone();
+            table.apply(when);
+            assert_eq!(table.changed_instances(&before), then);
         }
     }
 

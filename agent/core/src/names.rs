@@ -8,14 +8,9 @@
 
 mod routed;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
-    slice,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::Ipv4Addr, slice, sync::Arc, time::Duration};
 
+use imbl::{OrdMap, OrdSet};
 use skein_common::{
     InstanceId, ServiceId,
     endpoint::{BalancedPort, Endpoint, ServiceEndpoints},
@@ -79,18 +74,18 @@ pub enum DnsAnswer {
 /// Names of all services. Names are compared in lower case.
 #[derive(Debug, Clone, Default)]
 pub struct ServiceZone {
-    services: BTreeMap<ServiceId, Arc<ServiceEndpoints>>,
+    services: OrdMap<ServiceId, Arc<ServiceEndpoints>>,
     /// By full name, `shop_web`.
-    whole: BTreeMap<String, ServiceId>,
+    whole: OrdMap<String, ServiceId>,
     /// By stack and the name within it.
-    short: BTreeMap<(String, String), ServiceId>,
+    short: OrdMap<(String, String), ServiceId>,
     /// Like `short`, for aliases, which services may share.
-    aliases: BTreeMap<(String, String), Vec<ServiceId>>,
+    aliases: OrdMap<(String, String), Vec<ServiceId>>,
     /// The names and aliases of all services with their stack, as `web.shop`.
-    qualified: BTreeSet<String>,
-    by_address: BTreeMap<Ipv4Addr, ServiceId>,
+    qualified: OrdSet<String>,
+    by_address: OrdMap<Ipv4Addr, ServiceId>,
     /// Qualified names that were removed, and when.
-    gone: BTreeMap<String, Duration>,
+    gone: OrdMap<String, Duration>,
 }
 
 /// A parsed name.
@@ -147,6 +142,14 @@ impl ServiceZone {
             !zone.qualified.contains(*name) && now.saturating_sub(*at) < GONE_FOR
         };
         zone.gone = lost.filter(is_remembered).map(|(name, at)| (name.clone(), at)).take(GONE_MAX).collect();
+        zone
+    }
+
+    /// Returns this zone with other instances of services whose names and addresses are unchanged.
+    #[must_use]
+    pub fn with_instances(&self, services: &[Arc<ServiceEndpoints>]) -> Self {
+        let mut zone = self.clone();
+        zone.services.extend(services.iter().map(|one| (one.service, Arc::clone(one))));
         zone
     }
 

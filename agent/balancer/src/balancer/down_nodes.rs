@@ -31,7 +31,12 @@ impl Balancer {
     }
 
     pub(super) async fn follow_network(&mut self) {
-        if self.avoided == self.avoided_hosts() {
+        let view = self.network_view();
+        let before = std::mem::replace(&mut self.followed, Arc::clone(&view));
+        if view.differs_only_in_live_members(&before) {
+            return;
+        }
+        if !self.update_dormant_services() && self.avoided == self.avoided_hosts() {
             return self.abort_lost_connections().await;
         }
         self.serve().await;
@@ -56,14 +61,15 @@ impl Balancer {
     }
 
     pub(super) async fn abort_lost_connections(&mut self) {
-        let Some(threads) = &self.threads else { return };
         let view = self.network_view();
         let members = view.members.values().filter(|member| member.state == MemberState::Lost);
         let peers = view.peers.values().filter(|peer| peer.is_down).map(|peer| peer.address);
         let mut lost: BTreeSet<_> =
             members.map(|member| member.address).chain(peers).map(IpAddr::V4).collect();
         lost.extend(hosts(&view, true).filter_map(|host| self.hosts.address(host)));
-        if !lost.is_empty() {
+        self.has_down_nodes = !lost.is_empty();
+        let Some(threads) = &self.threads else { return };
+        if self.has_down_nodes {
             let ports = self.told.table.services().flat_map(|service| &service.ports);
             let endpoints = ports.flat_map(|port| &port.endpoints).map(|endpoint| endpoint.host.as_str());
             for address in endpoints.chain(hosts(&view, false)).filter_map(|host| self.hosts.address(host)) {
@@ -148,7 +154,7 @@ mod tests {
             node: NodeId::from_random(1),
             slot: 1,
             hostname: String::new(),
-            networks: BTreeSet::new(),
+            networks: [].into(),
             internal: false,
             state: MemberState::Serving,
         };

@@ -5,13 +5,13 @@
 //! the latest table when it is ready, which coalesces consecutive changes into one pass. Its reports go only to the
 //! session that sent the table, because each leader restarts the generation count.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
 use skein_agent_core::{EndpointTable, UpdateOutcome};
 use skein_common::{
     InstanceId, ServiceId,
-    endpoint::{EndpointsUpdate, RefusedEndpoints},
+    endpoint::{EndpointsUpdate, RefusedEndpoints, ServiceEndpoints},
 };
 use tokio::sync::{Notify, watch};
 
@@ -44,6 +44,13 @@ struct EndpointFeedState {
 pub(super) struct EndpointSnapshot {
     pub(super) table: EndpointTable,
     session: u64,
+}
+
+impl EndpointSnapshot {
+    /// See [`EndpointTable::changed_instances`]. A new session may be able to fetch what the last one could not.
+    pub(super) fn changed_instances(&self, before: &Self) -> Option<Vec<Arc<ServiceEndpoints>>> {
+        self.table.changed_instances(&before.table).filter(|_| self.session == before.session)
+    }
 }
 
 impl EndpointFeed {

@@ -5,7 +5,11 @@
 //!
 //! Invariant: the table lists a listener before its endpoints count as applied.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
 use skein_agent_network::DockerUserJump;
 use skein_common::{endpoint::ServiceEndpoints, service::Protocol};
@@ -40,13 +44,34 @@ impl Balancer {
             ports.extend(all.map(|(protocol, port)| ((address, protocol, port), port)));
         }
         ports.extend(addresses.listening_ports());
-        table.set(rules(services.iter().filter_map(|service| service.address), &ports)).await;
+        let listener = self.dormant.listening_address();
+        let dormant =
+            services.iter().filter(|one| self.dormant.services.contains(&one.service)).flat_map(|one| {
+                one.ports
+                    .iter()
+                    .filter_map(move |port| Some(((one.address?, port.container_port), listener?)))
+            });
+        table
+            .set(rules(services.iter().filter_map(|service| service.address), &ports, &dormant.collect()))
+            .await;
     }
 }
 
 /// The translation comes after the one of routed networks (-105), and before Docker's (-100). Translating an address
 /// to itself keeps later chains from translating it.
-fn rules(addresses: impl Iterator<Item = Ipv4Addr>, ports: &ListeningPorts) -> String {
+///
+/// A container reaches a dormant port only while its service is moving to the proxy path. It retransmits its SYN.
+fn rules(
+    addresses: impl Iterator<Item = Ipv4Addr>,
+    ports: &ListeningPorts,
+    dormant: &BTreeMap<(Ipv4Addr, u16), SocketAddr>,
+) -> String {
+    let wake = dormant
+        .values()
+        .next()
+        .map(|listener| format!("ip daddr . tcp dport @dormant dnat to {listener};"))
+        .unwrap_or_default();
+    let dormant = FirewallTable::elements(dormant.keys().map(|(at, port)| format!("{at} . {port}")));
     let addresses = FirewallTable::elements(addresses);
     let listeners = FirewallTable::elements(
         ports.iter().map(|((at, protocol, _), to)| format!("{at} . {protocol} . {to}")),
@@ -59,17 +84,19 @@ fn rules(addresses: impl Iterator<Item = Ipv4Addr>, ports: &ListeningPorts) -> S
         "set addresses {{ type ipv4_addr; {addresses} }}
         set listeners {{ type ipv4_addr . inet_proto . inet_service; {listeners} }}
         map moved {{ type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service; {moved} }}
+        set dormant {{ type ipv4_addr . inet_service; {dormant} }}
         chain translate {{
             meta l4proto {{ tcp, udp }} dnat ip addr . port to ip daddr . meta l4proto . th dport map @moved
             dnat to ip daddr
         }}
         chain check {{
             ip daddr . meta l4proto . th dport @listeners accept
+            ip daddr . tcp dport @dormant counter drop
             meta l4proto tcp counter reject with tcp reset
             meta l4proto != icmp counter reject
         }}
         chain prerouting {{ type nat hook prerouting priority -102; ip daddr @addresses goto translate; }}
-        chain output {{ type nat hook output priority -102; ip daddr @addresses goto translate; }}
+        chain output {{ type nat hook output priority -102; {wake} ip daddr @addresses goto translate; }}
         chain input {{ type filter hook input priority -2; ct state new ip daddr @addresses goto check; }}"
     )
 }

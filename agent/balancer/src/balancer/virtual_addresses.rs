@@ -28,7 +28,7 @@ type VirtualPort = (Ipv4Addr, Arc<ServicePort>);
 struct VirtualListener {
     /// The container port, or one of its [`spare_ports`].
     port: u16,
-    _open: OpenPort,
+    open: OpenPort,
 }
 
 impl Balancer {
@@ -78,11 +78,11 @@ impl Balancer {
         port: &Arc<ServicePort>,
     ) -> io::Result<VirtualListener> {
         let threads = self.threads()?;
-        let _open = match protocol {
+        let open = match protocol {
             Protocol::Tcp => threads.listen(at, &PortOwner::Service(Arc::clone(port))).await?,
             Protocol::Udp => threads.receive(at, port).await?,
         };
-        Ok(VirtualListener { port: at.port(), _open })
+        Ok(VirtualListener { port: at.port(), open })
     }
 
     /// If a container port is published twice, the first one also serves the virtual address.
@@ -102,7 +102,7 @@ impl Balancer {
 }
 
 /// Ports above the kernel's ephemeral range. They are the same in every run, so that inherited sockets are used again.
-fn spare_ports(port: u16) -> impl Iterator<Item = u16> {
+pub(super) fn spare_ports(port: u16) -> impl Iterator<Item = u16> {
     (61_000 + port % 4_096..).take(256)
 }
 
@@ -163,8 +163,11 @@ impl VirtualAddresses {
             done = done.and(self.names.loopback.remove_address(*gone));
         }
         self.addresses.clear();
+        let held = BTreeSet::from_iter(self.names.loopback.own_addresses().unwrap_or_default());
         for (service, address) in wanted {
-            match self.names.loopback.add_address(address) {
+            let added =
+                if held.contains(&address) { Ok(()) } else { self.names.loopback.add_address(address) };
+            match added {
                 Ok(()) => drop(self.addresses.insert(service, address)),
                 Err(error) => done = Err(error),
             }
@@ -191,6 +194,12 @@ impl VirtualAddresses {
     /// Returns each open port of a service address, with the port of its listener.
     pub(super) fn listening_ports(&self) -> impl Iterator<Item = ((Ipv4Addr, Protocol, u16), u16)> {
         self.listening.iter().map(|(key, ((address, _), listener))| ((*address, key.2, key.1), listener.port))
+    }
+
+    pub(super) fn tcp_port(&self, service: ServiceId, port: u16) -> Option<(&Arc<ServicePort>, &OpenPort)> {
+        self.listening
+            .get(&(service, port, Protocol::Tcp))
+            .map(|((_, port), listener)| (port, &listener.open))
     }
 
     fn listens_on(&self, service: ServiceId, port: u16, protocol: Protocol) -> bool {
@@ -235,6 +244,10 @@ impl VirtualAddresses {
             tracing::warn!(service = service_port.name, %address, port, error, "failed to listen on a service's virtual address; retrying");
         }
         false
+    }
+
+    pub(super) fn publish_instances(&self, changed: &[Arc<ServiceEndpoints>]) {
+        self.names.zone.store(Arc::new(self.names.zone.load().with_instances(changed)));
     }
 
     /// Publishes the names of these services to the name server.

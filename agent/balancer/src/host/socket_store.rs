@@ -11,10 +11,10 @@
 //! See `skein_os::systemd` for the messages to systemd, and `session_queue` for open connections.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     env, fmt, io,
     iter::repeat,
-    net::{Shutdown, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr},
     os::fd::{AsFd as _, BorrowedFd},
     sync::Arc,
 };
@@ -137,6 +137,13 @@ impl SocketStore {
         if let Some(stored) = store.lock().get_mut(&key) {
             stored.users = stored.users.saturating_sub(1);
         }
+    }
+
+    /// The IPv4 addresses of all stored sockets.
+    pub(crate) fn addresses(&self) -> BTreeSet<Ipv4Addr> {
+        let address =
+            |key: &SocketKey| if let IpAddr::V4(address) = key.address.ip() { Some(address) } else { None };
+        self.0.as_ref().map(|store| store.lock().keys().filter_map(address).collect()).unwrap_or_default()
     }
 
     /// Keeps a session open for the next agent process.

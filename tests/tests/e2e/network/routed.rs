@@ -43,7 +43,7 @@ async fn deploy(cluster: &Deployment, near: &str, far: &str) -> Result<[RoutedIn
         "networks: {{ other: {{}} }}\nservices:
           client: {{ {near} }}
           server: {{ {far}, ports: [{{ target: 8080, published: 80, mode: host }}] }}
-          outsider: {{ {far}, networks: [other] }}"
+          outsider: {{ {far}, expose: [8080], networks: [other] }}"
     );
     cluster.deploy("app", &file).await?;
     let find = |service| RoutedInstance::find(cluster, service);
@@ -71,6 +71,18 @@ async fn check_paths([client, server, outsider]: &[RoutedInstance; 3]) -> Result
     Ok(())
 }
 
+/// The balancer listens for a private service only once a process of the node has connected to it.
+async fn check_dormant_service(node: &Machine, instance: &RoutedInstance) -> Result<()> {
+    let address = instance.service_address;
+    let listeners = format!("ss --no-header --listening --tcp src {address}");
+    succeeds(node, &format!("nft list set ip skein_services dormant | grep -F '{address} . 8080'")).await?;
+    ensure!(node.run(&listeners).await?.trim().is_empty(), "an unused service has a listener");
+    for _ in 0..2 {
+        node.run(&format!("curl -sfm 60 http://{address}:8080/ && {listeners} | grep LISTEN")).await?;
+    }
+    Ok(())
+}
+
 pub async fn connections_survive_restarts_and_are_reset_when_their_node_is_lost() -> Result<()> {
     let cluster = start(2).await?;
     let all @ [client, server, outsider] = &deploy(&cluster, "n1", "n2").await?;
@@ -78,6 +90,8 @@ pub async fn connections_survive_restarts_and_are_reset_when_their_node_is_lost(
     check_paths(all).await?;
     http::get("10.0.0.2:80", "/").await?;
     two.run("curl -sf http://127.0.0.1/ && curl -sf http://10.0.0.2/").await?;
+
+    check_dormant_service(one, outsider).await?;
 
     let receiver = client.udp(client.address)?;
     two.run(&format!("nsenter -n -t {} ip address add {} dev eth0", outsider.pid, server.address)).await?;
