@@ -3,7 +3,7 @@
 //! Invariant: every agent reads its updates from its own connection, but only one decodes them. That one receives
 //! everything, like an agent of 0.4, and the others compare digests. Real agents decode on their own machines.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::Result;
 use parking_lot::Mutex;
@@ -27,6 +27,8 @@ struct CensusState {
     versions: HashMap<Vec<u8>, usize>,
     /// By agent: its version, and since when.
     agents: HashMap<usize, (Vec<u8>, Instant)>,
+    /// By term: the agents that have received a whole update from its leader.
+    connected: BTreeMap<u64, HashSet<usize>>,
     /// Of all agents, and of the one that receives everything.
     bytes: usize,
     unscoped_bytes: usize,
@@ -50,6 +52,13 @@ impl EndpointCensus {
         let mut state = self.state.lock();
         state.bytes += update.part.len();
         state.unscoped_bytes += if is_scoped { 0 } else { update.part.len() };
+        if update
+            .header
+            .as_ref()
+            .is_some_and(|header| state.connected.entry(header.term).or_default().insert(agent))
+        {
+            self.changed.notify_one();
+        }
         let version = &update.digest[update.digest.len().saturating_sub(VERSION_BYTES)..];
         if update.header.is_some() && state.agents.get(&agent).is_none_or(|(known, _)| known != version) {
             state.agents.insert(agent, (version.to_vec(), Instant::now()));
@@ -71,6 +80,13 @@ impl EndpointCensus {
                 Some(times) => return times,
                 None => self.changed.notified().await,
             }
+        }
+    }
+
+    /// Waits until this many agents have their routing data from one leader after the term `after`.
+    pub async fn wait_for_leader(&self, agents: usize, after: u64) {
+        while !self.state.lock().connected.range(after + 1..).any(|(_, all)| all.len() == agents) {
+            self.changed.notified().await;
         }
     }
 

@@ -43,6 +43,12 @@ impl RunningFleet {
         times.with_context(|| format!("not every node has {count} endpoints after {LIMIT:?}"))
     }
 
+    /// Waits until every agent has its routing data from a leader after the term `after`.
+    pub async fn wait_for_leader(&self, after: u64) -> Result<()> {
+        let waited = timeout(LIMIT, self.census.wait_for_leader(self.nodes, after)).await;
+        waited.with_context(|| format!("not every node has reconnected after {LIMIT:?}"))
+    }
+
     /// The size of the routing updates so far: per node, and for a node that receives everything.
     pub fn received_kilobytes(&self) -> [f64; 2] {
         [self.census.received_bytes() / self.nodes, self.census.unscoped_bytes()]

@@ -3,6 +3,8 @@
 //! Invariant: the masters are real processes with default settings, and the agents use real streams. The benchmark
 //! fails if any node is ever not ready.
 
+use std::{cell::Cell, time::Duration};
+
 use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::service::STACK_LABEL;
@@ -32,6 +34,10 @@ const REPLICAS: usize = 100;
 const STACKS: usize = 200;
 /// The real agent runs as many instances as a hollow one, each in another stack, but at most this many.
 const MAX_CONTAINERS: usize = 30;
+/// During a busy failover, a service is deployed at this interval, starting this long before the leader is killed.
+const DEPLOY_EVERY: Duration = Duration::from_millis(500);
+const BUSY_FOR: Duration = Duration::from_secs(5);
+const DEPLOYED_REPLICAS: u32 = 10;
 const PAGE: u32 = 1_000;
 /// The address blocks in the default range. A node needs at least one.
 const DEFAULT_BLOCKS: usize = 4_095;
@@ -55,10 +61,20 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let measured = async {
         fill(&skein, &fleet, plan, &mut table).await?;
         check_always_ready(&skein, &nodes).await.context("while the cluster was filled")?;
-        let instances = plan.instances + fill_real_node(&skein, &fleet, plan).await?;
-        add_agent_memory(&skein, "real agent's memory with its containers", &mut table)?;
-        fail_over(&skein, &fleet, plan, instances, &mut table).await?;
-        add_agent_memory(&skein, "real agent's memory afterward", &mut table)?;
+        let mut instances = plan.instances + fill_real_node(&skein, &fleet, plan).await?;
+        add_agent_memory(&skein, "real agent's memory with its containers", 60.0, &mut table)?;
+        for is_busy in [false, true] {
+            instances += fail_over(&skein, &fleet, plan, is_busy, &mut table).await?;
+        }
+        let begin = Instant::now();
+        skein.client.apply(spec::service("everywhere").port(8080).global()).await?;
+        fleet.wait_for_endpoints(instances + fleet.nodes + 1).await?;
+        table.add_value(
+            "global service → every node runs it, and knows all",
+            Seconds,
+            begin.elapsed().as_secs_f64(),
+        );
+        add_agent_memory(&skein, "real agent's memory afterward", 80.0, &mut table)?;
         check_always_ready(&skein, &nodes).await.context("during a failover")
     };
     Box::pin(measured).await.with_context(|| format!("after these results:{table}"))?;
@@ -122,47 +138,68 @@ fn in_stack(spec: TestSpecBuilder, stack: usize) -> ServiceSpec {
     spec
 }
 
-fn add_agent_memory(skein: &Deployment, name: &str, table: &mut ResultTable) -> Result<()> {
+fn add_agent_memory(skein: &Deployment, name: &str, limit: f64, table: &mut ResultTable) -> Result<()> {
     let agent = skein.agents[0].pid().context("the agent runs")?;
-    table.add_value(name, Megabytes, process_usage::memory(agent)?);
+    let mut memory = BenchMeasurement::new(Megabytes);
+    memory.add(process_usage::memory(agent)?);
+    table.add(name, memory, None, Some(BenchTarget::AtMost(limit)));
     table.add_value("the same without the program's pages", Megabytes, process_usage::private_memory(agent)?);
     Ok(())
 }
 
-/// A failover is complete when the next leader has deployed a global service, which needs every agent.
+/// A failover is complete when every agent has its routing data from the next leader. Returns the number of instances
+/// that were deployed in the meantime.
 async fn fail_over(
     skein: &Deployment,
     fleet: &RunningFleet,
     plan: &BenchSettings,
-    instances: usize,
+    is_busy: bool,
     table: &mut ResultTable,
-) -> Result<()> {
+) -> Result<usize> {
     let [mut time, mut terms, mut scoped, mut unscoped] =
         [Seconds, Count, Kilobytes, Kilobytes].map(BenchMeasurement::new);
-    let liveness = LivenessConfig::default();
-    for round in 1..=plan.kills.div_ceil(2) {
+    let (liveness, mut deployed) = (LivenessConfig::default(), 0);
+    for _ in 0..plan.kills.div_ceil(2) {
         let leader = skein.leader().await?;
-        let (term, before) = (skein.client.status(leader).await?.term, fleet.received_kilobytes());
-        let begin = Instant::now();
-        skein.masters[leader].kill().await?;
-        skein.client.apply(spec::service(&format!("everywhere-{round}")).port(8080).global()).await?;
-        fleet.wait_for_endpoints(instances + round * (fleet.nodes + 1)).await?;
-        time.add_time(begin.elapsed());
-        eprintln!("  failed over in {:.1?}", begin.elapsed());
-        let after = fleet.received_kilobytes();
-        scoped.add(after[0] - before[0]);
-        unscoped.add(after[1] - before[1]);
+        let (term, is_deploying) = (skein.client.status(leader).await?.term, Cell::new(is_busy));
+        let deploy = async {
+            while is_deploying.get() {
+                let spec = spec::service(&format!("new-{deployed}")).port(8080).replicas(DEPLOYED_REPLICAS);
+                skein
+                    .client
+                    .apply(in_stack(spec.constraint("node.labels.hollow==true"), deployed % STACKS))
+                    .await?;
+                deployed += 1;
+                time::sleep(DEPLOY_EVERY).await; // polls: nothing, this is the rate of deployments
+            }
+            anyhow::Ok(())
+        };
+        let kill = async {
+            time::sleep(BUSY_FOR * u32::from(is_busy)).await; // polls: nothing, deployments are in progress
+            let (begin, before) = (Instant::now(), fleet.received_kilobytes());
+            skein.masters[leader].kill().await?;
+            fleet.wait_for_leader(term).await?;
+            is_deploying.set(false);
+            time.add_time(begin.elapsed());
+            eprintln!("  failed over in {:.1?}", begin.elapsed());
+            let after = fleet.received_kilobytes();
+            scoped.add(after[0] - before[0]);
+            unscoped.add(after[1] - before[1]);
+            Ok(())
+        };
+        tokio::try_join!(deploy, kill)?;
         skein.masters[leader].start().await?;
         let verdicts = liveness.grace(fleet.nodes) + liveness.down_after;
         time::sleep(verdicts).await; // polls: nothing, a node could be marked as down until then
         terms.add((skein.client.status(skein.leader().await?).await?.term - term) as f64);
     }
     let target = Some(BenchTarget::MedianAndWorst(10.0, 10.0));
-    table.add("leader killed → every node runs a new instance, and knows all", time, None, target);
+    let when = if is_busy { " during deployments" } else { "" };
+    table.add(format!("leader killed{when} → every node has reconnected"), time, None, target);
     table.add("Raft terms that it took", terms, None, None);
     table.add("routing updates per node for that", scoped, None, None);
     table.add("the same for a node that receives everything", unscoped, None, None);
-    Ok(())
+    Ok(deployed * DEPLOYED_REPLICAS as usize)
 }
 
 async fn check_always_ready(skein: &Deployment, before: &[Node]) -> Result<()> {
