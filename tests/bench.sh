@@ -21,6 +21,7 @@ if is_selected scheduler && [ "$*" != --help ]; then
 fi
 if is_selected writes; then tests/setup.sh etcd; fi
 if is_selected balance || is_selected routes || is_selected network; then tests/setup.sh rivals; fi
+if is_selected backups; then tests/setup.sh postgres; fi
 if is_selected deploy; then tests/setup.sh compose; fi
 
 # Built separately, so that the features of the tests do not change the measured binaries. Selecting the whole

@@ -4,6 +4,7 @@
 //! speed of a machine.
 
 mod autoscale;
+mod backups;
 mod balance;
 mod continuity;
 mod deploy;
@@ -69,6 +70,8 @@ pub enum BenchmarkKind {
     Network,
     /// Requests lost over rollouts, scaling, a drain and dead masters.
     Continuity,
+    /// The pause, CPU time and disk growth of repeated backups of PostgreSQL.
+    Backups,
 }
 
 /// The size and duration of the benchmarks.
@@ -85,6 +88,8 @@ pub struct BenchSettings {
     /// The size of the cluster of hollow agents.
     pub nodes: usize,
     pub instances: usize,
+    pub backups: usize,
+    pub database_megabytes: usize,
 }
 
 impl BenchSettings {
@@ -96,6 +101,8 @@ impl BenchSettings {
         nodes: 1_000,
         cases: Vec::new(),
         instances: 100_000,
+        backups: 48,
+        database_megabytes: 1_000,
     };
     /// A short run that only shows whether the benchmarks work.
     pub const QUICK: Self = Self {
@@ -106,6 +113,8 @@ impl BenchSettings {
         cases: Vec::new(),
         nodes: 50,
         instances: 1_000,
+        backups: 2,
+        database_megabytes: 5,
     };
 }
 
@@ -121,6 +130,7 @@ impl BenchmarkKind {
             Self::Failover => Box::pin(failover::measure(plan)).await,
             Self::Deploy => return Box::pin(deploy::measure(plan)).await,
             Self::Autoscale => return Box::pin(autoscale::measure(plan)).await,
+            Self::Backups => Box::pin(backups::measure(plan)).await,
             Self::Scale => Box::pin(scale::measure(plan)).await,
             Self::Memory => Box::pin(footprint::measure(plan)).await,
             Self::Algorithms => Box::pin(balance::uneven::measure(plan)).await,

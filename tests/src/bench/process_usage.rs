@@ -47,12 +47,20 @@ pub async fn cpu(pid: u32, over: Duration) -> Result<f64> {
 /// # Errors
 /// When there is no such process.
 pub fn cpu_time_used(pid: u32) -> Result<f64> {
+    sum_cpu_times(pid, 2)
+}
+
+/// Like [`cpu_time_used`], including the children that have exited.
+pub fn cpu_time_with_children(pid: u32) -> Result<f64> {
+    sum_cpu_times(pid, 4)
+}
+
+fn sum_cpu_times(pid: u32, fields: usize) -> Result<f64> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).context("stat")?;
-    // The name in parentheses may contain any character. utime and stime are the 12th and 13th fields after it.
+    // The name in parentheses may contain any character. From the 12th field after it: utime, stime, cutime, cstime.
     let (_, rest) = text.rsplit_once(')').context("stat")?;
-    let mut fields = rest.split_whitespace().skip(11);
-    let mut field = || -> Result<f64> { Ok(fields.next().context("stat")?.parse()?) };
-    Ok((field()? + field()?) / TICKS_PER_SECOND)
+    let ticks = rest.split_whitespace().skip(11).take(fields).map(str::parse::<f64>);
+    Ok(ticks.sum::<Result<f64, _>>()? / TICKS_PER_SECOND)
 }
 
 /// Returns the CPU time that the whole host has used so far, including the kernel's work on packets.
