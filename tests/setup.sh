@@ -11,6 +11,7 @@
 #   tests/setup.sh stand-ins    Debian's PostgreSQL, Redis and Python, which replace the official images in the tutorial's test
 #   tests/setup.sh machines     what test machines need on their host: systemd, dockerd, nftables, wireguard-go, lintian
 #   tests/setup.sh servers      the image skein-servers:v1 for test machines: Debian's Redis, etcd, RabbitMQ and Galera
+#   tests/setup.sh databases    the image skein-databases:v1 for test machines: Debian's MariaDB and SQLite
 #   tests/setup.sh wordpress    the image skein-wordpress:v1 for test machines: Debian's WordPress and MariaDB
 #   tests/setup.sh django       the image skein-django:v1 for test machines: Debian's Django, Celery, PostgreSQL and Redis
 #   tests/setup.sh gitea        Gitea from conda-forge, and the image skein-gitea:v1 with Debian's Git, PostgreSQL and nginx
@@ -479,6 +480,8 @@ debian_mirror() {
 # A fixed release, because the tests depend on the flags of these servers.
 ensure_servers() { ensure_debian_image servers redis-server,etcd-server,etcd-client,rabbitmq-server,mariadb-server,netbase; }
 
+ensure_databases() { ensure_debian_image databases mariadb-server,sqlite3; }
+
 ensure_wordpress() { ensure_debian_image wordpress wordpress,wordpress-theme-twentytwentythree,php-cli,mariadb-server; }
 
 ensure_django() {
@@ -836,6 +839,7 @@ case "${1:-all}" in
     clients) ensure_python_client; ensure_go_client; ensure_grpcurl ;;
     machines) ensure_machines ;;
     servers) ensure_servers ;;
+    databases) ensure_databases ;;
     wordpress) ensure_wordpress ;;
     django) ensure_django ;;
     gitea) ensure_gitea ;;
@@ -851,5 +855,5 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|wordpress|django|gitea|failover|current-docker|firewalls|sshd|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
 esac

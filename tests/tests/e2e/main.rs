@@ -38,6 +38,7 @@ mod security;
 mod sizing;
 mod stack;
 mod status;
+mod survival;
 mod volumes;
 
 use std::{env, process::ExitCode};
@@ -169,6 +170,7 @@ fn data_tests() -> Vec<MachineTest> {
         postgres::a_database_fails_over_with_all_rows_of_its_backup,
         postgres::a_dependent_waits_until_the_database_has_initialized,
         backup_holders::backups_survive_full_disks_and_a_deleted_copy,
+        survival::a_pause_ends_at_its_limit_and_when_the_agent_dies,
         volumes::a_volume_is_restored_and_moves_to_another_node,
     ]
 }
@@ -275,6 +277,11 @@ fn main() -> ExitCode {
     tests.extend(example_tests());
     tests.extend(setup_tests());
     tests.extend(slow_tests().into_iter().chain(slow_project_tests()).map(slow));
+    for lost in ["a", "b", "c"] {
+        let runs =
+            tests![with lost, &format!("::{lost}"); survival::databases_survive_the_loss_of_their_machine];
+        tests.extend(runs.into_iter().map(slow));
+    }
     for case in ChaosCase::value_variants().iter().copied() {
         for seed in outages::chaos::SEEDS {
             let name = format!("outages::chaos::{case}::seed_{seed}");

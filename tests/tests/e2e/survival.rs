@@ -1,0 +1,201 @@
+//! The backups of `skein backup enable`: real databases survive the loss of their machine, and a pause always ends.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use futures_util::future::try_join_all;
+use skein_tests::{
+    deployment::{Deployment, DeploymentSetup},
+    machines::{Machine, MachineSet},
+    wait,
+};
+
+use crate::install::over_ssh;
+
+const LIMIT: Duration = Duration::from_mins(3);
+const SCHEMA: &str = "CREATE TABLE orders (id int PRIMARY KEY, amount int);
+    CREATE TABLE accounts (id int PRIMARY KEY, total int, note text);
+    CREATE INDEX totals ON accounts (total);
+    INSERT INTO accounts WITH RECURSIVE ids (id) AS (SELECT 0 UNION ALL SELECT id + 1 FROM ids WHERE id < 999)
+        SELECT id, 0, '$(printf %01000d 0)' FROM ids;";
+/// Each transaction keeps the sums of both tables equal.
+const LOAD: &str = r#"while sleep 0.05; do amount=$RANDOM; echo "BEGIN;
+    INSERT INTO orders SELECT coalesce(max(id), 0) + 1, $amount FROM orders;
+    UPDATE accounts SET total = total + $amount WHERE id = $((RANDOM % 1000)); COMMIT;"; done"#;
+
+struct Database {
+    /// The services that write to it.
+    writers: &'static [&'static str],
+    /// Reads statements from standard input, and exits at the first error.
+    client: &'static str,
+    setup: &'static str,
+    check: &'static str,
+    /// The words that `check` prints if the database is intact.
+    intact: &'static str,
+}
+
+const DATABASES: [Database; 3] = [
+    Database {
+        writers: &["postgres"],
+        client: "psql -h 127.0.0.1 -qAt -v ON_ERROR_STOP=1",
+        setup: "CREATE EXTENSION amcheck;",
+        check: r"\! pg_amcheck -h 127.0.0.1 --heapallindexed --parent-check postgres && echo ok",
+        intact: "ok",
+    },
+    Database {
+        writers: &["mariadb"],
+        client: "mariadb --skip-column-names mysql",
+        setup: "",
+        check: "CHECK TABLE orders, accounts EXTENDED;",
+        intact: "mysql.orders check status OK mysql.accounts check status OK",
+    },
+    Database {
+        writers: &["sqlite", "worker"],
+        client: "sqlite3 -bail -cmd '.timeout 60000' /data/shop.db",
+        setup: "PRAGMA journal_mode = WAL;",
+        check: "PRAGMA integrity_check;",
+        intact: "ok",
+    },
+];
+
+impl Database {
+    async fn query(&self, laptop: &Machine, sql: &str) -> Result<String> {
+        let command = format!("skein compose exec -T {} {} <<END\n{sql}\nEND", self.writers[0], self.client);
+        Ok(Vec::from_iter(laptop.run(&command).await?.split_whitespace()).join(" "))
+    }
+
+    /// Waits until a query has a result, and returns it.
+    async fn wait_for(&self, laptop: &Machine, sql: &str) -> Result<String> {
+        wait::until(&format!("{}: {sql}", self.writers[0]), LIMIT, async || {
+            let result = self.query(laptop, sql).await.map_err(|error| format!("{error:#}"))?;
+            wait::expect(!result.is_empty(), || "no result".to_owned()).map(|()| result)
+        })
+        .await
+    }
+
+    /// The load ends with its machine, so it cannot replace lost rows.
+    async fn start_load(&self, laptop: &Machine, server: &Machine) -> Result<()> {
+        self.wait_for(laptop, "SELECT 1;").await?;
+        self.query(laptop, &[self.setup, SCHEMA].concat()).await?;
+        for writer in self.writers {
+            let container = format!("$(docker ps -q --filter label=io.skein.service-name=shop_{writer})");
+            server.write(writer, format!("{LOAD} | docker exec -i {container} {}", self.client))?;
+            server.run(&format!("systemd-run --unit load-{writer} bash /root/{writer}")).await?;
+        }
+        self.latest_order(laptop).await.map(drop)
+    }
+
+    /// Waits for further orders, which shows that the load is running.
+    async fn latest_order(&self, laptop: &Machine) -> Result<String> {
+        let count = self.query(laptop, "SELECT count(*) FROM orders;").await?;
+        self.wait_for(
+            laptop,
+            &format!("SELECT id FROM orders WHERE id > {count} + 20 ORDER BY id DESC LIMIT 1;"),
+        )
+        .await
+    }
+
+    /// Takes a backup under load. Returns a query about the rows from before it, and its result.
+    async fn back_up(&self, laptop: &Machine) -> Result<(String, String)> {
+        let sql = format!(
+            "SELECT count(*), sum(amount) FROM orders WHERE id <= {};",
+            self.latest_order(laptop).await?
+        );
+        let rows = self.query(laptop, &sql).await?;
+        show(laptop, &format!("skein volume backup shop_{}", self.writers[0])).await?;
+        self.latest_order(laptop).await.map(|_| (sql, rows))
+    }
+}
+
+async fn show(laptop: &Machine, command: &str) -> Result<()> {
+    let output = laptop.output_within(LIMIT * 3, &format!("exec 2>&1; {command}")).await?;
+    println!("$ {command}\n{}", String::from_utf8_lossy(&output.stdout));
+    ensure!(output.status.success(), "{command} failed");
+    Ok(())
+}
+
+pub async fn databases_survive_the_loss_of_their_machine(lost: &str) -> Result<()> {
+    let machines = MachineSet::new()?;
+    let (laptop, servers) = &over_ssh::empty_servers(&machines).await?;
+    let server = servers.iter().find(|server| server.name() == lost).context("the machine")?;
+    for image in ["postgres", "databases"] {
+        try_join_all(servers.iter().map(|server| server.load_images(image))).await?;
+    }
+    laptop.write("compose.yaml", include_str!("survival.yaml"))?;
+    over_ssh::create(laptop).await?;
+    // All data is on the machine that will be lost.
+    let others = ["a", "b", "c"].join(" ").replace(lost, "");
+    let set_others = |action| format!("for node in {others}; do skein node {action} $node; done");
+    laptop.run(&set_others("pause")).await?;
+    show(laptop, "skein compose up -d").await?;
+    laptop.run(&set_others("activate")).await?;
+    try_join_all(DATABASES.iter().map(|database| database.start_load(laptop, server))).await?;
+    show(laptop, "skein backup enable").await?;
+    let saved = try_join_all(DATABASES.iter().map(|database| database.back_up(laptop))).await?;
+    for writer in DATABASES.iter().flat_map(|database| database.writers) {
+        server.run(&format!("systemctl is-active load-{writer}")).await?;
+    }
+    show(laptop, "skein volume ls").await?;
+
+    server.wipe().await?;
+    wait::until("the node is down", LIMIT, async || {
+        laptop
+            .run(&format!("skein node ls | grep '^{lost} .* down '"))
+            .await
+            .map_err(|error| error.to_string())
+    })
+    .await?;
+    show(laptop, &format!("skein volume restore --node {lost}")).await?;
+    let balance = "SELECT sum(amount) - (SELECT sum(total) FROM accounts) FROM orders;";
+    for (database, (sql, rows)) in DATABASES.iter().zip(&saved) {
+        database.wait_for(laptop, "SELECT 1;").await?;
+        for (sql, expected) in
+            [(sql.as_str(), rows.as_str()), (balance, "0"), (database.check, database.intact)]
+        {
+            let found = database.query(laptop, sql).await?;
+            ensure!(found == expected, "{}: {sql} gives {found}, not {expected}", database.writers[0]);
+        }
+    }
+    machines.passed();
+    Ok(())
+}
+
+const CHECKED: &str = "services:
+  web:
+    image: skein-sample:v1
+    volumes: ['data:/data']
+    healthcheck: { test: [CMD, /skein-sample, --healthcheck], interval: 1s, retries: 2 }
+volumes:
+  data:
+";
+/// From now on, the agent never learns that the staging copy has been refreshed.
+const STALL: &str = r"touch real; mount --bind /opt/skein/skein-volumes real
+    printf '#!/bin/sh\n/root/real | grep --line-buffered -v Copied\n' >stalled; chmod +x stalled
+    mount --bind stalled /opt/skein/skein-volumes";
+const KILL_DURING_PAUSE: &str = "container=$(docker ps -q --no-trunc)
+    state=$(find /sys/fs/cgroup -path \"*$container*\" -name freezer.state -o -path \"*$container*\" -name cgroup.events)
+    agent=$(systemctl show --value -p MainPID skein-agent)
+    skein volume backup app_web >/dev/null 2>&1 &
+    until grep -qx -e FROZEN -e 'frozen 1' $state; do sleep 0.05; done
+    kill -KILL $agent
+    until systemctl is-failed skein-agent; do sleep 0.05; done";
+
+pub async fn a_pause_ends_at_its_limit_and_when_the_agent_dies() -> Result<()> {
+    let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
+    let (node, responds) = (cluster.node("n1")?, "docker exec $(docker ps -q) /skein-sample --healthcheck");
+    cluster.deploy("app", CHECKED).await?;
+    let before = cluster.containers().await?;
+    cluster.skein(&["backup", "enable"]).await?;
+
+    node.run(STALL).await?;
+    let error = cluster.skein(&["volume", "backup", "app_web"]).await.err().context("it was saved")?;
+    ensure!(error.to_string().contains("needs a pause of over 5s"), "{error}");
+    node.run(responds).await?;
+    show(node, "skein volume ls 2>&1 | tee listed; grep -q 'set `dump` or `stop`' listed").await?;
+
+    node.run(KILL_DURING_PAUSE).await?;
+    node.run(responds).await?;
+    cluster.check_untouched(&before).await?;
+    cluster.machines.passed();
+    Ok(())
+}
