@@ -59,8 +59,8 @@ pub(super) async fn while_frozen(
     });
     pause.await.map_err(|_| {
         format!(
-            "a consistent copy needs a pause of over {LIMIT:?}, so none was made: set `dump` or `stop` in the \
-             service's x-skein.backup, or only `cron` if its files can be copied while in use"
+            "a consistent copy needs a pause of over {LIMIT:?}, so none was made: give the service its own \
+             x-skein.backup with a `schedule`, and for a database also `dump` or `stop`"
         )
     })??;
     Ok(began.elapsed())

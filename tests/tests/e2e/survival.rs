@@ -191,7 +191,7 @@ pub async fn a_pause_ends_at_its_limit_and_when_the_agent_dies() -> Result<()> {
     let error = cluster.skein(&["volume", "backup", "app_web"]).await.err().context("it was saved")?;
     ensure!(error.to_string().contains("needs a pause of over 5s"), "{error}");
     node.run(responds).await?;
-    show(node, "skein volume ls 2>&1 | tee listed; grep -q 'set `dump` or `stop`' listed").await?;
+    show(node, "skein volume ls 2>&1 | tee listed; grep -q '`dump` or `stop`' listed").await?;
 
     node.run(KILL_DURING_PAUSE).await?;
     node.run(responds).await?;
