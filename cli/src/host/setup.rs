@@ -127,7 +127,7 @@ impl MachineSetup<'_> {
             if self.roles.master && (differs(&self.args.name, name) || differs(&self.args.address, address)) {
                 return Err(Failure::Usage(format!(
                     "this machine is already the master {name} at {address}\n\
-                     next: run skein leave to start over, or change the address as described in docs/start/install.md"
+                     next: run skein leave to start over, or change the address as in docs/operate/machines.md"
                 )));
             }
         } else if self.roles.master && !address::is_local(&self.address) {

@@ -229,7 +229,7 @@ async fn masters(status: &GetStatusResponse) -> Vec<CheckResult> {
             results.push(Warning.of(
                 "masters",
                 format!("other machines cannot reach {name} at {at}"),
-                "change its address; see docs/start/install.md",
+                "change its address; see docs/operate/machines.md",
             ));
         }
     }

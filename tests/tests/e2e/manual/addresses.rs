@@ -1,4 +1,4 @@
-//! `docs/start/install.md`, "Change master addresses": all of them move at the same time.
+//! `docs/operate/machines.md`, "Change master addresses": all of them move at the same time.
 
 use anyhow::{Result, ensure};
 use skein_tests::{
@@ -22,7 +22,7 @@ pub async fn all_masters_move_to_other_addresses() -> Result<()> {
         master.run(&format!("ip address flush dev eth0; ip address add {address}/24 dev eth0")).await?;
     }
 
-    let mut page = ManualPage::section("start/install.md", HEADING)?;
+    let mut page = ManualPage::section("operate/machines.md", HEADING)?;
     let commands = page.next(HEADING)?;
     for (master, address) in masters {
         commands.replace(r#""10.0.0.21""#, &format!("{address:?}")).run(master).await?;

@@ -84,7 +84,7 @@ pub async fn three_fresh_machines_run_the_shop_as_shown() -> Result<()> {
     for _ in ["certificate", "up"] {
         shell.follow(heading, "").await?;
     }
-    shell.observe(heading, "shop_web.3").await?;
+    shell.observe(heading, "shop-web-3").await?;
     ensure!(n1.run("curl http://localhost:8080").await.is_err(), "port 8080 is still open");
     for node in [n1, n2, n3] {
         shell.is_served_by(node).await?;
@@ -101,7 +101,6 @@ pub async fn three_fresh_machines_run_the_shop_as_shown() -> Result<()> {
     lose_node(&mut shell, n3).await?;
 
     let heading = "Back up and restore";
-    shell.follow(heading, "shop_db updated").await?;
     shell.follow(heading, "").await?;
     shell.follow(heading, "merino: $8.90, 0 in stock").await?;
     shell.follow(heading, "").await?;

@@ -77,7 +77,7 @@ fn print_command(app: &App, created: &CreateTokenResponse, role: &str) -> Result
         && only.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback())
     {
         app.terminal.note(&format!(
-            "warning: other machines cannot reach {only}; docs/start/install.md shows how to change the address"
+            "warning: other machines cannot reach {only}; docs/operate/machines.md shows how to change the address"
         ));
     }
     print_new(app, created, &format!("run this as root on the new {role}"), |token| {
