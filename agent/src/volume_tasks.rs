@@ -258,6 +258,7 @@ async fn perform(
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
     const UNKNOWN: &str = "the master requested a task that this agent does not support: upgrade the agent";
     let v1::VolumeTask { repository, task, homes } = task;
+    let homes = home_volumes::resolve(homes).await?;
     let node = &Arc::new(VolumeTaskContext { homes, ..VolumeTaskContext::clone(node) });
     let task = task.ok_or_else(|| UNKNOWN.to_owned())?;
     let repository = match repository {

@@ -42,7 +42,7 @@ pub use self::autoscale::{
     ForecastPolicy, MetricCombination, MetricGroup, MetricSource, MetricTarget, READINESS_DELAY, RateAmount,
     RatePolicy, RateSelect, ScaleRules, ScheduledFloor,
 };
-pub use self::backup::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
+pub use self::backup::{BACKUP_LABEL, BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
 pub use self::balance::{
     ActiveCheck, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts, BalancingAlgorithm,
     DEFAULT_IDLE_TIMEOUT, DEFAULT_WEIGHT, DEFAULT_ZONE_LABEL, EjectionPolicy, HashBy, LocalityPreference,

@@ -136,8 +136,13 @@ impl LeaderVolumes {
             .collect()
     }
 
-    /// The volumes of one node.
+    /// The volumes that tasks can name on one node.
     pub async fn of_node(&self, node: NodeId) -> Result<Vec<v1::NodeVolume>, VolumeError> {
+        Ok(self.all_of_node(node).await?.into_iter().filter(|one| !one.left_behind).collect())
+    }
+
+    /// Also lists what moves to or from a project's home have left behind.
+    pub async fn all_of_node(&self, node: NodeId) -> Result<Vec<v1::NodeVolume>, VolumeError> {
         let request = v1::ListNodeVolumes { adopted: self.adopted(node), ..Default::default() };
         Ok(self.query(node, Task::ListVolumes(request)).await?.volumes)
     }

@@ -2419,6 +2419,10 @@ pub struct VolumeBackupConfig {
     /// Name of the secret that contains ACCESS_KEY_ID:SECRET_ACCESS_KEY. Default: volume-backup-s3.
     #[prost(string, tag = "5")]
     pub s3_secret: ::prost::alloc::string::String,
+    /// When the data of services without a backup policy is backed up: a cron expression in UTC, or `off`. An update that
+    /// leaves it empty keeps the current value. Default: off.
+    #[prost(string, tag = "10")]
+    pub schedule: ::prost::alloc::string::String,
 }
 /// How automatic certificates are obtained.
 #[derive(Debug)]
@@ -6388,9 +6392,12 @@ pub struct HomeVolume {
     /// The project's directory.
     #[prost(string, tag = "3")]
     pub project_directory: ::prost::alloc::string::String,
-    /// Its data has moved to another node. It is not listed, and a copy of the volume may replace it.
+    /// Its data has moved to another node. A copy of the volume may replace it.
     #[prost(bool, tag = "4")]
     pub stale: bool,
+    /// It is a host path outside the project. Like the engine, the agent follows its symbolic links.
+    #[prost(bool, tag = "5")]
+    pub is_host_path: bool,
 }
 /// A repository in restic format.
 #[derive(Debug)]
@@ -6816,6 +6823,9 @@ pub struct NodeVolume {
     /// Set if it is a path at a project's home.
     #[prost(string, tag = "7")]
     pub home_path: ::prost::alloc::string::String,
+    /// Its data has moved from this volume to a project's home, or from this path to another node.
+    #[prost(bool, tag = "8")]
+    pub left_behind: bool,
 }
 /// A service as stored by the cluster.
 #[derive(Debug)]
@@ -24263,6 +24273,9 @@ pub struct ListVolumesResponse {
     /// Nodes whose volumes are missing from the list.
     #[prost(message, repeated, tag = "2")]
     pub unreached: ::prost::alloc::vec::Vec<UnreachedNode>,
+    /// The host paths in which services store data on the nodes that responded. Each has its path as its name, and no size.
+    #[prost(message, repeated, tag = "3")]
+    pub host_paths: ::prost::alloc::vec::Vec<Volume>,
 }
 /// A node that did not report its volumes.
 #[derive(Debug)]
@@ -24308,6 +24321,34 @@ pub struct Volume {
     /// Set if it is a path at a project's home. Removing the volume does not delete that path.
     #[prost(string, tag = "9")]
     pub home_path: ::prost::alloc::string::String,
+    /// The number of places that have the data or its latest backup: its node, other nodes that are up, and outside
+    /// storage. 0 if it is no replica's data, or if the masters are older than version 0.6.
+    #[prost(uint32, tag = "10")]
+    pub copies: u32,
+    /// Set if a service needs the data, and scheduled backups do not protect it against the loss of its node.
+    #[prost(message, optional, tag = "11")]
+    pub unprotected: ::core::option::Option<BackupGap>,
+    /// The replicas whose backups save it on the cluster's schedule.
+    #[prost(string, repeated, tag = "12")]
+    pub scheduled_replicas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The services of `replicas` were removed, or no longer mount it.
+    #[prost(bool, tag = "13")]
+    pub unused: bool,
+    /// It is a stale copy, because its replicas have moved. A path at a home can have the same name and node.
+    #[prost(bool, tag = "14")]
+    pub left_behind: bool,
+}
+/// Why data is not protected.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct BackupGap {
+    /// Such as "backups are not enabled".
+    #[prost(string, tag = "1")]
+    pub cause: ::prost::alloc::string::String,
+    /// What the user can do. Empty if the user has chosen this.
+    #[prost(string, tag = "2")]
+    pub remedy: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,7 +1,7 @@
-//! Lets volume tasks treat the writable paths at a project's home as volumes.
+//! Lets volume tasks treat the writable paths at a project's home, and its host paths, as volumes.
 //!
-//! Invariant: such a path hides the engine's volume of the same name. It is never deleted, and never reached through a
-//! link.
+//! Invariant: such a path hides the engine's volume of the same name. It is never deleted, and a path at a home is
+//! never reached through a link.
 
 use std::{collections::BTreeSet, io, path::PathBuf};
 
@@ -14,6 +14,18 @@ use super::{
     directories::{CONTENT, blocking},
     journal::{Replacement, RestoreJournal},
 };
+
+/// Replaces each host path with the one that the engine mounts for it.
+pub(super) async fn resolve(mut homes: Vec<v1::HomeVolume>) -> Result<Vec<v1::HomeVolume>, String> {
+    for home in homes.iter_mut().filter(|home| home.is_host_path) {
+        home.path = physical(home.path.clone().into()).await?.display().to_string();
+    }
+    Ok(homes)
+}
+
+pub(super) async fn physical(path: PathBuf) -> Result<PathBuf, String> {
+    blocking(move || Ok(PhysicalPath::of(&path).path)).await.map_err(|error| error.to_string())
+}
 
 /// The path to read for a backup or a copy.
 pub(super) fn content(home: &v1::HomeVolume) -> Result<PathBuf, String> {

@@ -14,7 +14,7 @@ use skein_common::service::is_system_path;
 use skein_proto::{convert::timestamp_to_wire, v1};
 use tokio::task;
 
-use super::VolumeTaskContext;
+use super::{VolumeTaskContext, home_volumes};
 use crate::runtime::{VolumeUser, VolumeView};
 
 /// The time limit for computing the sizes of all volumes.
@@ -31,8 +31,11 @@ pub(super) async fn list(
     let owner = node.owner()?;
     let mut volumes = list_all(node).await?;
     // A search by name asks whether the name is taken.
-    let is_listed =
-        |home: &v1::HomeVolume| !home.stale && (name.is_empty() || Path::new(&home.path).exists());
+    let is_listed = |home: &v1::HomeVolume| match (name.is_empty(), home.stale) {
+        (true, false) => true,
+        (false, true) => false,
+        _ => Path::new(&home.path).exists(),
+    };
     volumes.retain(|volume| node.home(&volume.name).is_none_or(is_listed));
     volumes.retain(|volume| match name {
         "" => {
@@ -42,19 +45,23 @@ pub(super) async fn list(
         }
         name => volume.name == name,
     });
+    let homes = node.homes.clone();
+    if name.is_empty() && !homes.is_empty() {
+        volumes.extend(
+            list_engine_volumes(node).await?.into_iter().filter(|one| node.home(&one.name).is_some()),
+        );
+    }
     volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let measured = task::spawn_blocking(move || {
         let deadline = Instant::now() + SIZES_WITHIN;
-        volumes.into_iter().map(|volume| describe(volume, deadline)).collect()
+        volumes.into_iter().map(|volume| describe(volume, &homes, deadline)).collect()
     });
-    let mut listed: Vec<v1::NodeVolume> = measured.await.map_err(|panicked| panicked.to_string())?;
-    for volume in &mut listed {
-        volume.home_path = node.home(&volume.name).map(|home| home.path.clone()).unwrap_or_default();
-    }
-    Ok(listed)
+    measured.await.map_err(|panicked| panicked.to_string())
 }
 
-fn describe(volume: VolumeView, deadline: Instant) -> v1::NodeVolume {
+fn describe(volume: VolumeView, homes: &[v1::HomeVolume], deadline: Instant) -> v1::NodeVolume {
+    let home = homes.iter().find(|home| home.name == volume.name);
+    let is_path = home.is_some_and(|home| volume.folder == Path::new(&home.path));
     let instances = volume.users.iter().filter_map(|user| user.instance.as_ref());
     let mut instance_ids: Vec<_> = instances.map(|identity| identity.instance.to_string()).collect();
     // An instance can have several containers.
@@ -68,7 +75,8 @@ fn describe(volume: VolumeView, deadline: Instant) -> v1::NodeVolume {
         moved_aside: volume.moved_from.is_some() && volume.users.is_empty(),
         name: volume.name,
         instance_ids,
-        home_path: String::new(),
+        home_path: home.filter(|_| is_path).map(|home| home.path.clone()).unwrap_or_default(),
+        left_behind: home.is_some_and(|home| home.stale || !is_path),
     }
 }
 
@@ -125,7 +133,12 @@ pub(super) async fn list_all(node: &VolumeTaskContext) -> Result<Vec<VolumeView>
     if node.homes.is_empty() {
         return Ok(volumes);
     }
-    let binds = node.runtime.path_users(owner).await.map_err(|error| error.to_string())?;
+    let mut binds = node.runtime.path_users(owner).await.map_err(|error| error.to_string())?;
+    if node.homes.iter().any(|home| home.is_host_path) {
+        for (source, _) in &mut binds {
+            *source = home_volumes::physical(source.clone()).await?;
+        }
+    }
     volumes.retain(|volume| node.home(&volume.name).is_none());
     for home in &node.homes {
         let users = binds.iter().filter(|(source, user)| uses(source, user, home));

@@ -6,7 +6,7 @@ use serde_json::Value;
 use skein_common::Timestamp;
 use skein_proto::{
     convert::duration_from_wire,
-    v1::{Volume, VolumeBackup, VolumeTaskStatus},
+    v1::{ListVolumesResponse, Volume, VolumeBackup, VolumeTaskStatus},
 };
 
 use super::{
@@ -36,6 +36,56 @@ pub fn split_warnings(volumes: &[Volume]) -> Vec<CheckResult> {
     warnings.collect()
 }
 
+/// Names the data that backups do not protect, grouped by cause. It omits what the user has excluded.
+#[must_use]
+pub fn backup_warnings(listed: &ListVolumesResponse) -> Vec<CheckResult> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for volume in listed.volumes.iter().chain(&listed.host_paths) {
+        if let Some(gap) = volume.unprotected.as_ref().filter(|gap| !gap.remedy.is_empty()) {
+            groups.entry((&gap.cause, &gap.remedy)).or_default().push(volume);
+        }
+    }
+    let warnings = groups.into_iter().map(|((cause, remedy), volumes)| {
+        CheckStatus::Warning.of(
+            "backups",
+            format!("unprotected: {}; {cause}", copies(&volumes)),
+            remedy.as_str(),
+        )
+    });
+    warnings.collect()
+}
+
+/// Names the data that backups protect, starting with the oldest backup.
+#[must_use]
+pub fn backup_summary(listed: &ListVolumesResponse) -> Option<CheckResult> {
+    let all = listed.volumes.iter().chain(&listed.host_paths);
+    let mut protected: Vec<_> =
+        all.filter(|one| one.copies > 1 && one.unprotected.is_none() && !one.unused).collect();
+    protected.sort_by_key(|one| text::instant(one.last_backup_at.as_ref()));
+    (!protected.is_empty()).then(|| CheckStatus::Ok.of("backups", copies(&protected), ""))
+}
+
+/// `data on n1 (3 copies, 5m ago), logs on n2 (1 copy)`.
+fn copies(volumes: &[&Volume]) -> String {
+    const MAX_LISTED: usize = 5;
+    let describe = |one: &&Volume| match (one.copies, text::age(one.last_backup_at.as_ref(), text::now())) {
+        (1, _) => format!("{} on {} (1 copy)", one.name, one.node),
+        (count, age) => format!("{} on {} ({count} copies, {age} ago)", one.name, one.node),
+    };
+    let rest = (volumes.len() > MAX_LISTED).then(|| format!("{} more", volumes.len() - MAX_LISTED));
+    text::printable(&Vec::from_iter(volumes.iter().take(MAX_LISTED).map(describe).chain(rest)).join(", "))
+}
+
+fn users(volume: &Volume) -> String {
+    let users = match volume {
+        Volume { moved_aside: true, .. } => "replaced by a restore".to_owned(),
+        Volume { left_behind: true, .. } => "left behind".to_owned(),
+        Volume { unused: true, .. } => "unused".to_owned(),
+        _ => volume.replicas.join(",") + if volume.split { " (split)" } else { "" },
+    };
+    if volume.home_path.is_empty() { users } else { format!("{users} (in {})", volume.home_path) }
+}
+
 impl TableRow for Volume {
     const COLUMNS: &'static [Column] = &[
         column("NAME"),
@@ -44,6 +94,7 @@ impl TableRow for Volume {
         column("REPLICA"),
         wide("AGE"),
         column("LAST BACKUP"),
+        column("COPIES"),
     ];
 
     fn cells(&self, now: Timestamp) -> Vec<String> {
@@ -56,18 +107,10 @@ impl TableRow for Volume {
             self.name.clone(),
             self.node.clone(),
             self.size_bytes.map(text::bytes).unwrap_or_default(),
-            if self.moved_aside {
-                "replaced by a restore".to_owned()
-            } else {
-                let place = if self.home_path.is_empty() {
-                    String::new()
-                } else {
-                    format!(" (in {})", self.home_path)
-                };
-                self.replicas.join(",") + if self.split { " (split)" } else { "" } + &place
-            },
+            users(self),
             text::age(self.created_at.as_ref(), now),
             last,
+            if self.copies == 0 { String::new() } else { self.copies.to_string() },
         ]
     }
 

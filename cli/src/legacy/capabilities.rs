@@ -46,6 +46,16 @@ pub async fn require_chat_receivers(app: &App) -> Result<(), Failure> {
     Ok(())
 }
 
+/// An older master would drop the schedule, and back up nothing.
+pub async fn require_implicit_backups(app: &App) -> Result<(), Failure> {
+    if !Capability::ImplicitBackups.is_enabled_at(app.api.status().await?.level) {
+        let message =
+            "backups of all data require all masters to run version 0.6 or later\nnext: skein cluster status";
+        return Err(Failure::Failed(message.to_owned()));
+    }
+    Ok(())
+}
+
 /// A master of version 0.2 would ignore the options of a restore and replace all of the replica's data. It fails this
 /// call.
 pub async fn require_restore_options(app: &App) -> Result<(), Failure> {

@@ -89,7 +89,7 @@ impl VolumeService for FakeMasterServer {
         let volumes = vec![volume("data", "n1", "db.1"), volume("data", "n2", ""), volume("logs", "n2", "")];
         let reason = "is not connected".to_owned();
         let unreached = vec![v1::UnreachedNode { node: "n3".to_owned(), reason }];
-        Ok(Response::new(v1::ListVolumesResponse { volumes, unreached }))
+        Ok(Response::new(v1::ListVolumesResponse { volumes, unreached, host_paths: Vec::new() }))
     }
 
     async fn remove_volume(
@@ -265,11 +265,14 @@ async fn a_restore_takes_a_time_or_an_id() {
     let a = serve("a", &world).await;
     let ended = skein(&[&a], "volume restore db.1 --to n3 --at 2026-01-31T12:00:00Z").await;
     assert_eq!((ended.code, ended.out.as_str()), (0, "db.1 restored on n3\n"));
-    let expected = "restoring db.1 from backup 4f1c2a9b taken at 2023-11-14T22:13:20Z\n\
-        Later writes are not included. To leave a healthy node, use skein volume move.\n\
+    let (first, rest) = ended.err.split_once('\n').unwrap();
+    let start =
+        "restoring db.1 from backup 4f1c2a9b taken at 2023-11-14T22:13:20Z, without the writes of the last ";
+    assert!(first.starts_with(start), "{first}");
+    let expected = "Later writes are not included. To leave a healthy node, use skein volume move.\n\
         The replaced data is in volume data.before.\n\
         next: skein service ps db shows when the replica is ready\n";
-    assert_eq!(ended.err, expected);
+    assert_eq!(rest, expected);
     let ended = skein(&[&a], "volume restore db.1 --backup 4f1c").await;
     assert_eq!((ended.code, ended.err.contains("next: skein volume tasks")), (1, true), "{ended:?}");
     let ended = skein(&[&a], "volume restore db.1 --cancel").await;

@@ -4,7 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Violations;
+use crate::{
+    Violations,
+    service::{CronCalendar, Schedule},
+};
 
 /// `None` = the default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -24,11 +27,18 @@ pub struct VolumeBackupConfig {
     pub s3_region: Option<String>,
     /// Name of the secret with `ACCESS_KEY_ID:SECRET_ACCESS_KEY`.
     pub s3_secret: Option<String>,
+    /// When services without a policy of their own are backed up: a cron expression in UTC, or [`Self::OFF`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
 }
 
 impl VolumeBackupConfig {
     pub const DEFAULT_PASSWORD_SECRET: &str = "volume-backup-password";
     pub const DEFAULT_S3_SECRET: &str = "volume-backup-s3";
+    /// What `skein backup enable` sets.
+    pub const DEFAULT_SCHEDULE: &str = "@hourly";
+    /// An update without a schedule keeps the current one, because clients before version 0.6 drop the field.
+    pub const OFF: &str = "off";
     /// The location of the repository that the cluster's own nodes store.
     pub const IN_CLUSTER: &str = "cluster";
 
@@ -46,6 +56,12 @@ impl VolumeBackupConfig {
     #[must_use]
     pub const fn share_of_backups(limit: u64) -> u64 {
         limit - limit / 10
+    }
+
+    /// `None` = only services with a policy of their own are backed up.
+    #[must_use]
+    pub fn active_schedule(&self) -> Option<&str> {
+        self.schedule.as_deref().filter(|cron| *cron != Self::OFF && self.location.is_some())
     }
 
     #[must_use]
@@ -82,6 +98,11 @@ impl VolumeBackupConfig {
         }
         if !(1..=90).contains(&self.disk_percent()) {
             found.add("config.volume_backups.disk_percent", "must be between 1 and 90");
+        }
+        if let Some(cron) = self.schedule.clone().filter(|cron| cron != Self::OFF)
+            && let Err(error) = CronCalendar::of(&Schedule::new(cron))
+        {
+            found.add("config.volume_backups.schedule", error.to_string());
         }
         let is_url = |text: &String| text.starts_with("https://") || text.starts_with("http://");
         if let Some(endpoint) = self.s3_endpoint.as_ref().filter(|endpoint| !is_url(endpoint)) {

@@ -15,6 +15,8 @@ use super::{
 };
 use crate::{Timestamp, Violations};
 
+/// A service label: with `false`, the cluster's backup schedule does not apply to the service.
+pub const BACKUP_LABEL: &str = "io.skein.backup";
 /// Prevents a mistyped number from retaining every backup.
 const MAX_KEPT: u32 = 1_000;
 const MAX_LINE: usize = 256;
@@ -140,6 +142,12 @@ impl BackupPolicy {
 }
 
 impl ServiceSpec {
+    /// Whether it has neither a policy of its own, nor opted out.
+    #[must_use]
+    pub fn accepts_implicit_backups(&self) -> bool {
+        self.backup.is_none() && self.labels.get(BACKUP_LABEL).is_none_or(|value| value != "false")
+    }
+
     /// Whether a replica may be restored on another node while its own node is down. After a boot, it waits for a
     /// master, because it would otherwise become a second writer.
     #[must_use]

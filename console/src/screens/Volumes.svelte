@@ -23,6 +23,7 @@
   const backups = query(VolumeService.method.listVolumeBackups, () => (hasRepository ? {} : undefined), 30_000);
   const tasks = query(VolumeService.method.listVolumeTasks, () => ({}), 2000);
   const unreached = $derived(volumes.data?.unreached ?? []);
+  const rows = $derived(volumes.data && [...volumes.data.volumes, ...volumes.data.hostPaths]);
 
   const TONES: Record<string, Tone> = { succeeded: 'good', failed: 'bad', canceled: 'idle' };
   const taskState = ({ kind, target, state, message }: VolumeTaskStatus): State =>
@@ -30,11 +31,22 @@
 
   const serviceOf = (replica: string): Service | undefined => cluster.service(serviceOfReplica(replica));
 
-  function usersOf({ movedAside, replicas }: Volume): Cell {
+  function usersOf({ movedAside, leftBehind, replicas }: Volume): Cell {
     if (movedAside) return 'Replaced by a restore';
+    if (leftBehind) return 'Left behind';
     return replicas.length === 0 || replicas.some(serviceOf)
       ? replicas.filter(serviceOf)
       : `Nothing; left by ${replicas.join(', ')}`;
+  }
+
+  function copiesOf({ name, copies, unprotected }: Volume): Cell {
+    if (copies === 0) return undefined;
+    const label = copies === 1 ? '1 copy' : `${copies} copies`;
+    if (!unprotected) return label;
+    const { cause, remedy } = unprotected;
+    return remedy
+      ? stateOf(name)('warn', label, `Unprotected, because ${cause}. Next: ${remedy}`)
+      : stateOf(name)('idle', label, `Not backed up, because ${cause}.`);
   }
 
   function actionsOf(volume: Volume): Action[] {
@@ -62,7 +74,7 @@
 <Table
   title="Volumes"
   source={volumes}
-  rows={volumes.data?.volumes}
+  {rows}
   empty="No volumes. Add “volumes” to a service."
   command="skein compose up -d"
   columns={[
@@ -70,6 +82,7 @@
     { title: 'Node', cell: (row) => linkTo('nodes', row.node) },
     { title: 'Used by', cell: usersOf },
     { title: 'Size', cell: (row) => amount(row.sizeBytes, bytes), numeric: true, minor: true },
+    { title: 'Copies', cell: copiesOf },
     { title: 'Last backup', cell: (row) => row.lastBackupAt },
     { title: 'Actions', cell: (row) => ({ actions: actionsOf(row) }) },
   ]}
@@ -79,9 +92,7 @@
   source={hasRepository ? backups : settings}
   rows={backups.data?.backups}
   empty={hasRepository ? 'No backups yet.' : 'No backup location is configured.'}
-  command={hasRepository
-    ? 'skein volume backup SERVICE'
-    : 'skein cluster config --set volume_backups.location=/mnt/backup/volumes'}
+  command={hasRepository ? 'skein volume backup SERVICE' : 'skein backup enable'}
   columns={[
     { title: 'Replica', cell: replicaOf },
     { title: 'Taken', cell: (row) => row.createdAt },

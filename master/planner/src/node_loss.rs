@@ -123,7 +123,7 @@ fn target<'a>(
     if !policy.allows_restore_from(home.liveness_at, last) {
         return Err(format!("the latest backup ({last}) is older than x-skein.backup.on_node_loss allows"));
     }
-    place(state, scheduler, service, instance.slot)
+    place(state, scheduler, service, instance.slot, None)
 }
 
 /// Chooses a node for a replica that a user restores away from its current one.
@@ -131,8 +131,20 @@ fn target<'a>(
 /// # Errors
 /// Why no node is suitable.
 pub fn other_node(state: &ClusterState, service: &Service, slot: Slot) -> Result<NodeId, String> {
+    let place_on = |only| place(state, &mut after_restores(state), service, slot, only);
     awaiting_node(state, service, slot)
-        .map_or_else(|| place(state, &mut after_restores(state), service, slot), Ok)
+        .or_else(|| successors(state, service, slot).into_iter().find_map(|node| place_on(Some(node)).ok()))
+        .map_or_else(|| place_on(None), Ok)
+}
+
+/// The nodes to which other data of the replica's project has moved from its node. Only a node with all of it can become
+/// the project's home.
+fn successors(state: &ClusterState, service: &Service, slot: Slot) -> BTreeSet<NodeId> {
+    let (volumes, own) = (state.volumes(), state.volumes().data_node(service.id, slot));
+    let project = state.services_of_stack(service.spec.stack()).filter(|one| one.spec.is_in_project());
+    let moved =
+        project.filter(|one| own.is_some_and(|own| volumes.former_copies(one.id, slot).contains(&own)));
+    moved.filter_map(|one| volumes.home(one.id, slot)).collect()
 }
 
 /// The node on which a restore has resumed the services that share this replica's volumes, while it stays stopped.
@@ -153,6 +165,7 @@ fn place<'a>(
     scheduler: &mut Scheduler<'a>,
     service: &'a Service,
     slot: Slot,
+    only: Option<NodeId>,
 ) -> Result<NodeId, String> {
     // A dump is loaded into empty volumes, whereas a volume backup overwrites a stale copy.
     let needs_empty =
@@ -165,6 +178,7 @@ fn place<'a>(
         |other: &Slot| state.volumes().volume_names(service, *other).iter().any(|name| names.contains(name));
     let slots = state.volumes().known_slots(service.id).into_iter().filter(collides);
     former_copies.extend(slots.filter_map(|other| state.volumes().data_node(service.id, other)));
+    former_copies.extend(state.nodes().map(|node| node.id).filter(|id| only.is_some_and(|only| only != *id)));
     let item = PlacementItem { former_copies, ..PlacementItem::new(InstanceId::from_random(1)) };
     match scheduler
         .place(&PlacementGroup { service: service.id, items: vec![item], spec: &service.spec })

@@ -4,7 +4,9 @@
 //!
 //! See `volume_tasks` for how backups are taken and how many run concurrently.
 
-use std::collections::BTreeMap;
+pub mod protection;
+
+use std::{collections::BTreeMap, time::Duration};
 
 use skein_common::{
     NodeId, ServiceId, Timestamp,
@@ -12,7 +14,10 @@ use skein_common::{
     node::Liveness,
     service::BackupPolicy,
 };
-use skein_master_state::ClusterState;
+use skein_master_state::{ClusterState, state::Service};
+
+/// How long an implicit backup waits for a new instance to become ready.
+const START_WITHIN: Duration = Duration::from_mins(10);
 
 /// A replica that is due, and the node that has its volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,19 +29,17 @@ pub struct DueBackup {
     pub since: Timestamp,
 }
 
-/// The replicas that are due, longest waiting first. A replica must be ready first, because its processes may still be
-/// preparing their data.
+/// The replicas that are due, longest waiting first.
 #[must_use]
 pub fn due(state: &ClusterState, now: Timestamp) -> Vec<DueBackup> {
     let mut found = BTreeMap::new();
     for service in state.services().filter(|service| !service.deleting) {
-        let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
+        let Some(policy) = state.backup_policy(service).filter(|policy| !policy.cron.is_empty()) else {
             continue;
         };
-        for instance in state.instances_of(service.id).filter(|instance| is_up(state, instance)) {
-            let Some(node) = instance.node else { continue };
-            let slot = instance.slot;
-            if let Some(since) = due_since(state, policy, instance, now) {
+        for (slot, node) in candidates(state, service, now) {
+            let is_up = state.node(node).is_some_and(|node| node.liveness == Liveness::Ready);
+            if let Some(since) = due_since(state, &policy, (service.id, slot), now).filter(|_| is_up) {
                 found.insert((service.id, slot), DueBackup { service: service.id, slot, node, since });
             }
         }
@@ -46,18 +49,27 @@ pub fn due(state: &ClusterState, now: Timestamp) -> Vec<DueBackup> {
     found
 }
 
-fn is_up(state: &ClusterState, instance: &Instance) -> bool {
-    let node = instance.node.and_then(|node| state.node(node));
-    instance.is_live() && instance.is_ready() && node.is_some_and(|node| node.liveness == Liveness::Ready)
+/// A replica that is starting may still be preparing its data. The implicit policy runs nothing in the container, so it
+/// also covers replicas that are stopped or unhealthy.
+fn candidates(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<(Slot, NodeId)> {
+    if service.spec.backup.is_some() {
+        let ready = state.instances_of(service.id).filter(|one| one.is_live() && one.is_ready());
+        return ready.filter_map(|one| Some((one.slot, one.node?))).collect();
+    }
+    let is_starting =
+        |one: &Instance| one.is_live() && !one.is_ready() && now < one.created_at + START_WITHIN;
+    let mut replicas = state.volumes().implicit_replicas(service);
+    replicas.retain(|(slot, _)| !state.instances_in(service.id, *slot).any(|one| is_starting(one)));
+    replicas
 }
 
 fn due_since(
     state: &ClusterState,
     policy: &BackupPolicy,
-    instance: &Instance,
+    (service, slot): (ServiceId, Slot),
     now: Timestamp,
 ) -> Option<Timestamp> {
-    let known = state.volumes().backups_of(instance.service, instance.slot);
+    let known = state.volumes().backups_of(service, slot);
     let (scheduled, lacks_data) = (policy.due(known.last, now)?, known.lacks_data());
     let since = known.failure.as_ref().map_or(scheduled, |failure| scheduled.max(failure.retry_at()));
     (since <= now && known.hold().is_none() && !lacks_data).then_some(since)
@@ -65,8 +77,6 @@ fn due_since(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use skein_common::service::{BackupMethod, ServiceSpec};
     use skein_master_state::{
         CommandKind,

@@ -7,22 +7,21 @@
 
 mod backup;
 mod copy;
+mod list;
 mod locate;
 mod replica;
 mod restore;
 mod tasks;
 
-use std::{collections::BTreeSet, pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc};
 
-use futures_util::{Stream, StreamExt as _, future::join_all};
-use skein_common::{NodeId, Violations, service::is_volume_name};
-use skein_master_planner::data_warnings::split_volumes;
+use futures_util::{Stream, StreamExt as _};
+use skein_common::{Violations, service::is_volume_name};
 use skein_master_state::{
-    ClusterState, Command, CommandKind, command::Actor, state::DataNeed, storage::data_locations::DataCommand,
+    ClusterState, Command, CommandKind, command::Actor, storage::data_locations::DataCommand,
 };
-use skein_proto::{
-    convert::timestamp_to_wire,
-    v1::{self, volume_service_client::VolumeServiceClient, volume_service_server::VolumeService},
+use skein_proto::v1::{
+    self, volume_service_client::VolumeServiceClient, volume_service_server::VolumeService,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -80,19 +79,7 @@ impl VolumeService for Api {
     ) -> RpcResult<v1::ListVolumesResponse> {
         let leader = on_leader!(self, VolumeServiceClient::list_volumes(&request));
         let state = self.linearizable_state().await?;
-        let asked = state.nodes().map(|node| {
-            let (leader, name) = (&leader, node.description.name.clone());
-            async move { (node.id, leader.volumes.of_node(node.id).await, name) }
-        });
-        let (mut answer, split) = (v1::ListVolumesResponse::default(), split_volumes(&state));
-        for (id, found, node) in join_all(asked).await {
-            match found {
-                Ok(found) => answer.volumes.extend(volumes(&state, id, &node, found, &split)),
-                Err(error) => answer.unreached.push(v1::UnreachedNode { node, reason: reason(error) }),
-            }
-        }
-        answer.volumes.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
-        Ok(Response::new(answer))
+        Ok(Response::new(list::list(&leader, &state).await))
     }
 
     async fn remove_volume(
@@ -265,50 +252,4 @@ fn required(fields: &[(&str, &String)]) -> Result<(), CallError> {
         found.add(*field, "is required");
     }
     found.into_result(()).map_err(CallError::from)
-}
-
-/// Describes the error as the predicate of a sentence about the node.
-fn reason(error: VolumeError) -> String {
-    match error {
-        VolumeError::Unreachable { why, .. } => why,
-        VolumeError::Failed { reason, .. } => format!("failed: {reason}"),
-        VolumeError::OldAgent { .. } => "runs an older version of the agent".to_owned(),
-        _ => "did not respond".to_owned(),
-    }
-}
-
-fn volumes(
-    state: &ClusterState,
-    node: NodeId,
-    node_name: &str,
-    mut found: Vec<v1::NodeVolume>,
-    split: &BTreeSet<String>,
-) -> impl Iterator<Item = v1::Volume> {
-    let (known, data) = (state.volumes().on_node(node), state.volumes().data_on(node, state.time()));
-    if current_call::scope().is_restricted() {
-        found
-            .retain(|volume| known.is_used(&volume.name) || data.iter().any(|one| one.source == volume.name));
-    }
-    found.into_iter().map(move |volume| {
-        let owners = data.iter().filter(|one| one.source == volume.name && one.need != DataNeed::LeftBehind);
-        // A removed service is named only if no other one uses the volume.
-        let has_user = owners.clone().any(|one| one.need != DataNeed::Removed);
-        let replicas: Vec<_> = owners
-            .filter(|one| !has_user || one.need != DataNeed::Removed)
-            .map(|one| one.owner.clone())
-            .collect();
-        let retained = if has_user { None } else { known.last_retained_backup(&volume.name) };
-        let last = known.last_backup(&volume.name).max(retained);
-        v1::Volume {
-            replicas,
-            split: has_user && split.contains(&volume.name),
-            last_backup_at: last.map(timestamp_to_wire),
-            name: volume.name,
-            node: node_name.to_owned(),
-            created_at: volume.created_at,
-            size_bytes: volume.size_bytes,
-            moved_aside: volume.moved_aside,
-            home_path: volume.home_path,
-        }
-    })
 }

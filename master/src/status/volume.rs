@@ -8,7 +8,7 @@ use super::ErrorParts;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeError {
     #[error(
-        "no location is configured for volume backups; run skein cluster config --set \
+        "no location is configured for volume backups; run skein backup enable, or skein cluster config --set \
          volume_backups.location=LOCATION, where LOCATION is a directory shared by all nodes or \
          s3://BUCKET/PREFIX"
     )]

@@ -8,6 +8,7 @@ use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
 use skein_master_state::{
     AgentCapability, ClusterState, CommandKind,
+    state::volumes::HostPath,
     storage::{
         data_locations::{DataCommand, VolumeMove},
         volume_tasks::{CopyWork, VolumeEffect, VolumeWork},
@@ -36,8 +37,27 @@ pub(super) fn home_volumes(state: &ClusterState, node: NodeId) -> Vec<v1::HomeVo
             path: home.path.clone(),
             project_directory: home.project.directory.clone(),
             stale: volumes.moved_to(mount).is_some(),
+            is_host_path: false,
         })
         .collect()
+}
+
+/// The host paths that a task reads or writes. They come from its own service, so no other one reaches them by name.
+pub(super) fn host_paths(state: &ClusterState, work: &VolumeWork) -> Vec<v1::HomeVolume> {
+    let Some(service) = work.replica().and_then(|(id, _)| state.service(id)) else { return Vec::new() };
+    let mut paths = state.volumes().host_paths(service);
+    paths.retain(|path| match work {
+        VolumeWork::Restore(restore) => restore.volumes.contains(&path.name),
+        _ => state.has_implicit_backups(service),
+    });
+    let describe = |HostPath { name, path }| v1::HomeVolume {
+        name,
+        path: path.display().to_string(),
+        project_directory: "/".to_owned(),
+        stale: false,
+        is_host_path: true,
+    };
+    paths.into_iter().map(describe).collect()
 }
 
 impl LeaderVolumes {

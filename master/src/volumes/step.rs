@@ -27,6 +27,16 @@ impl LeaderVolumes {
         task: Task,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
+        self.call_with_paths(node, task, Vec::new(), on_progress).await
+    }
+
+    async fn call_with_paths(
+        &self,
+        node: NodeId,
+        task: Task,
+        host_paths: Vec<v1::HomeVolume>,
+        on_progress: OnProgress<'_>,
+    ) -> Result<v1::VolumeTaskResult, VolumeError> {
         let state = self.store.snapshot();
         let name = state.node_name(node);
         self.streams.check(node, &name)?;
@@ -39,10 +49,12 @@ impl LeaderVolumes {
         }
         let is_local = matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_));
         let repository = (!is_local).then(|| repository(&state, &self.security)).transpose()?;
-        let homes = super::locations::home_volumes(&state, node);
+        let homes = [super::locations::home_volumes(&state, node), host_paths].concat();
+        let stages =
+            matches!(&task, Task::BackUp(one) if matches!(one.consistency, Some(Consistency::Stage(_))));
         let lacks = |capability| state.node(node).is_some_and(|one| legacy::agent_lacks(one, capability));
         let is_relayed = !is_local && state.settings().config.volume_backups.is_in_cluster();
-        if (lacks(AgentCapability::HomeVolumes) && !is_local && !homes.is_empty())
+        if (lacks(AgentCapability::HomeVolumes) && !is_local && (stages || !homes.is_empty()))
             || (is_relayed && lacks(AgentCapability::ClusterRepository))
         {
             return Err(VolumeError::OldAgent { node: name });
@@ -65,7 +77,11 @@ impl LeaderVolumes {
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
         if task.step != TaskStep::Opening {
-            let done = self.call(task.node, request(&self.planner(), task)?, on_progress).await?;
+            let (request, paths) = {
+                let planner = self.planner();
+                (request(&planner, task)?, super::locations::host_paths(&planner.state, &task.work))
+            };
+            let done = self.call_with_paths(task.node, request, paths, on_progress).await?;
             if task.work == VolumeWork::Verify {
                 let sampled: Vec<_> = done.backups.iter().map(snapshot).collect();
                 self.planner().check_sampled(task, &sampled).map_err(VolumeError::Rejected)?;
@@ -194,7 +210,7 @@ fn back_up(
         BackupMethod::Pause => Some(Consistency::Pause(v1::PauseContainer {})),
     };
     let instance = ready_instance(state, task, replica);
-    let volumes = state.volumes().saved_volumes(service, replica.1, task.node);
+    let volumes = state.volumes().backup_contents(service, replica.1, task.node);
     let known = planner.expected_origins(task).map_err(VolumeError::Rejected)?;
     let origins = volumes.iter().filter_map(|name| Some(format!("{name}={}", known.get(name.as_str())?)));
     Ok(v1::BackUpVolumes {
@@ -203,14 +219,15 @@ fn back_up(
         service: service.spec.name.clone(),
         slot: number(replica.1),
         volumes,
-        consistency,
+        consistency: consistency
+            .or(state.has_implicit_backups(service).then_some(Consistency::Stage(v1::StageVolumes {}))),
         stack: task.stack.clone(),
         excludes: policy.exclude,
     })
 }
 
 fn prune(planner: &VolumePlanner, service: &Service) -> Option<v1::PruneVolumeBackups> {
-    let keep = service.spec.backup.as_ref()?.keep;
+    let keep = planner.state.backup_policy(service)?.keep;
     Some(v1::PruneVolumeBackups {
         service: service.spec.name.clone(),
         keep_last: keep.last,

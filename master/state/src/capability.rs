@@ -168,6 +168,10 @@ capabilities! {
         /// A project that is deployed from a node mounts its paths in place.
         ProjectHomes,
     }
+    SIXTH {
+        /// The cluster's schedule backs up services without a policy, including the host paths of projects.
+        ImplicitBackups,
+    }
 }
 
 impl Capability {

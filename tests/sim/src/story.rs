@@ -81,6 +81,8 @@ pub enum Action {
     },
     /// The user backs up every service that has volumes.
     BackUpAll,
+    /// `skein backup enable`.
+    EnableBackups,
     /// The selected machine is destroyed, and the user removes its node by force.
     RemoveMachine(usize),
     Snapshot {

@@ -213,6 +213,7 @@ fn slow_tests() -> Vec<MachineTest> {
         manual::project_recovery::one_machine_is_repaired_in_place,
         manual::project_recovery::one_machine_is_rebuilt,
         manual::project_recovery::three_machines_survive_the_loss_of_masters_and_nodes,
+        manual::project_recovery::a_project_outlives_two_homes,
         manual::project_recovery::three_machines_are_rebuilt,
         manual::project_recovery::machines_return_from_snapshots_and_clones_stop,
         outages::site::a_rolling_reboot_behind_haproxy_loses_nothing,

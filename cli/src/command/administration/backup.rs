@@ -3,6 +3,8 @@
 //! Invariant: a file gets its final name only once it is complete, so an existing file is kept until then. See
 //! `skein-master-backup` for the format, and `skein-master restore` for restoring.
 
+mod schedule;
+
 use std::{
     fs::{self, File},
     io::{self, Write as _},
@@ -23,12 +25,14 @@ use crate::{app::App, failure::Failure};
 /// Maximum number of violated rules to show; the first few are enough to diagnose the problem.
 const SHOWN_RULES: usize = 10;
 
-/// Save, verify and list backups of the cluster state
+/// Enable backups of all data; save, verify and list backups of the cluster state
 ///
 /// The state consists of services, nodes, configs, secrets, users and settings. See docs/recover/restore-cluster.md for how
 /// to restore it.
 #[derive(Debug, clap::Subcommand)]
 pub enum BackupCommand {
+    Enable(schedule::EnableArgs),
+    Disable(schedule::DisableArgs),
     Save(SaveArgs),
     Verify(VerifyArgs),
     Ls(LsArgs),
@@ -76,6 +80,8 @@ pub struct LsArgs {}
 /// When the command fails.
 pub async fn run(app: &App, command: BackupCommand) -> Result<(), Failure> {
     match command {
+        BackupCommand::Enable(args) => Box::pin(schedule::enable(app, args)).await,
+        BackupCommand::Disable(_) => Box::pin(schedule::disable(app)).await,
         BackupCommand::Save(args) => save(app, &args.file).await,
         BackupCommand::Verify(args) => verify(app, &args).await,
         BackupCommand::Ls(LsArgs {}) => list(app).await,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap_complete::ArgValueCompleter;
 use skein_compose::diagnostic::suggest;
-use skein_output::{text, volume::short_id};
+use skein_output::{OutputFormat, text, volume::short_id};
 use skein_proto::v1::{
     CopyVolumeRequest, Volume, VolumeCopied, copy_volume_response::News as CopyNews,
     create_volume_backup_response::News as BackupNews, verify_volume_backups_response::News as VerifyNews,
@@ -23,7 +23,7 @@ const LISTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// List, copy, move, back up and restore volumes
 ///
-/// See docs/operate/volume-backups.md for how to set up backups and run them nightly.
+/// skein backup enable backs up all volumes on a schedule; see docs/operate/volume-backups.md.
 #[derive(Debug, clap::Subcommand)]
 pub enum VolumeSubcommand {
     Ls(LsArgs),
@@ -40,6 +40,9 @@ pub enum VolumeSubcommand {
 }
 
 /// List the volumes on all nodes
+///
+/// The table also has the host paths with data. COPIES counts the volume's node, and the other nodes or the outside
+/// storage with its last backup.
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "list", after_help = "Examples:\n  skein volume ls\n  skein volume ls --node n1")]
 pub struct LsArgs {
@@ -194,8 +197,24 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
 async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
     let mut listed = app.api.volumes().await?;
     listed.volumes.retain(|volume| node.is_none_or(|node| volume.node == node));
-    app.print_list(&listed.volumes)?;
-    for warning in skein_output::volume::split_warnings(&listed.volumes) {
+    listed.host_paths.retain(|path| node.is_none_or(|node| path.node == node));
+    // Scripts pass the names to other commands, which do not accept host paths.
+    let is_table = matches!(app.format, OutputFormat::Table | OutputFormat::Wide) && !app.terminal.quiet;
+    let (mut rows, mut warnings) =
+        (listed.volumes.clone(), skein_output::volume::split_warnings(&listed.volumes));
+    if is_table {
+        rows.extend_from_slice(&listed.host_paths);
+        warnings.extend(skein_output::volume::backup_warnings(&listed));
+    }
+    app.print_list(&rows)?;
+    for same in listed.volumes.chunk_by(|a, b| (&a.node, &a.name) == (&b.node, &b.name)) {
+        if let [_, Volume { name, node, .. }] = same {
+            app.terminal.note(&format!(
+                "To delete the volume that was left behind, run on {node}: docker volume rm {name}"
+            ));
+        }
+    }
+    for warning in warnings {
         app.terminal.print_stderr(&warning.to_string());
     }
     for unreached in listed.unreached.iter().filter(|one| node.is_none_or(|node| one.node == node)) {
@@ -211,6 +230,8 @@ async fn find(app: &App, args: &VolumeArgs) -> Result<Volume, Failure> {
     let listed = app.api.volumes().await?.volumes;
     let is_there = |volume: &&Volume| args.node.as_ref().is_none_or(|node| volume.node == *node);
     let mut found: Vec<_> = listed.iter().filter(is_there).filter(|one| one.name == args.name).collect();
+    // A path at a home is listed before the volume that it has replaced.
+    found.dedup_by(|a, b| a.node == b.node);
     match (found.pop(), found.as_slice()) {
         (Some(only), []) => Ok(only.clone()),
         (Some(last), others) => {
@@ -264,7 +285,7 @@ async fn copy(app: &App, args: CopyArgs) -> Result<(), Failure> {
     Err(ended_early(&format!("{look}; if the volume is missing, retry the command")))
 }
 
-async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<(), Failure> {
+pub async fn back_up(app: &App, target: &str, fresh_start: bool) -> Result<(), Failure> {
     let mut answers = app.api.back_up_volumes(target, fresh_start).await?;
     app.on_interrupt(format!("the backup continues in the background; next: skein volume backups {target}"));
     let (mut meter, mut failures, mut count) = (ProgressMeter::new(&app.terminal), Vec::new(), 0);

@@ -42,7 +42,7 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 ///
 /// As root, checks Docker, disk space, file limits, the clock, the firewall, the systemd units and name resolution in
 /// containers. On a master or with a login, also checks the masters, the nodes, the connections between them,
-/// whether data is split or left behind, and whether alerts have a receiver. Exits with code 1 if a check fails;
+/// whether data is backed up, split or left behind, and whether alerts have a receiver. Exits with code 1 if a check fails;
 /// warnings do not affect the exit code.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein doctor\n  skein doctor -o json")]
@@ -148,12 +148,18 @@ async fn cluster(app: &App, results: &mut Vec<CheckResult>) -> Result<(), Failur
     let summary = format!("{} of {} up", up.len(), text::count(nodes.len(), "node"));
     results.push(Warning.when(nodes.is_empty()).of("nodes", summary, "skein cluster join-token node"));
     for node in down {
-        let remedy =
-            format!("run skein doctor on that machine; if it is gone, run skein node rm {}", name(node));
+        let remedy = format!(
+            "run skein doctor on that machine; if it is gone, run skein volume restore --node {0}, then skein node rm {0}",
+            name(node)
+        );
         results.push(Failed.of("nodes", format!("{}: {}", name(node), node.liveness_reason), remedy));
     }
     match app.api.volumes().await {
-        Ok(listed) => results.extend(skein_output::volume::split_warnings(&listed.volumes)),
+        Ok(listed) => {
+            results.extend(skein_output::volume::split_warnings(&listed.volumes));
+            results.extend(skein_output::volume::backup_summary(&listed));
+            results.extend(skein_output::volume::backup_warnings(&listed));
+        }
         Err(_) => results.push(Skipped.of("volumes", "the volumes could not be listed", "skein volume ls")),
     }
     match data::check(app, &nodes).await {

@@ -136,12 +136,38 @@ pub(super) async fn start(
     if options.dry_run {
         return Ok(None);
     }
-    let is_new =
-        |spec: &&ServiceSpec| spec.backup.is_some() && known.iter().all(|one| name(one) != spec.name);
-    let backed_up: Vec<_> =
-        stack.services.iter().map(|one| &one.spec).filter(is_new).map(|spec| spec.name.as_str()).collect();
-    crate::command::resources::volume::warn_of_unrestored(app, &backed_up).await;
+    Box::pin(report_new_data(app, stack, known)).await;
     Ok(Some(started))
+}
+
+/// Reports new services whose data has one copy, or whose earlier data has backups.
+async fn report_new_data(app: &App, stack: &Stack, known: &[Service]) {
+    let is_implicit =
+        |spec: &ServiceSpec| spec.accepts_implicit_backups() && spec.data_mounts().next().is_some();
+    let new = || {
+        stack
+            .services
+            .iter()
+            .map(|one| &one.spec)
+            .filter(|spec| known.iter().all(|one| name(one) != spec.name))
+    };
+    let settings = if new().any(is_implicit) { app.api.cluster_config().await.ok() } else { None };
+    let is_enabled = settings.map(|settings| {
+        let backups = settings.config.and_then(|config| config.volume_backups).unwrap_or_default();
+        skein_common::cluster::VolumeBackupConfig::from(backups).active_schedule().is_some()
+    });
+    let had_data = known.iter().filter_map(crate::images::spec_of).any(|spec| is_implicit(&spec));
+    if is_enabled == Some(false) && !had_data && app.api.nodes().await.is_ok_and(|nodes| nodes.len() > 1) {
+        app.terminal.note(&format!(
+            "the data of {} has one copy, and is lost with its node; to back it up on other nodes, run skein backup enable",
+            stack.name
+        ));
+    }
+    let backed_up: Vec<_> = new()
+        .filter(|spec| spec.backup.is_some() || (is_enabled == Some(true) && is_implicit(spec)))
+        .map(|spec| spec.name.as_str())
+        .collect();
+    crate::command::resources::volume::warn_of_unrestored(app, &backed_up).await;
 }
 
 pub(super) async fn wait(

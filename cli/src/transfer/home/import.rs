@@ -88,7 +88,13 @@ impl SettledHome {
             let (problem, next) = match how {
                 _ if !location.node.is_empty() && !location.is_local => (
                     format!("the data of {key} is on {}", location.node),
-                    format!("skein compose stop; skein volume move {} --to {}", stack.name, home.node),
+                    format!(
+                        "skein compose stop; skein volume move {} --to {here}; if {there} is lost, run skein volume \
+                         restore --node {there} --to {here}, or without backups, skein node rm {there} --force",
+                        stack.name,
+                        here = home.node,
+                        there = location.node
+                    ),
                 ),
                 PathUse::Import if !rustix::process::geteuid().is_root() => {
                     (format!("only root can copy the data of {key}"), "run this with sudo -E".to_owned())

@@ -90,7 +90,7 @@ pub fn read(
         spec.schedule = schedule::read(&field, origins, report);
     }
     if let Some(field) = section.get("backup") {
-        spec.backup = backup::read(&field, names.stack, volumes, origins, report).map(Box::new);
+        backup::read(&field, spec, names.stack, volumes, origins, report);
     }
     spec.data = section.get("data").and_then(|field| data(&field, origins, report)).map(Box::new);
     spec.sizing = section.get("sizing").and_then(|field| sizing(&field, origins, report)).map(Box::new);

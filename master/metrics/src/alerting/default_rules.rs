@@ -22,7 +22,7 @@ const PACK: &[DefaultRuleRow] = &[
     // Not `unless`: a new leader holds such rules back for five minutes.
     ("NodeDown", "max by (node) (kube_node_status_condition{condition=\"Ready\", status=\"false\"}) == 1 and on (node) skein_node_maintenance == 0", 0, "critical",
      "Node {{ $labels.node }} is down",
-     "The masters have lost contact with its agent. Its instances are being replaced on other nodes. See: skein node inspect {{ $labels.node }}"),
+     "The masters have lost contact with its agent. Instances without data there are being replaced on other nodes. If the machine is lost, restore its data with skein volume restore --node {{ $labels.node }}. See: skein node inspect {{ $labels.node }}"),
     ("NodeDegraded", "skein_node_fault == 1", 1, "critical",
      "Node {{ $labels.node }} is degraded: {{ $labels.cause }}",
      "The node is up, but containers do not work there as they should. For the fix, see: skein doctor"),

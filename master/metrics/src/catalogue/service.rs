@@ -58,19 +58,22 @@ fn write_backups(
     service: &Service,
     labels: &MetricLabels,
 ) {
-    if service.spec.backup.is_none() && !service.spec.has_local_volumes() {
+    let policy = state.backup_policy(service);
+    if policy.is_none() && !service.spec.has_local_volumes() {
         return;
     }
     let live = state.instances_of(service.id).filter(|instance| instance.is_live());
-    let slots: Vec<_> = live.map(|instance| instance.slot).collect();
-    let known: Vec<_> = slots.iter().map(|slot| state.volumes().backups_of(service.id, *slot)).collect();
+    let mut slots: Vec<_> = live.map(|instance| instance.slot).collect();
+    let mut known: Vec<_> = slots.iter().map(|slot| state.volumes().backups_of(service.id, *slot)).collect();
     if known.iter().any(|one| *one != Default::default()) {
         let has_failed = known.iter().any(|one| one.incomplete || one.failed_restore.is_some());
         samples.put_bool("skein_service_restore_failed", labels, has_failed);
     }
-    let Some(policy) = service.spec.backup.as_deref().filter(|policy| !policy.cron.is_empty()) else {
-        return;
-    };
+    let Some(policy) = policy.filter(|policy| !policy.cron.is_empty()) else { return };
+    if service.spec.backup.is_none() {
+        slots = state.volumes().implicit_replicas(service).into_iter().map(|(slot, _)| slot).collect();
+        known = slots.iter().map(|slot| state.volumes().backups_of(service.id, *slot)).collect();
+    }
     let is_suspended = state.settings().may_share_backups
         || slots.iter().zip(&known).any(|(slot, one)| match one.last {
             Some(_) => !state.volumes().missing_from_backups(service, *slot).is_empty(),

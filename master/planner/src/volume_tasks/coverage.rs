@@ -46,9 +46,10 @@ pub fn unsaved_data(state: &ClusterState, replica: ReplicaKey) -> Vec<String> {
              the path in x-skein.data.disposable"
         )
     };
+    let saved = state.service(replica.0).map(|one| state.volumes().saved_host_paths(one)).unwrap_or_default();
     current_data(state, replica)
         .into_iter()
-        .filter(|one| one.kind != DataKind::Volume)
+        .filter(|one| one.kind != DataKind::Volume && !saved.iter().any(|path| path.contains(&one.source)))
         .map(describe)
         .collect()
 }
@@ -201,6 +202,23 @@ pub(super) fn check_read_only(
     })
 }
 
+/// The host paths that a restore would write on a node where the project has never used them. Any files there belong to
+/// something else, or are on a shared file system.
+#[must_use]
+pub fn unclaimed_host_paths(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> Vec<String> {
+    let Some(service) = state.service(restore.service) else { return Vec::new() };
+    let mut paths = state.volumes().host_paths(service);
+    paths.retain(|path| {
+        let mut there =
+            state.volumes().all_data().filter(|(_, one)| one.node == node && path.overlaps(&one.source));
+        restore.volumes.contains(&path.name)
+            && !there.any(|(name, one)| {
+                name == service.spec.name || one.stack.as_deref() == Some(service.spec.stack())
+            })
+    });
+    paths.iter().map(|one| one.path.display().to_string()).collect()
+}
+
 /// What the replica will lack after a restore of its volumes on this node.
 #[must_use]
 pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> Vec<String> {
@@ -208,7 +226,11 @@ pub fn omissions(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> V
     let service = state.service(restore.service).filter(|_| has_volumes && restore.path.is_empty());
     let Some(service) = service else { return Vec::new() };
     let (name, present) = (state.slot_name(service, restore.slot), state.volumes().on_node(node));
-    let mut missing = state.volumes().volume_names(service, restore.slot);
+    let moves = state.volumes().data_node(service.id, restore.slot) != Some(node);
+    let mut missing = match moves {
+        true => state.volumes().needed_contents(service, restore.slot),
+        false => state.volumes().volume_names(service, restore.slot),
+    };
     missing.retain(|volume| !restore.volumes.contains(volume) && !present.is_used(volume));
     let describe =
         |volume| format!("the backup lacks the volume {volume}, so {name} starts without that data");

@@ -36,7 +36,11 @@ pub fn target_volumes(
     if backup.volumes.is_empty() {
         return Ok(own);
     }
+    let paths = state.volumes().host_paths(service);
     let target = |name: &String| {
+        if paths.iter().any(|path| path.name == *name) {
+            return Ok(name.clone());
+        }
         let renamed = name.strip_prefix(&backup.stack).map(|rest| format!("{}{rest}", service.spec.stack()));
         let named = own
             .iter()
@@ -79,7 +83,13 @@ pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> V
         restore.volumes.contains(&mount.source) && state.volumes().node_of(&home.project) == Some(target)
     });
     let paths: Vec<_> = paths.map(|(.., home)| home).collect();
+    let owner = state.service(restore.service);
+    let mut host_paths = owner.map(|one| state.volumes().host_paths(one)).unwrap_or_default();
+    host_paths.retain(|path| restore.volumes.contains(&path.name));
     let overlaps = |service: &Service| {
+        if host_paths.iter().any(|path| service.spec.data_group().any(|source| path.overlaps(source))) {
+            return owner.is_some_and(|owner| owner.spec.stack() == service.spec.stack());
+        }
         let mut own = service.spec.container.mounts.iter().filter_map(|mount| mount.only_at_home());
         own.any(|own| {
             paths.iter().any(|path| {
@@ -310,7 +320,7 @@ impl VolumePlanner {
             let names = self
                 .state
                 .service(service)
-                .map(|one| self.state.volumes().volume_names(one, slot))
+                .map(|one| self.state.volumes().needed_contents(one, slot))
                 .unwrap_or_default();
             let is_elsewhere =
                 self.state.volumes().data_node(service, slot).is_some_and(|node| node != task.node);

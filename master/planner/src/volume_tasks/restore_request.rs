@@ -12,7 +12,7 @@ use skein_common::{
 use skein_master_state::{
     ClusterState,
     authorization::{AuthorizationDenied, authorize_backup, authorize_restore},
-    state::Service,
+    state::{Service, volumes::is_host_path_name},
     storage::volume_tasks::RestoreWork,
 };
 
@@ -128,10 +128,11 @@ impl RestoreRequest<'_> {
     ) -> Result<(RestoreWork, Vec<Replica>), RestoreError> {
         let (service, slot) = replica.key();
         let is_in_place = replica.node(state) == Some(node);
+        let backup = &without_dropped_paths(state, replica, backup);
         let volumes =
             target_volumes(state, &replica.service, slot, backup).map_err(RestoreError::Rejected)?;
         let is_partial = !self.volume.is_empty()
-            && volumes.len() < state.volumes().saved_volumes(&replica.service, slot, node).len();
+            && volumes.len() < state.volumes().backup_contents(&replica.service, slot, node).len();
         if is_partial && (!is_in_place || state.volumes().lacks_data(service, slot)) {
             return Err(RestoreError::InvalidVolume(format!(
                 "{} needs all of its volumes restored",
@@ -152,6 +153,16 @@ impl RestoreRequest<'_> {
         others.iter().chain([replica]).try_for_each(|one| check_recovery(state, one, backup))?;
         Ok((work, others))
     }
+}
+
+/// A host path that the service no longer has as data, such as one that is now marked as shared, must not keep the rest
+/// of the backup from being restored.
+fn without_dropped_paths(state: &ClusterState, replica: &Replica, backup: &Snapshot) -> Snapshot {
+    let mut own = state.volumes().volume_names(&replica.service, replica.slot);
+    own.extend(state.volumes().host_paths(&replica.service).into_iter().map(|path| path.name));
+    let mut rest = backup.clone();
+    rest.volumes.retain(|name| own.contains(name) || !is_host_path_name(&backup.stack, name));
+    if rest.volumes.is_empty() { backup.clone() } else { rest }
 }
 
 /// Rejects a node on which the replica could not run afterwards.

@@ -145,7 +145,9 @@ impl VolumePlanner {
     /// The latest backup of a service, with a node that can reach the repository. An agent of version 0.2 is not
     /// eligible, because it would also prune the backups of other clusters.
     fn latest_backup(&self, service: &Service) -> Option<(Timestamp, NodeId)> {
-        if service.deleting || (service.spec.backup.is_none() && !service.spec.has_local_volumes()) {
+        if service.deleting
+            || (self.state.backup_policy(service).is_none() && !service.spec.has_local_volumes())
+        {
             return None;
         }
         let of_slot = |slot| {
@@ -171,7 +173,7 @@ impl VolumePlanner {
 
     /// After a backup, once a day or, in the cluster, twice an hour. Not while a replica may still need an old backup.
     fn due_prune(&self, service: &Service) -> Option<(VolumeWork, NodeId)> {
-        service.spec.backup.as_ref().filter(|policy| !policy.cron.is_empty())?;
+        self.state.backup_policy(service).filter(|policy| !policy.cron.is_empty())?;
         let (work, (at, node)) =
             (VolumeWork::Prune { service: Some(service.id) }, self.latest_backup(service)?);
         // An hour less than a day, so that a nightly backup does not miss the prune by seconds.

@@ -1,6 +1,7 @@
 //! Examples of scheduling, deadlines and the identity of volumes. See `simulation` for faults.
 
 mod holders;
+mod implicit_policy;
 mod origins;
 mod uncovered_data;
 

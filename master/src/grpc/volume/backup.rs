@@ -41,7 +41,9 @@ pub(super) async fn back_up(
                 v1::CreateVolumeBackupResponse { replica: name(), node, news: Some(news) }
             };
             let saving = async {
-                if replica.service.spec.backup.is_none() && !replica.service.spec.has_local_volumes() {
+                if state.backup_policy(&replica.service).is_none()
+                    && !replica.service.spec.has_local_volumes()
+                {
                     return Err(VolumeError::NoVolumes { name: name() });
                 }
                 let node =

@@ -106,6 +106,7 @@ pub(super) fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica
                 .filter(|slot| state.volumes().home(service.id, *slot).is_some()),
         );
     }
+    slots.extend(state.volumes().implicit_replicas(&service).into_iter().map(|(slot, _)| slot));
     if slots.is_empty() {
         return Err(VolumeError::NoVolumes { name: target.to_owned() }.into());
     }

@@ -9,13 +9,14 @@ use skein_master_planner::{
     node_loss::other_node,
     volume_tasks::{
         catalog::Snapshot,
-        coverage::omissions,
+        coverage::{omissions, unclaimed_host_paths},
         restore_request::{RestoreError, RestoreRequest, check_node},
     },
 };
 use skein_master_state::{
     Capability, ClusterState,
     authorization::AuthorizationDenied,
+    state::volumes::is_host_path_name,
     storage::volume_tasks::{TaskStep, VolumeWork},
 };
 use skein_proto::{
@@ -61,6 +62,7 @@ pub(super) async fn restore(
             let (work, others) =
                 decode(&request)?.replace(state, &current_call::caller(), replica, &backup, node.id)?;
             others.iter().for_each(|other| current_call::record_changed_object(|| other.name.clone()));
+            check_vacant(leader, &node, unclaimed_host_paths(state, &work, node.id)).await?;
             (VolumeWork::Restore(work), others)
         }
         None => (extract(leader, service, &backup, &request, node.id).await?, Vec::new()),
@@ -107,6 +109,27 @@ pub(super) async fn restore(
             response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))
         }));
     }))
+}
+
+/// Rejects a node that has files in one of these host paths.
+async fn check_vacant(leader: &LeaderServices, node: &Node, paths: Vec<String>) -> Result<(), VolumeError> {
+    if paths.is_empty() {
+        return Ok(());
+    }
+    let queries = paths.into_iter().map(|source| v1::StorageQuery { source, ..Default::default() }).collect();
+    let survey = leader
+        .volumes
+        .survey(v1::SurveyStorageRequest { queries, node_ids: vec![node.id.to_string()] })
+        .await;
+    let node = &node.description.name;
+    let report = survey.nodes.first().ok_or_else(|| VolumeError::NotSurveyed { node: node.clone() })?;
+    report.found.iter().find(|one| one.has_data).map_or(Ok(()), |taken| {
+        Err(VolumeError::Rejected(format!(
+            "{node} already has files in {}: move them away, or choose another node with --to NODE; if all nodes share \
+             that path, list it in x-skein.data.shared",
+            taken.source
+        )))
+    })
 }
 
 fn decode(request: &RestoreVolumeBackupRequest) -> Result<RestoreRequest<'_>, CallError> {
@@ -195,6 +218,13 @@ async fn extract(
 ) -> Result<VolumeWork, CallError> {
     let volumes =
         if request.new_volume.is_empty() { backup.volumes.clone() } else { vec![request.new_volume.clone()] };
+    if request.new_volume.is_empty() && volumes.iter().any(|name| is_host_path_name(&backup.stack, name)) {
+        return Err(VolumeError::Rejected(format!(
+            "this backup contains host paths, which only a deployed service can restore: run skein compose create, then \
+             restore {service} again"
+        ))
+        .into());
+    }
     for volume in &volumes {
         check_volume_name("new_volume", volume)?;
         current_call::record_changed_object(|| format!("volume {volume}"));

@@ -130,6 +130,9 @@ pub(super) fn configure(
     if config.sizing.enabled.is_none() {
         Arc::make_mut(&mut config).sizing.enabled = before.config.sizing.enabled;
     }
+    if config.volume_backups.schedule.is_none() {
+        Arc::make_mut(&mut config).volume_backups.schedule.clone_from(&before.config.volume_backups.schedule);
+    }
     if config.networking.route_keys_on_disk.is_none() {
         Arc::make_mut(&mut config).networking.route_keys_on_disk =
             before.config.networking.route_keys_on_disk;

@@ -153,6 +153,7 @@ fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
     if config.networking.route_keys_on_disk.is_some()
         || config.volume_backups.is_in_cluster()
         || config.volume_backups.disk_percent.is_some()
+        || config.volume_backups.schedule.is_some()
     {
         FeatureLevel::SIXTH
     } else if config.networking.mtu.is_some()

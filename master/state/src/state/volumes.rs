@@ -11,9 +11,11 @@
 //! | What does a volume keep when its service is removed? | `identity` |
 //! | When does an anonymous volume expire? | `releases` |
 //! | Where is a project's home, and which paths does it have? | `project_homes` |
+//! | Which policy backs up a service, and with which host paths? | `backup_policy` |
 //! | Which data do backups omit? | `backup_gaps` |
 
 mod backup_gaps;
+mod backup_policy;
 mod identity;
 mod on_node;
 mod project_homes;
@@ -29,6 +31,7 @@ use skein_common::{NodeId, ServiceId, instance::Slot, service::Mount};
 
 pub use self::{
     backup_gaps::{is_dispensable, is_inside_saved_volume},
+    backup_policy::{HostPath, is_host_path_name},
     identity::VolumeRecord,
     on_node::NodeVolumes,
     records::{DataNeed, DataRecord, NodeData},

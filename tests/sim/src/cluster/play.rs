@@ -143,6 +143,7 @@ impl SimCluster {
             Action::ControlStack(control) => self.control_stack(control)?,
             Action::Compose(files, command) => self.compose(files, command)?,
             Action::Idle { days } => self.idle(days)?,
+            Action::EnableBackups => self.enable_backups(),
             Action::BackUpAll => self.back_up_all()?,
             Action::RemoveMachine(number) => self.remove_machine(number)?,
             Action::Snapshot { machine, restarts_agent } => self.take_snapshot(machine, restarts_agent)?,

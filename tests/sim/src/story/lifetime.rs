@@ -34,6 +34,9 @@ pub(super) fn add_to(steps: &mut Vec<Step>, seed: u64) {
         let first = steps.len() / 4;
         interleave(steps, added, first, rng);
     }
+    if rng.percent(25) {
+        interleave(steps, vec![Step { action: Action::EnableBackups, pause: 0 }], 0, rng);
+    }
 }
 
 /// Inserts the steps at random positions from `first` on, in their order.

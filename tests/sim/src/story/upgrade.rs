@@ -21,6 +21,7 @@ impl Action {
         match self {
             Self::ControlStack(_) => Some(Capability::StackLifecycle),
             Self::Compose(..) => Some(Capability::StorageAdmission),
+            Self::EnableBackups => Some(Capability::ImplicitBackups),
             Self::Idle { .. } => Some(Capability::VolumeRelease),
             Self::RemoveMachine(_) => Some(Capability::LostDataHolds),
             Self::Snapshot { .. } | Self::Hardship(Hardship { fault: Fault::LostCheckpoint, .. }) => {

@@ -33,6 +33,10 @@ pub async fn three_machines_survive_the_loss_of_masters_and_nodes() -> Result<()
     run("three-machines.steps", 3).await
 }
 
+pub async fn a_project_outlives_two_homes() -> Result<()> {
+    run("lost-home.steps", 3).await
+}
+
 pub async fn three_machines_are_rebuilt() -> Result<()> {
     run("rebuild-three.steps", 3).await
 }

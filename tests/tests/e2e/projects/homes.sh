@@ -100,6 +100,7 @@ stays() {
     eventually prints 'symbolic link' skein service ps shop_app -o json
 
     skein compose down
+    prints 'shop_project.site .* unused' skein volume ls
     rm data && refuses './data has vanished' up
     skein compose down --volumes
     (cd ../clone && git checkout -q . && CI=true up)
@@ -120,6 +121,7 @@ moves() {
     prints 'shop_app stays on one node, because it can write to ./site' up --move-home
     sees 1 2 a a a
     prints stale cat .skein-replaced/*/data/rows
+    prints "shop_project.data +$1 .* left behind" skein volume ls
     store b
     prints '^b$' cat single
     for _ in 1 2; do
@@ -131,6 +133,7 @@ moves() {
     skein compose stop
     skein volume move shop --to "$2"
     prints "is in volume shop_project.data on $2" up
+    prints "left behind .in $PWD/data" skein volume ls
     sees 1 2 b b b
     store c
     prints '^b$' cat data/rows

@@ -10,7 +10,7 @@ use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage as _, Value as Setting,
 };
 use serde_json::Value;
-use skein_common::{Timestamp, resources::amount::parse_bytes};
+use skein_common::{Timestamp, cluster::VolumeBackupConfig, resources::amount::parse_bytes};
 use skein_compose::diagnostic::suggest;
 use skein_output::{Column, OutputFormat, TableRow, column, json, text};
 use skein_proto::{
@@ -76,6 +76,7 @@ Keys (skein cluster config shows their current values):
   console.host                           host name of the web console
   console.certificate                    secret containing its certificate and key, or auto
   volume_backups.location                directory shared by all nodes, or s3://BUCKET/PREFIX
+  volume_backups.schedule                when all data is backed up, or off
   volume_backups.password_secret         secret containing the backup password
   volume_backups.s3_endpoint             S3 endpoint URL
   volume_backups.disk_percent            share of a node's disk for the location cluster
@@ -142,6 +143,8 @@ impl SettingKey {
         if self.name == MODE {
             return Err("change it with skein network switch, which checks each step".into());
         }
+        // The masters keep a schedule that an update omits.
+        let text = text.or((self.name == "volume_backups.schedule").then_some(VolumeBackupConfig::OFF));
         let section =
             self.sections.iter().try_fold(config, |outer, field| outer.get_field_mut(field).as_message_mut());
         let section = section.ok_or("is not a setting")?;

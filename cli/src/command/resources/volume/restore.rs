@@ -3,13 +3,18 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    io::{self, IsTerminal as _},
     time::{Duration, SystemTime},
 };
 
 use clap::builder::NonEmptyStringValueParser;
 use clap_complete::ArgValueCompleter;
 use skein_common::Timestamp;
-use skein_output::{text, volume::short_id};
+use skein_master_state::state::volumes::is_host_path_name;
+use skein_output::{
+    text,
+    volume::{replica as replica_name, short_id},
+};
 use skein_proto::v1::{
     DataKind, DataNeed, Node, RestoreVolumeBackupRequest, VolumeBackup,
     restore_volume_backup_response::News as RestoreNews,
@@ -72,6 +77,9 @@ pub struct RestoreArgs {
     /// Cancel a failed restore and run the replica with the volumes in their current state
     #[arg(long, conflicts_with_all = ["to", "at", "backup", "node", "from", "from_cluster", "into", "path", "volume"])]
     pub cancel: bool,
+    /// With --node, do not prompt before discarding the writes since the backups; only a terminal is prompted
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
@@ -98,14 +106,20 @@ async fn replicas_on(app: &App, node: &str) -> Result<BTreeSet<String>, Failure>
     Ok(restorable(app.api.node(node).await?, &[]))
 }
 
-/// The replicas with named volumes on the node, and those whose other data there has been dumped.
+/// The replicas with named volumes on the node, and those whose other data there has backups.
 fn restorable(node: Node, backups: &[VolumeBackup]) -> BTreeSet<String> {
-    let dumps = backups.iter().filter(|backup| backup.volumes.is_empty() && backup.slot > 0);
-    let dumped: BTreeSet<_> = dumps.map(replica_name).collect();
     let others = node.data.into_iter().filter(|data| {
-        matches!(data.kind(), DataKind::BindMount | DataKind::AnonymousVolume)
-            && matches!(data.need(), DataNeed::InUse | DataNeed::Stopped)
-            && dumped.contains(&data.owner)
+        let contains = |backup: &VolumeBackup| match data.kind() {
+            DataKind::Volume => backup.volumes.contains(&data.source),
+            DataKind::BindMount
+                if backup.volumes.iter().any(|name| is_host_path_name(&backup.stack, name)) =>
+            {
+                true
+            }
+            _ => backup.volumes.is_empty(),
+        };
+        matches!(data.need(), DataNeed::InUse | DataNeed::Stopped)
+            && backups.iter().any(|one| one.slot > 0 && contains(one) && replica_name(one) == data.owner)
     });
     node.local_volumes
         .into_iter()
@@ -123,10 +137,11 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     let is_empty =
         lost.local_volumes.is_empty() && lost.data.iter().all(|data| data.kind() == DataKind::PushedImage);
     let backups = if is_empty { Vec::new() } else { app.api.volume_backups("", false).await?.backups };
-    let (all, mut failures) = (restorable(lost, &backups), Vec::new());
+    let (all, mut failures) = (restorable(lost.clone(), &backups), Vec::new());
     let mut left = all.clone();
     let at = text::instant(args.at.map(Into::into).as_ref());
     let limit = at.unwrap_or_else(|| skein_os::clock::now() + CLOCK_TOLERANCE);
+    confirm_loss(app, args, &lost, &all, &backups, limit).await?;
     for name in restore_order(&all, &backups, limit) {
         if left.contains(name) {
             failures.extend(restore(app, args, name).await.err().map(|failure| (name, failure)));
@@ -137,10 +152,63 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     for (name, failure) in &failures {
         app.terminal.print_stderr(&format!("failed to restore {name}: {failure}"));
     }
+    report_lost_homes(app, &lost).await?;
     match failures.len() {
         0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
         count => Err(Failure::Failed(format!("{count} of {} replicas were not restored", all.len()))),
     }
+}
+
+/// Shows which writes the restores discard, before any of them starts.
+async fn confirm_loss(
+    app: &App,
+    args: &RestoreArgs,
+    lost: &Node,
+    replicas: &BTreeSet<String>,
+    backups: &[VolumeBackup],
+    limit: Timestamp,
+) -> Result<(), Failure> {
+    let (node, until) =
+        (skein_output::node::name(lost), text::instant(lost.liveness_at.as_ref()).unwrap_or_else(text::now));
+    let spans = replicas.iter().filter_map(|name| {
+        let (from, _) = latest_backup(name, backups, limit)?;
+        let [start, end] = [from, until].map(text::rfc3339_seconds);
+        Some(format!("  {name}: {}, from {start} to {end}", text::duration(until.since(from))))
+    });
+    let spans = Vec::from_iter(spans).join("\n");
+    if spans.is_empty() {
+        return Ok(());
+    }
+    app.terminal.print_stderr(&format!(
+        "This discards the writes between each backup and the loss of {node}:\n{spans}"
+    ));
+    let prompts = !args.yes && io::stdin().is_terminal() && app.terminal.err_is_terminal;
+    if prompts && !app.terminal.confirm("Restore?").await {
+        return Err(Failure::Failed(format!("nothing was restored; the replicas keep waiting for {node}")));
+    }
+    Ok(())
+}
+
+/// Backups do not contain a project's checkout, and services that refer to the host still wait for their home.
+async fn report_lost_homes(app: &App, lost: &Node) -> Result<(), Failure> {
+    let (services, node) = (app.api.services(&[]).await?, skein_output::node::name(lost));
+    let homes = services.iter().filter_map(|one| crate::images::spec_of(one)?.placement.home);
+    let stacks: BTreeSet<_> =
+        homes.filter(|home| home.is_on(&lost.id, node)).map(|home| home.stack).collect();
+    for stack in stacks {
+        app.terminal.note(&format!(
+            "The home of {stack} was on {node}, so services that need other files of that host keep waiting. To give it \
+             a new home, run skein compose up -d --move-home in a checkout on the node with its data."
+        ));
+    }
+    Ok(())
+}
+
+/// The time of the replica's latest backup up to `limit`, and whether that is a dump.
+fn latest_backup(replica: &str, backups: &[VolumeBackup], limit: Timestamp) -> Option<(Timestamp, bool)> {
+    let own = backups.iter().filter(|backup| replica_name(backup) == replica);
+    let dated = own.filter_map(|one| Some((text::instant(one.created_at.as_ref())?, one.volumes.is_empty())));
+    dated.filter(|(at, _)| *at <= limit).max()
 }
 
 /// A shared volume is restored only once, so the replica with the latest backup comes first. Dumps, which contain no
@@ -152,20 +220,9 @@ fn restore_order<'a>(
 ) -> Vec<&'a String> {
     let mut order: Vec<_> = replicas.iter().collect();
     order.sort_by_cached_key(|name| {
-        let own = backups.iter().filter(|backup| replica_name(backup) == **name);
-        let dated =
-            own.filter_map(|one| Some((text::instant(one.created_at.as_ref())?, one.volumes.is_empty())));
-        let latest = dated.filter(|(at, _)| *at <= limit).max();
-        Reverse(latest.map(|(at, is_dump)| (!is_dump, at)))
+        Reverse(latest_backup(name, backups, limit).map(|(at, is_dump)| (!is_dump, at)))
     });
     order
-}
-
-fn replica_name(backup: &VolumeBackup) -> String {
-    match backup.slot {
-        0 => format!("{}.{}", backup.service, backup.node),
-        slot => format!("{}.{slot}", backup.service),
-    }
 }
 
 /// A new machine has the name of a lost one. Restores the replicas that have no data from their backups yet.
@@ -184,7 +241,12 @@ async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Resu
         settled.extend(replicas_on(app, &other.node).await?);
     }
     settled.extend(
-        listed.volumes.into_iter().filter(|one| one.last_backup_at.is_some()).flat_map(|one| one.replicas),
+        listed
+            .volumes
+            .into_iter()
+            .chain(listed.host_paths)
+            .filter(|one| one.last_backup_at.is_some())
+            .flat_map(|one| one.replicas),
     );
     latest.retain(|name, backup| {
         backup.node == node
@@ -228,8 +290,15 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
                 let at =
                     text::instant(backup.created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
                 let name = args.into.as_deref().unwrap_or(target);
+                let loss = match args.into.is_none() && args.node.is_none() {
+                    true => format!(
+                        ", without the writes of the last {}",
+                        text::age(backup.created_at.as_ref(), text::now())
+                    ),
+                    false => String::new(),
+                };
                 app.terminal
-                    .note(&format!("restoring {name} from backup {} taken at {at}", short_id(&backup)));
+                    .note(&format!("restoring {name} from backup {} taken at {at}{loss}", short_id(&backup)));
                 if args.to.is_some() && args.into.is_none() && args.node.is_none() {
                     app.terminal.note(
                         "Later writes are not included. To leave a healthy node, use skein volume move.",

@@ -5,7 +5,7 @@
 
 use skein_common::{
     Violations,
-    service::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore},
+    service::{BACKUP_LABEL, BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore, ServiceSpec},
 };
 
 use crate::{
@@ -16,8 +16,26 @@ use crate::{
     yaml::YamlValue,
 };
 
-/// `"0 3 * * *"`, or a section.
+/// A policy, or whether the cluster's schedule applies.
 pub fn read(
+    field: &Field<'_>,
+    spec: &mut ServiceSpec,
+    stack: &str,
+    declared: &DeclaredVolumes,
+    origins: &mut FieldOrigins,
+    report: &mut DiagnosticReport,
+) {
+    if let YamlValue::Scalar(scalar) = &field.node.value
+        && let Some(applies) = scalar.flag()
+    {
+        spec.labels.insert(BACKUP_LABEL.to_owned(), applies.to_string());
+    } else {
+        spec.backup = read_policy(field, stack, declared, origins, report).map(Box::new);
+    }
+}
+
+/// `"0 3 * * *"`, or a section.
+fn read_policy(
     field: &Field<'_>,
     stack: &str,
     declared: &DeclaredVolumes,

@@ -38,7 +38,7 @@ pub const EXTENSION: Syntax = Section(
     &[
         ("affinity anti_affinity", OneOrMore(&Either(&TEXT, &AFFINITY))),
         ("autoscale", AUTOSCALE),
-        ("backup", Either(&CRON, &BACKUP)),
+        ("backup", Either(&Either(&FLAG, &CRON), &BACKUP)),
         ("balance", BALANCE),
         ("canary", Either(&COUNT, &CANARY)),
         ("data", Section(keys::DATA, &[("disposable shared", TEXTS), ("failover_after", DURATION)])),

@@ -35,6 +35,8 @@ fn replicas_with_data(state: &ClusterState, node: NodeId) -> Vec<Replica> {
         let is_there = |slot: &Slot| {
             let latest = || Some(state.volumes().latest_data(service, service.generation, *slot)?.node);
             (service.spec.has_local_volumes() && state.volumes().home(service.id, *slot) == Some(node))
+                || (matches!(slot, Slot::Number(1..))
+                    && state.volumes().unpinned_node(service, *slot) == Some(node))
                 || (has_policy
                     && matches!(slot, Slot::Number(1..))
                     && state.volumes().data_node(service.id, *slot).or_else(latest) == Some(node))
@@ -56,7 +58,8 @@ fn global_services_with_data(state: &ClusterState) -> impl Iterator<Item = &Arc<
 fn sole_copies_with_backups(state: &ClusterState, node: NodeId) -> Vec<Replica> {
     let mut found = replicas_with_data(state, node);
     found.retain(|(service, slot)| {
-        service.owner.is_none() && state.volumes().home(service.id, *slot) == Some(node)
+        let own = state.volumes().unpinned_node(service, *slot).or(state.volumes().home(service.id, *slot));
+        service.owner.is_none() && own == Some(node)
     });
     let is_protected = |(service, slot): &&Replica| {
         let is_other_copy = |one: &Arc<Instance>| {
@@ -70,7 +73,7 @@ fn sole_copies_with_backups(state: &ClusterState, node: NodeId) -> Vec<Replica> 
         (service.spec.backup.is_some() || known.last.is_some() || known.diverged)
             && !state.instances_of(service.id).any(is_other_copy)
     };
-    let volumes = |(service, slot): &Replica| state.volumes().volume_names(service, *slot);
+    let volumes = |(service, slot): &Replica| state.volumes().needed_contents(service, *slot);
     let protected: BTreeSet<_> = found.iter().filter(is_protected).flat_map(volumes).collect();
     found.retain(|replica| volumes(replica).iter().any(|name| protected.contains(name)));
     found
@@ -79,7 +82,7 @@ fn sole_copies_with_backups(state: &ClusterState, node: NodeId) -> Vec<Replica> 
 /// Keeps a replica from starting with empty volumes, as after a failed restore. Replicas with an equal cause share their
 /// data, and are released together.
 fn hold(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId, problem: &str) {
-    let volumes = step.state.volumes().volume_names(service, slot);
+    let volumes = step.state.volumes().needed_contents(service, slot);
     let problem = match volumes.is_empty() {
         true => format!("{problem} ({})", step.state.slot_name(service, slot)),
         false => problem.to_owned(),
@@ -112,7 +115,8 @@ pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node
         let has_data =
             step.state.volumes().data_records(&service, slot).iter().any(|record| record.node == lost.id);
         let mut known = step.state.volumes().backups_of(service.id, slot);
-        if has_data && !service.spec.has_local_volumes() && !known.lacks_data() {
+        let is_unpinned = step.state.volumes().unpinned_node(&service, slot).is_some();
+        if is_unpinned || (has_data && !service.spec.has_local_volumes() && !known.lacks_data()) {
             known.diverge();
             put(step, service.id, slot, known);
         }

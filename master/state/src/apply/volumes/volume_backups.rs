@@ -132,6 +132,12 @@ fn settle(
 ) -> ReplicaBackups {
     let mut former_copies = known.former_copies;
     if matches!(slot, Slot::Number(_)) {
+        if let Some(StopCause::Restore { volumes, .. }) = &known.stopped_for
+            && step.state.volumes().data_node(service.id, slot) != Some(node)
+        {
+            former_copies.extend(step.state.volumes().unpinned_node(service, slot));
+            step.state.settle_host_paths(service, slot, node, volumes);
+        }
         former_copies.extend(step.state.volumes.set_home((service.id, slot), node));
         former_copies.remove(&node);
     }

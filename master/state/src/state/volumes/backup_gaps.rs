@@ -51,9 +51,10 @@ impl<'a> VolumeIndex<'a> {
         }
         let expects_all =
             policy.is_none_or(|policy| policy.volumes.is_empty()) && !self.state.is_legacy_service(service);
-        let mut data = self.data_in_use(service, slot);
+        let (mut data, saved) = (self.data_in_use(service, slot), self.saved_host_paths(service));
         data.retain(|one| {
             one.kind != DataKind::Volume
+                && !saved.iter().any(|path| path.contains(&one.source))
                 && !(is_dispensable(&one.source) || is_dispensable(&one.target))
                 && (expects_all || is_inside_saved_volume(&service.spec, one))
         });

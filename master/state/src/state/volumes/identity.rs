@@ -78,7 +78,10 @@ impl VolumeIndex<'_> {
         }
         let placed = self.state.instances_in(service, slot).filter(|one| one.is_live() && one.node.is_some());
         let latest = placed.max_by_key(|one| (one.is_ready(), one.created_revision));
-        latest.and_then(|one| one.node).or_else(|| self.home(service, slot))
+        latest
+            .and_then(|one| one.node)
+            .or_else(|| self.unpinned_node(self.state.service(service)?, slot))
+            .or_else(|| self.home(service, slot))
     }
 
     /// The slots of a service that have an instance, a node or a backup record.
@@ -261,7 +264,7 @@ impl ClusterState {
             self.volumes.data.values().flatten().any(|record| record.node == node && record.source == *volume)
         };
         let is_affected = |(id, slot): &(ServiceId, Slot)| {
-            let volumes = self.service(*id).map(|service| self.volumes().volume_names(service, *slot));
+            let volumes = self.service(*id).map(|service| self.volumes().needed_contents(service, *slot));
             volumes.iter().flatten().filter(|volume| is_selected(volume)).any(|volume| {
                 self.volumes().data_node(*id, *slot).map_or_else(|| is_recorded(volume), |own| own == node)
             })

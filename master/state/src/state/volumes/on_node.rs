@@ -49,18 +49,6 @@ impl NodeVolumes<'_> {
         self.users.get(volume).map_or(&[], Vec::as_slice)
     }
 
-    /// The latest backup that the volume descends from. The backup of any user contains it, unless that user's policy
-    /// selects others.
-    #[must_use]
-    pub fn last_backup(&self, volume: &str) -> Option<Timestamp> {
-        let backups = self.users(volume).iter().filter_map(|&(service, slot)| {
-            let saved = self.index.saved_volumes(self.index.state.service(service)?, slot, self.node);
-            let is_saved = saved.is_empty() || saved.iter().any(|name| name == volume);
-            self.index.backups_of(service, slot).last.filter(|_| is_saved)
-        });
-        backups.max()
-    }
-
     /// The latest backup of the volume by a service that has since been removed.
     #[must_use]
     pub fn last_retained_backup(&self, volume: &str) -> Option<Timestamp> {

@@ -29,11 +29,11 @@ fn a_shared_volume_keeps_the_backup_of_a_removed_user() {
 
     let volumes = cluster.state.volumes().on_node(node);
     assert_eq!(volumes.users("data"), [db.min(tool), db.max(tool)]);
-    assert_eq!((volumes.last_backup("data"), volumes.last_retained_backup("data")), (Some(EPOCH), None));
+    assert_eq!(volumes.last_retained_backup("data"), None);
     assert!(!volumes.is_used("other"));
 
     cluster.state.drop_service(db.0);
     let volumes = cluster.state.volumes().on_node(node);
     assert_eq!(volumes.users("data"), [tool]);
-    assert_eq!((volumes.last_backup("data"), volumes.last_retained_backup("data")), (None, Some(EPOCH)));
+    assert_eq!(volumes.last_retained_backup("data"), Some(EPOCH));
 }

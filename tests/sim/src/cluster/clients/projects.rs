@@ -10,6 +10,7 @@ use std::{
 
 use skein_common::{
     Revision, ServiceId,
+    node::Node,
     placement::ProjectHome,
     service::{Generation, HomePath, OneOff, ServiceMode, ServiceSpec, rollout::RolloutPhase},
 };
@@ -46,6 +47,8 @@ pub struct ProjectLedger {
     sources: BTreeMap<String, String>,
     /// The versions of one-shot services that have completed since the user last asked for them.
     seeded: BTreeSet<String>,
+    /// The user adds `--move-home`.
+    moves_home: bool,
 }
 
 impl SimCluster {
@@ -116,7 +119,7 @@ impl SimCluster {
         let mut stack =
             prepared.map_err(|errors| self.fail(format!("{files} is invalid: {errors:?}"))).ok()?;
         if let Some(project) = self.project_home(&stack).filter(|_| files.is_on_node && !files.is_second) {
-            self.count_event("ComposeAtHome");
+            self.count_event(if self.project.moves_home { "HomeMoved" } else { "ComposeAtHome" });
             stack.set_home(&project);
             for path in stack.paths.clone() {
                 let volumes = self.raft.state.volumes();
@@ -138,20 +141,27 @@ impl SimCluster {
             || self.nodes.iter().any(|node| node.engine.disk.contains_key(volume))
     }
 
-    /// A new project gets its home on the first machine.
+    /// A new project gets its home on the first machine. One that moves follows its remaining data.
     fn project_home(&self, stack: &Stack) -> Option<ProjectHome> {
         let state = &self.raft.state;
+        let home_on = |node: &Node| ProjectHome {
+            stack: PROJECT.to_owned(),
+            node_id: node.id.to_string(),
+            node: node.description.name.clone(),
+            directory: stack.home.directory.display().to_string(),
+        };
+        if self.project.moves_home {
+            let with_data = stack.paths.iter().flat_map(|path| state.volumes().nodes_with(&path.name));
+            let mut nodes =
+                with_data.chain(self.nodes.iter().map(|node| node.id)).filter_map(|id| state.node(id));
+            return nodes.find(|node| node.takes_instances()).map(|node| home_on(node));
+        }
         state.volumes().project_home(PROJECT).cloned().or_else(|| {
             let is_new = state.supports(Capability::ProjectHomes)
                 && self.project.sources.is_empty()
                 && !state.is_project(PROJECT);
             let node = state.node(self.nodes.first()?.id).filter(|node| is_new && node.takes_instances())?;
-            Some(ProjectHome {
-                stack: PROJECT.to_owned(),
-                node_id: node.id.to_string(),
-                node: node.description.name.clone(),
-                directory: stack.home.directory.display().to_string(),
-            })
+            Some(home_on(node))
         })
     }
 
@@ -295,18 +305,16 @@ impl SimCluster {
         if is_broken && self.user.open.is_none() {
             let with_tools = state.service_by_name(&Part::Tools.service()).is_some();
             let known = self.project.checkout;
-            let files = Checkout { version: known.version + 3, crashes: false, ..known };
-            // `up` rightly refuses once the only node with the paths has left, and this user has no copy of them.
+            // `up` rightly refuses once the only node with the paths has left. The user follows its hint.
             let is_lost = state
                 .services_of_stack(PROJECT)
                 .filter_map(|one| state.volumes().node_with_paths(&one.spec))
                 .any(|node| state.node(node).is_none());
-            let command = if is_lost {
-                ComposeCommand::Down { volumes: false }
-            } else {
-                ComposeCommand::Up { with_tools, accepts_change: true }
-            };
-            let line = self.compose(files, command);
+            let is_second = known.is_second && !is_lost;
+            let files = Checkout { version: known.version + 3, crashes: false, is_second, ..known };
+            self.project.moves_home = is_lost;
+            let line = self.compose(files, ComposeCommand::Up { with_tools, accepts_change: true });
+            self.project.moves_home = false;
             self.narrate(&line.unwrap_or_default());
             self.wait(10_000);
         }

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_common::access::Caller;
-use skein_common::{NodeId, VolumeTaskId, instance::Slot, service::BackupMethod};
+use skein_common::{NodeId, ServiceId, VolumeTaskId, instance::Slot, service::BackupMethod};
 use skein_master_leader::volumes::VolumeLoop;
 use skein_master_planner::volume_tasks::{
     StepResult, Transition,
@@ -19,7 +19,11 @@ use skein_master_state::{
 };
 
 use crate::{
-    cluster::{ProposalOrigin, SimCluster, SimEvent, engine::Rows},
+    cluster::{
+        ProposalOrigin, SimCluster, SimEvent,
+        engine::{DirectoryKind, Rows},
+        user::UserCommand,
+    },
     promise::Promise,
 };
 
@@ -42,6 +46,44 @@ impl SimCluster {
         self.request_task(VolumeWork::Backup { service, slot: FIRST, fresh_start: false }, node)
     }
 
+    pub(in crate::cluster) fn enable_backups(&mut self) -> String {
+        let mut config = self.raft.state.settings().config.clone();
+        Arc::make_mut(&mut config).volume_backups.schedule = Some("@daily".to_owned());
+        self.ask(UserCommand::Send(Arc::new(CommandKind::ConfigureCluster { expected: None, config })));
+        "enable backups of all data".to_owned()
+    }
+
+    /// Once backups are enabled, a volume to which a container writes has a backup, or a failure that users can see.
+    pub(in crate::cluster) fn unconverged_backups(&self) -> Option<String> {
+        let state = &self.raft.state;
+        state.settings().config.volume_backups.active_schedule()?;
+        let engines = self.nodes.iter().filter(|node| node.is_connected()).map(|node| &node.engine);
+        engines.flat_map(|engine| engine.processes().map(move |one| (engine, one))).find_map(
+            |(engine, (id, process))| {
+                let volume = engine
+                    .directory(id)
+                    .filter(|one| one.kind == DirectoryKind::Volume && !one.is_read_only)?
+                    .name;
+                let service = state.service(process.service)?;
+                let mut slots = state.volumes().known_slots(service.id).into_iter();
+                let is_missing = service.spec.backup.is_none()
+                    && !service.spec.mode.is_job()
+                    && service.spec.has_local_volumes()
+                    && !engine.disk.get(&volume)?.is_empty()
+                    && self.repository.iter().all(|(backup, _)| !backup.volumes.contains(&volume))
+                    && slots.all(|slot| state.volumes().backups_of(service.id, slot).failure.is_none());
+                is_missing.then(|| format!("{volume} of {} has no backup", process.service_name))
+            },
+        )
+    }
+
+    /// The name on the simulated disk for a volume in a backup of the service.
+    fn directory_of(&self, service: ServiceId, volume: &str) -> Option<String> {
+        let paths = self.raft.state.volumes().host_paths(self.raft.state.service(service)?);
+        let path = paths.iter().find(|path| path.name == volume);
+        Some(path.map_or_else(|| volume.to_owned(), |one| one.path.display().to_string()))
+    }
+
     pub(in crate::cluster) fn back_up_all(&mut self) -> Option<String> {
         let services = self.raft.state.services().filter(|one| one.owner.is_none());
         let mut names: Vec<_> = services.map(|one| one.spec.name.clone()).collect();
@@ -54,8 +96,11 @@ impl SimCluster {
         let replica = Replica::new(state, state.service_by_name(name)?, FIRST);
         let node = to.or(replica.node(state))?;
         check_node(&replica, state.node(node)?).ok()?;
-        let backups =
-            self.repository.iter().map(|(backup, _)| backup).filter(|backup| backup.service == name);
+        let backups = self
+            .repository
+            .iter()
+            .map(|(backup, _)| backup)
+            .filter(|backup| backup.service == name && backup.slot == 1);
         let backup =
             request.select(state, replica.name.clone(), &backups.cloned().collect::<Vec<_>>(), true).ok()?;
         let (work, _) = request.replace(state, &Caller::Root, &replica, &backup, node).ok()?;
@@ -149,9 +194,11 @@ impl SimCluster {
 
     fn perform_volume_step(&mut self, node: usize, task: &VolumeTask) -> Option<()> {
         match (&task.work, task.step) {
-            (VolumeWork::Backup { service, .. }, TaskStep::Saving) => {
-                let spec = self.raft.state.service(*service)?.spec.clone();
-                let volume = &spec.container.mounts.first()?.source;
+            (VolumeWork::Backup { service, slot, .. }, TaskStep::Saving) => {
+                let owner = self.raft.state.service(*service)?.clone();
+                let (spec, volumes) =
+                    (&owner.spec, self.raft.state.volumes().backup_contents(&owner, *slot, task.node));
+                let volume = &self.directory_of(*service, volumes.first()?)?;
                 let rows: Rows = self.nodes[node].engine.disk.get(volume)?.clone();
                 let stops = spec.backup.as_ref().is_some_and(|policy| policy.method == BackupMethod::Stop);
                 if stops {
@@ -164,23 +211,31 @@ impl SimCluster {
                     );
                 }
                 self.save_on_holders(task)?;
-                let is_own = |one: &Snapshot| one.service == spec.name && one.volumes.contains(volume);
+                let is_own = |one: &Snapshot| {
+                    one.is_of_replica(&self.raft.state, (*service, *slot)) && one.volumes == volumes
+                };
                 let previous =
                     self.repository.iter().rfind(|(one, _)| is_own(one)).map(|(_, rows)| rows.clone());
-                self.check_backup(node, (&spec.name, volume), previous.as_ref(), &rows);
+                self.check_backup(node, (&task.target, volume), previous.as_ref(), &rows);
                 let backup = Snapshot {
                     id: task.id.to_string(),
                     created_at: task.created_at,
                     service: spec.name.clone(),
-                    slot: 1,
+                    slot: if let Slot::Number(number) = slot { *number } else { 0 },
                     node: self.nodes[node].name.clone(),
-                    volumes: vec![volume.clone()],
+                    volumes,
                     ..Snapshot::default()
                 };
                 self.repository.push((backup, rows));
+                if self.raft.state.has_implicit_backups(&owner) {
+                    self.count_event("ImplicitBackupSaved");
+                }
             }
             (VolumeWork::Restore(restore), TaskStep::Writing) => {
-                let (volume, source) = (restore.volumes.first()?, restore.backup.as_ref()?);
+                let (volume, source) = (
+                    &self.directory_of(restore.service, restore.volumes.first()?)?,
+                    restore.backup.as_ref()?,
+                );
                 self.can_read_backup(&source.id).then_some(())?;
                 let (_, rows) = self.repository.iter().find(|(backup, _)| backup.id == source.id)?.clone();
                 self.coverage.check(Promise::BackupsAreConsistent);

@@ -44,7 +44,7 @@ pub struct DataLedger {
     saved: BTreeSet<(ServiceId, Slot)>,
     /// The volumes that the user has asked to delete, until the project is deployed again.
     doomed: BTreeSet<String>,
-    /// The volumes that may lack rows of their latest backup without a warning, why, and the services that
+    /// The volumes that may lack rows of their latest backup without a warning, why, and the replicas that
     /// have been backed up since.
     rewound: BTreeMap<(usize, String), (Excuse, BTreeSet<String>)>,
 }
@@ -294,12 +294,12 @@ impl SimCluster {
     pub(in crate::cluster) fn check_backup(
         &mut self,
         node: usize,
-        (service, volume): (&str, &str),
+        (replica, volume): (&str, &str),
         previous: Option<&Rows>,
         rows: &Rows,
     ) {
         let rewound = self.data.rewound.get_mut(&(node, volume.to_owned()));
-        let excuse = rewound.and_then(|(excuse, saved)| saved.insert(service.to_owned()).then_some(*excuse));
+        let excuse = rewound.and_then(|(excuse, saved)| saved.insert(replica.to_owned()).then_some(*excuse));
         let Some(previous) = previous else { return };
         let promise = Promise::BackupsAreNotSuperseded;
         self.coverage.check(promise);

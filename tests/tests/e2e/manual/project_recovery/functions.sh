@@ -170,3 +170,17 @@ restart_master() {
     printf '%s\n' "$@" >/etc/default/skein-master
     systemctl restart skein-master
 }
+
+# A third project, which has its home in a local directory
+check_out_wiki() {
+    tar -C app -c busybox | docker import - wiki:1
+    mkdir /root/wiki && cp /mnt/wiki.yaml /root/wiki/compose.yaml && touch /root/wiki/notes
+}
+wiki() { env -C /root/wiki skein compose "$@"; }
+# in_wiki SCRIPT: runs in each directory with data.
+in_wiki() {
+    for service in db web media; do
+        skein exec "wiki_$service" -- /busybox sh -ec "for one in /data/*; do cd \$one; $1; done" || return
+    done
+}
+wiki_has() { eventually in_wiki "/busybox grep -x $1 file"; }

@@ -1,0 +1,122 @@
+//! `skein backup enable` and `disable`: the cluster's schedule for the data of services without a backup policy.
+
+use std::collections::BTreeSet;
+
+use clap::builder::NonEmptyStringValueParser;
+use skein_common::cluster::VolumeBackupConfig;
+use skein_output::{text::printable, volume::backup_warnings};
+use skein_proto::v1;
+
+use crate::{
+    app::App,
+    command::{each, resources::volume::back_up},
+    failure::Failure,
+    legacy::capabilities,
+};
+
+/// Back up the data of all current and future services on a schedule
+///
+/// Covers named volumes, and the directories and writable host paths of Compose projects. Each backup pauses the
+/// containers that write to the data for at most 5 seconds. A service with x-skein.backup keeps its own policy, and
+/// x-skein.backup: false excludes it. The command takes the first backups, and exits with code 1 if one fails.
+///
+/// Two nodes of the cluster store the backups by default. Only a bucket or a directory elsewhere survives the loss of
+/// the site. Both need the secret volume-backup-password, and a bucket also volume-backup-s3.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein backup enable
+  skein backup enable --schedule '0 3 * * *'
+  skein backup enable --location s3://backups/shop --s3-endpoint https://s3.example.com")]
+pub struct EnableArgs {
+    /// cluster, s3://BUCKET/PREFIX, or a directory that all nodes share [default: the current location, or cluster]
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    location: Option<String>,
+    /// URL of the S3 server [default: the current one, or AWS]
+    #[arg(long, value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// Region of the bucket [default: the current one, or us-east-1]
+    #[arg(long, value_name = "REGION")]
+    s3_region: Option<String>,
+    /// Cron expression in UTC [default: the current schedule, or @hourly]
+    #[arg(long, value_name = "CRON", value_parser = NonEmptyStringValueParser::new())]
+    schedule: Option<String>,
+    /// Do not wait for the first backups
+    #[arg(short, long)]
+    detach: bool,
+}
+
+/// Stop the backups that skein backup enable has scheduled
+///
+/// Existing backups are kept, and can be restored. Services with x-skein.backup keep their own schedules.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein backup disable")]
+pub struct DisableArgs {}
+
+pub async fn enable(app: &App, args: EnableArgs) -> Result<(), Failure> {
+    let (before, after) = configure(app, |old| VolumeBackupConfig {
+        schedule: (args.schedule.as_deref().or(old.active_schedule()))
+            .or(Some(VolumeBackupConfig::DEFAULT_SCHEDULE))
+            .map(str::to_owned),
+        location: args.location.or(old.location).or_else(|| Some(VolumeBackupConfig::IN_CLUSTER.to_owned())),
+        s3_endpoint: args.s3_endpoint.or(old.s3_endpoint),
+        s3_region: args.s3_region.or(old.s3_region),
+        ..old
+    })
+    .await?;
+    let Some((schedule, location)) = after.active_schedule().zip(after.location.as_deref()) else {
+        return disable(app).await;
+    };
+    // Agents read only the configured location, so a mistake shows only now.
+    if !after.is_in_cluster()
+        && let Err(failure) = app.api.volume_backups("", false).await
+    {
+        let schedule = before.schedule.or_else(|| Some(VolumeBackupConfig::OFF.to_owned()));
+        let before = VolumeBackupConfig { schedule, ..before };
+        configure(app, |_| before).await?;
+        return Err(Failure::Failed(format!(
+            "cannot use {location}, so the settings stay as they were: {failure}"
+        )));
+    }
+    app.report(&(printable(&format!("backups enabled: {schedule}, stored in {location}")) + "\n"))?;
+    if let Some(previous) = before.location.filter(|previous| previous != location) {
+        app.terminal.note(&printable(&format!("Restores no longer see the earlier backups in {previous}.")));
+    }
+    if args.detach { Ok(()) } else { take_first_backups(app).await }
+}
+
+async fn take_first_backups(app: &App) -> Result<(), Failure> {
+    let v1::ListVolumesResponse { volumes, host_paths, unreached } = app.api.volumes().await?;
+    let replicas: BTreeSet<_> =
+        volumes.into_iter().chain(host_paths).flat_map(|one| one.scheduled_replicas).collect();
+    each(app, &Vec::from_iter(replicas), |name| async move { back_up(app, &name, false).await }).await?;
+    for warning in backup_warnings(&app.api.volumes().await?) {
+        app.terminal.print_stderr(&warning.to_string());
+    }
+    for v1::UnreachedNode { node, reason } in unreached {
+        app.terminal
+            .print_stderr(&format!("warning: the data on {node} was not backed up: the node {reason}"));
+    }
+    Ok(())
+}
+
+pub async fn disable(app: &App) -> Result<(), Failure> {
+    configure(app, |old| VolumeBackupConfig { schedule: Some(VolumeBackupConfig::OFF.to_owned()), ..old })
+        .await?;
+    app.report("backups disabled, except for services with x-skein.backup; existing backups are kept\n")
+}
+
+/// Returns the settings before and after the change.
+async fn configure(
+    app: &App,
+    change: impl FnOnce(VolumeBackupConfig) -> VolumeBackupConfig,
+) -> Result<(VolumeBackupConfig, VolumeBackupConfig), Failure> {
+    capabilities::require_implicit_backups(app).await?;
+    let known = app.api.cluster_config().await?;
+    let mut config = known.config.unwrap_or_default();
+    let before = VolumeBackupConfig::from(config.volume_backups.unwrap_or_default());
+    let after = change(before.clone());
+    config.volume_backups = Some((&after).into());
+    app.api.set_cluster_config(config, &known.etag).await?;
+    Ok((before, after))
+}

@@ -1,0 +1,150 @@
+//! Determines how many copies the data on a node has, and why backups do not protect it.
+//!
+//! Invariant: a backup counts only if the data descends from it, and only where it would survive the data's node.
+
+use std::collections::BTreeMap;
+
+use skein_common::{NodeId, Timestamp, instance::Slot, service::BackupMethod};
+use skein_master_state::{
+    ClusterState,
+    state::{DataKind, DataNeed, NodeData, Service},
+};
+
+/// The backups of one volume or host path.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct DataProtection {
+    pub last_backup: Option<Timestamp>,
+    /// `None` = it is protected.
+    pub gap: Option<BackupGap>,
+    /// The replicas whose implicit backups contain it.
+    pub scheduled_replicas: Vec<String>,
+}
+
+/// Of the gaps of several users of the same data, the first in this order is reported.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BackupGap {
+    NoOtherNode,
+    Failed {
+        replica: String,
+        reason: String,
+    },
+    Pending {
+        replica: String,
+    },
+    OptedOut,
+    NoSchedule,
+    Omitted,
+    Disabled,
+    /// The replica leaves the backup to another user of the data.
+    Shared {
+        replica: String,
+    },
+}
+
+impl BackupGap {
+    /// The cause, and the remedy unless the user has chosen this.
+    #[must_use]
+    pub fn explain(&self) -> (String, String) {
+        let back_up = |replica| format!("skein volume backup {replica}");
+        let (cause, remedy) = match self {
+            Self::Failed { replica, reason } => {
+                return (format!("the last backup failed: {reason}"), back_up(replica));
+            }
+            Self::Pending { replica } | Self::Shared { replica } => {
+                return ("there is no recent backup".to_owned(), back_up(replica));
+            }
+            Self::NoOtherNode => (
+                "no other node that is up has the backups",
+                "add a node, or run skein backup enable --location s3://BUCKET/PREFIX",
+            ),
+            Self::OptedOut => ("x-skein.backup excludes it", ""),
+            Self::NoSchedule => {
+                ("x-skein.backup has no schedule", "add a schedule, or remove x-skein.backup")
+            }
+            Self::Omitted => (
+                "backups do not cover this mount",
+                "keep the data in a named volume, or list its path in x-skein.data.disposable",
+            ),
+            Self::Disabled => ("backups are not enabled", "skein backup enable"),
+        };
+        (cause.to_owned(), remedy.to_owned())
+    }
+}
+
+/// The number of places other than this node that have a backup from that time.
+#[must_use]
+pub fn backup_copies(state: &ClusterState, node: NodeId, at: Timestamp) -> u32 {
+    let config = &state.settings().config.volume_backups;
+    match config.is_in_cluster() {
+        true => state.holders_of_backup(at).map(|holder| u32::from(holder.id != node)).sum(),
+        false => u32::from(config.location.is_some()),
+    }
+}
+
+/// The protection of each source in the node's `data` that a deployed service needs.
+#[must_use]
+pub fn protection_on<'a>(
+    state: &ClusterState,
+    node: NodeId,
+    data: &'a [NodeData],
+    now: Timestamp,
+) -> BTreeMap<&'a str, DataProtection> {
+    let mut found = BTreeMap::new();
+    for one in data.iter().filter(|one| one.need <= DataNeed::Stopped) {
+        let Some((service, slot)) = replica_named(state, node, &one.owner) else { continue };
+        let own = of_replica(state, (service, slot), node, one, now);
+        let merge = |all: &mut DataProtection| {
+            all.last_backup = all.last_backup.max(own.last_backup);
+            all.gap = all.gap.take().min(own.gap.clone());
+            all.scheduled_replicas.extend_from_slice(&own.scheduled_replicas);
+        };
+        found.entry(one.source.as_str()).and_modify(merge).or_insert(own);
+    }
+    found
+}
+
+fn replica_named<'a>(state: &'a ClusterState, node: NodeId, name: &str) -> Option<(&'a Service, Slot)> {
+    // The names of services and of nodes can both contain dots.
+    name.rmatch_indices('.').find_map(|(at, _)| {
+        let service = state.service_by_name(&name[..at])?;
+        let slot = if service.spec.mode.is_per_node() {
+            Slot::Node(node)
+        } else {
+            Slot::Number(name[at + 1..].parse().ok()?)
+        };
+        Some((service.as_ref(), slot))
+    })
+}
+
+fn of_replica(
+    state: &ClusterState,
+    (service, slot): (&Service, Slot),
+    node: NodeId,
+    data: &NodeData,
+    now: Timestamp,
+) -> DataProtection {
+    let (volumes, spec, replica) = (state.volumes(), &service.spec, data.owner.clone());
+    let (policy, known) = (state.backup_policy(service), volumes.backups_of(service.id, slot));
+    let is_saved = policy.as_ref().is_some_and(|one| matches!(one.method, BackupMethod::Dump { .. }))
+        || volumes.saved_volumes(service, slot, node).contains(&data.source)
+        || volumes.saved_host_paths(service).iter().any(|path| path.contains(&data.source));
+    let is_scheduled = is_saved && volumes.implicit_replicas(service).contains(&(slot, node));
+    let scheduled_replicas = Vec::from_iter(is_scheduled.then(|| replica.clone()));
+    let last_backup = known.last.filter(|_| is_saved && volumes.data_node(service.id, slot) == Some(node));
+    let config = &state.settings().config.volume_backups;
+    let gap = match (policy, known.failure) {
+        (None, _) if !spec.accepts_implicit_backups() => Some(BackupGap::OptedOut),
+        (None, _) if config.active_schedule().is_none() => Some(BackupGap::Disabled),
+        (None, _) => Some(BackupGap::Omitted),
+        _ if !is_saved && data.kind == DataKind::Volume => Some(BackupGap::OptedOut),
+        _ if !is_saved => Some(BackupGap::Omitted),
+        (Some(policy), _) if policy.cron.is_empty() => Some(BackupGap::NoSchedule),
+        _ if spec.backup.is_none() && !is_scheduled => Some(BackupGap::Shared { replica }),
+        (_, Some(failure)) => Some(BackupGap::Failed { replica, reason: failure.reason }),
+        (Some(policy), _) if last_backup.and_then(|at| policy.overdue(at)).is_none_or(|at| at < now) => {
+            Some(BackupGap::Pending { replica })
+        }
+        _ => last_backup.filter(|at| backup_copies(state, node, *at) == 0).map(|_| BackupGap::NoOtherNode),
+    };
+    DataProtection { last_backup, gap, scheduled_replicas }
+}

@@ -1,0 +1,166 @@
+//! The backups that the cluster's schedule takes of services without a policy.
+
+use skein_common::{
+    access::Caller,
+    service::{BACKUP_LABEL, ProjectMembership, ServiceMode},
+};
+
+use super::*;
+use crate::{
+    node_loss::other_node,
+    volume_backups::{
+        due,
+        protection::{BackupGap, protection_on},
+    },
+    volume_tasks::{coverage::unclaimed_host_paths, restore_request::Replica},
+};
+
+/// A project's service. A source that starts with a slash is a host path.
+fn in_project(name: &str, sources: &[&str]) -> ServiceSpec {
+    let mut spec = with_volumes(&format!("shop_{name}"), sources);
+    spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    spec.container.change_options(|options| options.project = Some(ProjectMembership::default()));
+    for mount in spec.container.mounts.iter_mut().filter(|mount| mount.source.starts_with('/')) {
+        (mount.kind, mount.target) = (MountKind::Bind, mount.source.clone());
+    }
+    spec
+}
+
+impl Leader {
+    fn set_schedule(&mut self, schedule: &str) {
+        let mut config = ClusterConfig::clone(&self.0.state.settings().config);
+        config.volume_backups.schedule = Some(schedule.to_owned());
+        self.0.accept(CommandKind::ConfigureCluster { expected: None, config: config.into() });
+    }
+
+    fn finish_tasks(&mut self) {
+        while !self.settle().is_empty() {
+            let step = self.planner().tasks.active().map(|task| task.step).max().unwrap();
+            self.respond(step);
+        }
+    }
+
+    fn due_services(&self) -> Vec<ServiceId> {
+        due(&self.0.state, self.0.now).into_iter().map(|one| one.service).collect()
+    }
+
+    fn gap(&self, node: NodeId, source: &str) -> Option<BackupGap> {
+        let data = self.0.state.volumes().data_on(node, self.0.now);
+        protection_on(&self.0.state, node, &data, self.0.now)[source].gap.clone()
+    }
+
+    /// What an agent would save now.
+    fn backup_of(&self, id: ServiceId) -> Snapshot {
+        let (state, node) = (&self.0.state, self.runs_on(id).unwrap());
+        let service = state.service(id).unwrap();
+        Snapshot {
+            created_at: self.0.now,
+            stack: "shop".to_owned(),
+            service: service.spec.name.clone(),
+            node: state.node_name(node),
+            volumes: state.volumes().backup_contents(service, SLOT, node),
+            ..snapshot()
+        }
+    }
+
+    /// Returns the host paths that had to be vacant.
+    fn restore_elsewhere(&mut self, backup: &Snapshot) -> Vec<String> {
+        let state = &self.0.state.clone();
+        let replica = Replica::new(state, state.service_by_name(&backup.service).unwrap(), SLOT);
+        let node = other_node(state, &replica.service, SLOT).unwrap();
+        let (work, _) =
+            RestoreRequest::default().replace(state, &Caller::Root, &replica, backup, node).unwrap();
+        self.queue(VolumeWork::Restore(work.clone()), node).unwrap();
+        self.finish_tasks();
+        unclaimed_host_paths(state, &work, node)
+    }
+}
+
+#[test]
+fn the_schedule_protects_current_and_future_services_without_changing_them() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(in_project("db", &["rows"]));
+    let (node, before) = (leader.runs_on(db).unwrap(), leader.0.live(db));
+    assert_eq!(leader.gap(node, "rows"), Some(BackupGap::Disabled));
+    leader.set_schedule("@hourly");
+    assert!(matches!(leader.gap(node, "rows"), Some(BackupGap::Pending { .. })));
+    // As from a client that does not know the schedule.
+    set_location(&mut leader.0);
+    leader.deploy(in_project("web", &["/srv/media"]));
+    leader.finish_tasks();
+    assert_eq!(["rows", "/srv/media"].map(|source| leader.gap(node, source)), [None, None]);
+    assert_eq!(leader.0.live(db), before);
+
+    leader.0.scale(db, 0);
+    leader.0.settle();
+    leader.0.pass(Duration::from_hours(1));
+    assert!(leader.due_services().contains(&db), "its last writes have no backup");
+    let change = VolumeChange::BackupFailed { reason: "too large".to_owned() };
+    leader.0.accept(CommandKind::Volumes(VolumeCommand { service: db, slot: SLOT, change }));
+    assert!(leader.gap(node, "rows").unwrap().explain().0.ends_with("too large"));
+    leader.set_schedule("off");
+    assert_eq!(leader.due_services(), []);
+}
+
+#[test]
+fn a_writer_is_paused_once_and_only_if_it_accepts_that() {
+    let (mut leader, mut cache) = (Leader::new(), in_project("cache", &["keys"]));
+    cache.labels.insert(BACKUP_LABEL.to_owned(), "false".to_owned());
+    let mut reader = in_project("reader", &["media", "keys"]);
+    reader.container.mounts.iter_mut().for_each(|mount| mount.read_only = true);
+    let web = ServiceSpec { mode: ServiceMode::Replicated { replicas: 3 }, ..in_project("web", &["media"]) };
+    let [web, ..] = [web, cache, reader].map(|spec| leader.deploy(spec));
+    leader.set_schedule("@hourly");
+    assert_eq!(leader.due_services(), [web]);
+    leader.finish_tasks();
+    let gaps = ["media", "keys"].map(|source| leader.gap(leader.runs_on(web).unwrap(), source));
+    assert_eq!(gaps, [None, Some(BackupGap::OptedOut)]);
+}
+
+#[test]
+fn a_project_with_host_paths_is_restored_on_one_node() {
+    for schedule in ["@hourly", "off"] {
+        let mut leader = Leader::new();
+        leader.set_schedule("@hourly");
+        let ids =
+            [("db", &["rows"][..]), ("web", &["/srv/a", "/srv/a/b"]), ("worker", &["/srv/a/b", "/srv/a.b"])]
+                .map(|(name, sources)| leader.deploy(in_project(name, sources)));
+        leader.finish_tasks();
+        let ([db, web, worker], lost) = (ids.map(|id| leader.backup_of(id)), leader.runs_on(ids[0]).unwrap());
+        assert_eq!(worker.volumes, ["shop_host.srv.a.b", "shop_host.srv.a_2eb"]);
+        leader.set_schedule(schedule);
+        leader.0.judge(lost, Liveness::Down);
+        leader.settle();
+        leader.restore_elsewhere(&db);
+        assert_eq!(leader.restore_elsewhere(&web), ["/srv/a"]);
+        let new = leader.runs_on(ids[0]).unwrap();
+        assert_eq!(ids.map(|id| leader.runs_on(id)), [Some(new), Some(new), None]);
+        assert_eq!(leader.restore_elsewhere(&worker), ["/srv/a.b"]);
+        leader.0.judge(lost, Liveness::Ready);
+        leader.settle();
+        assert_eq!(ids.map(|id| leader.runs_on(id)), [Some(new); 3]);
+    }
+}
+
+#[test]
+fn a_host_path_keeps_its_backups_after_down_and_waits_for_them_after_a_removal() {
+    let mut leader = Leader::new();
+    leader.0.pass(Duration::from_mins(1));
+    leader.set_schedule("@hourly");
+    let old = leader.deploy(in_project("db", &["/srv/db"]));
+    leader.finish_tasks();
+    let backups = [leader.backup_of(old)];
+    leader.0.accept(CommandKind::DeleteService { id: old, expected: None });
+    leader.settle();
+    leader.0.pass(Duration::from_mins(1));
+    let db = leader.deploy(in_project("db", &["/srv/db"]));
+    assert_eq!(unrestored(&leader.0.state, (db, SLOT), &backups), None);
+    leader.finish_tasks();
+
+    leader.0.accept(CommandKind::DeleteNode { id: leader.runs_on(db).unwrap(), expected: None, force: true });
+    leader.settle();
+    assert_eq!(leader.runs_on(db), None);
+    assert!(unrestored(&leader.0.state, (db, SLOT), &backups).is_some());
+    leader.restore_elsewhere(&backups[0]);
+    assert!(leader.runs_on(db).is_some());
+}

@@ -1,0 +1,109 @@
+//! `ListVolumes`: combines what the agents find with who needs it, and how it is protected.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use skein_common::NodeId;
+use skein_master_planner::{
+    data_warnings::split_volumes,
+    volume_backups::protection::{backup_copies, protection_on},
+    volume_tasks::VolumePlanner,
+};
+use skein_master_state::{
+    ClusterState,
+    state::{DataKind, DataNeed},
+};
+use skein_proto::{convert::timestamp_to_wire, v1};
+
+use crate::{current_call, leadership::LeaderServices, volumes::VolumeError};
+
+/// `state` has what the caller may see.
+pub(super) async fn list(leader: &LeaderServices, state: &ClusterState) -> v1::ListVolumesResponse {
+    let asked = state.nodes().map(|node| async move { (node.id, leader.volumes.all_of_node(node.id).await) });
+    let (reports, planner) = (join_all(asked).await, leader.volumes.planner());
+    let (mut response, split) = (v1::ListVolumesResponse::default(), split_volumes(state));
+    for (node, found) in reports {
+        match found {
+            Ok(found) => response.volumes.extend(describe(state, &planner, node, found)),
+            Err(error) => {
+                response
+                    .unreached
+                    .push(v1::UnreachedNode { node: state.node_name(node), reason: reason(error) });
+            }
+        }
+    }
+    for volume in &mut response.volumes {
+        volume.split = !(volume.replicas.is_empty() || volume.unused) && split.contains(&volume.name);
+    }
+    response
+        .volumes
+        .sort_by(|a, b| (&a.node, &a.name, a.left_behind).cmp(&(&b.node, &b.name, b.left_behind)));
+    response.host_paths = response.volumes.extract_if(.., |one| one.name.starts_with('/')).collect();
+    response
+}
+
+/// Describes the error as the predicate of a sentence about the node.
+fn reason(error: VolumeError) -> String {
+    match error {
+        VolumeError::Unreachable { why, .. } => why,
+        VolumeError::Failed { reason, .. } => format!("failed: {reason}"),
+        VolumeError::OldAgent { .. } => "runs an older version of the agent".to_owned(),
+        _ => "did not respond".to_owned(),
+    }
+}
+
+/// The node's volumes and host paths. Only the planner's complete state shows who holds the backups.
+fn describe(
+    state: &ClusterState,
+    planner: &VolumePlanner,
+    node: NodeId,
+    mut found: Vec<v1::NodeVolume>,
+) -> Vec<v1::Volume> {
+    let (known, data) = (state.volumes().on_node(node), state.volumes().data_on(node, state.time()));
+    let protection = protection_on(&planner.state, node, &data, planner.now);
+    found.retain(|volume| {
+        // `volume rm` only forgets a path at a home.
+        let needs_record =
+            current_call::scope().is_restricted() || (volume.left_behind && !volume.home_path.is_empty());
+        !needs_record || known.is_used(&volume.name) || data.iter().any(|one| one.source == volume.name)
+    });
+    let paths = data.iter().filter(|one| one.kind == DataKind::BindMount && one.need <= DataNeed::Stopped);
+    let paths: BTreeSet<_> = paths.map(|one| one.source.clone()).collect();
+    found.extend(paths.into_iter().map(|name| v1::NodeVolume { name, ..Default::default() }));
+    let describe_one = |volume: v1::NodeVolume| {
+        let uses = data.iter().filter(|one| one.source == volume.name);
+        let need = if volume.left_behind {
+            Some(DataNeed::LeftBehind)
+        } else {
+            uses.clone().map(|one| one.need).min()
+        };
+        let (unused, left_behind) = (need == Some(DataNeed::Removed), need == Some(DataNeed::LeftBehind));
+        // A removed service is named only if no other one uses the volume.
+        let owners =
+            uses.filter(|one| !left_behind && (one.need <= DataNeed::Stopped || Some(one.need) == need));
+        let replicas: Vec<_> = owners.map(|one| one.owner.clone()).collect();
+        let own = protection.get(volume.name.as_str()).filter(|_| !left_behind).cloned().unwrap_or_default();
+        let last = if unused { known.last_retained_backup(&volume.name) } else { own.last_backup };
+        v1::Volume {
+            copies: u32::from(!replicas.is_empty())
+                + last.map_or(0, |at| backup_copies(&planner.state, node, at)),
+            unprotected: own
+                .gap
+                .map(|gap| gap.explain())
+                .map(|(cause, remedy)| v1::BackupGap { cause, remedy }),
+            scheduled_replicas: own.scheduled_replicas,
+            replicas,
+            unused,
+            left_behind,
+            split: false,
+            last_backup_at: last.map(timestamp_to_wire),
+            name: volume.name,
+            node: state.node_name(node),
+            created_at: volume.created_at,
+            size_bytes: volume.size_bytes,
+            moved_aside: volume.moved_aside,
+            home_path: volume.home_path,
+        }
+    };
+    found.into_iter().map(describe_one).collect()
+}
