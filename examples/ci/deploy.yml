@@ -36,6 +36,7 @@ jobs:
     environment: ${{ github.event_name == 'push' && 'production' || 'review' }}
     env:
       COMPOSE_PROJECT_NAME: ${{ github.event_name == 'push' && 'shop' || format('review-{0}', github.event.number) }}
+      COMPOSE_FILE: ${{ github.event_name == 'push' && 'compose.yaml' || 'compose.yaml:compose.review.yaml' }}
       SKEIN_CLI_URL: ${{ vars.SKEIN_CLI_URL }}
       SKEIN_MASTERS: ${{ vars.SKEIN_MASTERS }}
       SKEIN_CLUSTER_PIN: ${{ vars.SKEIN_CLUSTER_PIN }}
@@ -49,6 +50,6 @@ jobs:
       - name: Build and deploy
         if: github.event.action != 'closed'
         run: skein compose up --build --wait --remove-orphans
-      - name: Remove the review stack and its data
+      - name: Remove the review stack
         if: github.event.action == 'closed'
-        run: skein compose down --volumes --remove-orphans
+        run: skein compose down --remove-orphans

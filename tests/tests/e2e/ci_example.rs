@@ -24,14 +24,16 @@ pub async fn pushes_deploy_and_a_review_stack_comes_and_goes() -> Result<()> {
 
     runner.run("docker tag box:1 busybox; mkdir checkout skein-cli-1; ln -s /opt/skein/skein skein-cli-1; tar -czf cli skein-cli-1").await?;
     runner.write("checkout/compose.yaml", include_str!("../../../examples/ci/compose.yaml"))?;
+    runner.write("checkout/compose.review.yaml", include_str!("../../../examples/ci/compose.review.yaml"))?;
     runner.write("checkout/Dockerfile", include_str!("../../../examples/ci/Dockerfile"))?;
     runner
         .run(&format!("SKEIN_CLI_URL=file:///root/cli RUNNER_TEMP=/tmp GITHUB_PATH=path; {install}"))
         .await?;
     let job = |token: &str, stack: &str, step: &str| {
+        let files = if stack == "shop" { "compose.yaml" } else { "compose.yaml:compose.review.yaml" };
         format!(
             "export PATH=$(cat path):$PATH HOME=$(mktemp -d) CI=true {variables} SKEIN_TOKEN={token} COMPOSE_PROJECT_NAME={stack}
-            cp -r checkout ~; cd ~/checkout; {step}"
+            export COMPOSE_FILE={files}; cp -r checkout ~; cd ~/checkout; {step}"
         )
     };
     let get = |stack: &str, path: &str| format!("curl -si -H 'Host: {stack}.example.com' 10.0.0.1/{path}");
@@ -45,8 +47,11 @@ pub async fn pushes_deploy_and_a_review_stack_comes_and_goes() -> Result<()> {
     shows(runner, &get("shop", ""), "Hello").await?;
 
     runner.run(&job(review, "review-12", remove)).await?;
-    let left = server.run("skein service ls; docker ps -a; docker volume ls").await?;
-    ensure!(left.contains("shop_uploads") && !left.contains("review-12"), "{left}");
+    let left = server.run("skein service ls; docker ps -a").await?;
+    ensure!(left.contains("shop_web") && !left.contains("review-12"), "{left}");
+    let volumes = server.run("docker volume ls; skein volume ls -o wide").await?;
+    println!("{volumes}");
+    ensure!(volumes.contains("shop_uploads") && !volumes.contains("review-12_uploads"), "{volumes}");
     runner.run(&job(production, "shop", deploy)).await?;
     shows(runner, &get("shop", ""), "Changed").await?;
     shows(runner, &get("shop", "uploads/one"), "photo").await?;
