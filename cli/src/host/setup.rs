@@ -96,6 +96,11 @@ impl MachineSetup<'_> {
         self.check_master(host)?;
         self.terminal.note(&format!("checking {} at {}", self.name, self.address));
         self.check_machine(host, results).await?;
+        if self.roles.node && !host.has_node() {
+            // See `Installation::is_master_only`.
+            host.agent.settings.set("name", self.name.as_str());
+            host.agent.save()?;
+        }
         if self.roles.master {
             self.start_master(host).await?;
             if let Some(public) = &self.args.public_address {

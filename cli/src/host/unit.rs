@@ -85,6 +85,11 @@ impl Installation {
             || !self.agent.stored("identity", &["cluster"]).is_empty()
     }
 
+    /// A setup names the agent before it starts the master, so an interrupted one does not count.
+    pub fn is_master_only(&self) -> bool {
+        self.has_master() && !self.has_node() && self.agent.settings.get("name").is_none()
+    }
+
     pub fn node_id(&self) -> Option<String> {
         self.agent.stored("identity", &["node"]).pop()
     }

@@ -203,7 +203,9 @@ async fn check_name(
             _ => continue,
         };
         return Err(format!(
-            "the cluster already has a master named {other}, at {at}\nnext: repeat the command with {flag}"
+            "the cluster already has a master named {other}, at {at}\n\
+             next: run skein join with {flag}; or, if that master is lost, run skein cluster remove-master {other} \
+             and repeat the command"
         ));
     }
     if !setup.roles.node || offer.node_id.is_empty() || host.node_id().as_ref() == Some(&offer.node_id) {
@@ -217,8 +219,8 @@ async fn check_name(
     }
     Err(format!(
         "the cluster already has a node named {name}, at {}\n\
-         next: repeat the command with another --name; if this machine replaces that node, first run skein node \
-         rm {name} on a master and create a new token",
+         next: use another hostname, or skein join --name; if this machine replaces that node, first restore its \
+         volumes, run skein node rm {name}, and join with a new token",
         offer.node_address
     ))
 }

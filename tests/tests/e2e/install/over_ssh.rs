@@ -108,6 +108,11 @@ pub async fn interrupted_runs_finish_and_machines_are_added_and_replaced() -> Re
     .await?;
     b.run("echo 'anna ALL=NOPASSWD: ALL' >/etc/sudoers.d/anna").await?;
 
+    c.run("dpkg --install /mnt/skein.deb; skein init --master-only").await?;
+    succeeds(laptop, "skein cluster create root@c").await?;
+    ensure!(laptop.run("skein node ls -q").await?.trim().is_empty(), "a dedicated master became a node");
+    c.run("skein leave --force").await?;
+
     interrupt(laptop, two, b, "ls /var/tmp/skein.*/skein.deb || ls /usr/bin/skein").await?;
     interrupt(laptop, two, a, "grep ^address /etc/skein/master.toml").await?;
     succeeds(laptop, two).await?;

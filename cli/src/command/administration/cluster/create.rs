@@ -32,10 +32,11 @@ const TOKEN_LIFE: &str = "--valid-for=15m";
 /// Set up a cluster on machines that you can reach with ssh, and log in to it
 ///
 /// Installs the package, and runs skein init or skein join on each machine, as root or through sudo without a password.
-/// Every machine becomes a node. The first three also become masters, or only the first if there are fewer.
+/// Each new machine becomes a node. The first three also become masters, or only the first if there are fewer.
 ///
 /// Repeat the command to finish an interrupted run. To add machines, list them together with a master. Machines that
-/// already belong to the cluster keep their version. Set ports, keys and jump hosts in ~/.ssh/config.
+/// already belong to the cluster keep their version, and a master without a node stays one. Set ports, keys and jump
+/// hosts in ~/.ssh/config.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -92,7 +93,8 @@ pub async fn run(app: App, args: &CreateArgs) -> Result<(), Failure> {
     let masters = master.skein("listing the masters", &["cluster", "status", "--output=name"]).await?;
     let roles = roles::masters(&machines, masters.lines());
     for (index, host) in hosts.iter().enumerate().filter(|(index, _)| *index != first) {
-        master.admit(host, roles[index], &setup_flags(host, roles[index], args, timeout).await?).await?;
+        let flags = setup_flags(host, &machines[index], roles[index], args, timeout).await?;
+        master.admit(host, roles[index], &flags).await?;
     }
     let token = master.login_token(&args.user).await?;
     let names: Vec<_> = machines.iter().map(|machine| machine.name.as_str()).collect();
@@ -101,6 +103,13 @@ pub async fn run(app: App, args: &CreateArgs) -> Result<(), Failure> {
         "Keep a copy of {}:{}: restoring a backup requires it.",
         args.machines[first], machines[first].key_file
     ));
+    let unlisted: Vec<_> =
+        masters.lines().filter(|name| machines.iter().all(|one| one.master_name != *name)).collect();
+    if !unlisted.is_empty() {
+        terminal.note(&format!(
+            "These masters were not checked: {}. To replace a lost one, run skein cluster remove-master NAME, and \
+             repeat this command.", unlisted.join(", ")));
+    }
     drop(hosts);
     log_in(app, &LoginArgs { token }).await
 }
@@ -137,12 +146,14 @@ async fn install(
 /// The flags that `init` and `join` share.
 async fn setup_flags(
     host: &SshHost<'_>,
+    machine: &MachineFacts,
     is_master: bool,
     args: &CreateArgs,
     timeout: Duration,
 ) -> Result<Vec<String>, Failure> {
     let mut flags = vec![format!("--timeout={}ms", timeout.as_millis())];
     flags.extend(args.ignore_checks.then(|| "--ignore-checks".to_owned()));
+    flags.extend(machine.is_master_only.then(|| "--master-only".to_owned()));
     if args.public && is_master {
         flags.push(format!("--public-address={}", host.hostname().await?));
     }
@@ -182,7 +193,7 @@ impl<'a> RemoteMaster<'a> {
         } else {
             "creating the cluster"
         });
-        let mut flags = setup_flags(host, true, args, timeout).await?;
+        let mut flags = setup_flags(host, machine, true, args, timeout).await?;
         flags.extend(args.address.iter().filter(|_| !machine.is_master).map(|at| format!("--address={at}")));
         let arguments: Vec<_> = ["init"].into_iter().chain(flags.iter().map(String::as_str)).collect();
         host.run("skein init", SKEIN, &arguments, &[]).await?;

@@ -13,12 +13,14 @@ const MASTERS: usize = 3;
 
 /// What a machine reports about itself. CLIs of other versions read it, so a new field needs a default.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[allow(clippy::struct_excessive_bools, reason = "a flat report that other versions parse")]
 pub struct MachineFacts {
     pub name: String,
     pub is_master: bool,
     pub is_node: bool,
+    pub is_master_only: bool,
     /// Its name among the masters, which a manual setup may have chosen separately.
-    master_name: String,
+    pub master_name: String,
     /// Its master may not have been admitted yet.
     is_joining: bool,
     pub socket: String,
@@ -34,6 +36,7 @@ impl MachineFacts {
             name,
             is_master: host.has_master(),
             is_node: host.has_node(),
+            is_master_only: host.is_master_only(),
             is_joining: settings.get("join").is_some(),
             socket: host.master_socket(),
             key_file: host.master.data_dir().join("cluster.key").display().to_string(),
