@@ -27,7 +27,7 @@ pub async fn pushes_deploy_and_a_review_stack_comes_and_goes() -> Result<()> {
     runner.write("checkout/compose.review.yaml", include_str!("../../../examples/ci/compose.review.yaml"))?;
     runner.write("checkout/Dockerfile", include_str!("../../../examples/ci/Dockerfile"))?;
     runner
-        .run(&format!("SKEIN_CLI_URL=file:///root/cli RUNNER_TEMP=/tmp GITHUB_PATH=path; {install}"))
+        .run(&format!("SKEIN_CLI_URL=file://$PWD/cli RUNNER_TEMP=/tmp GITHUB_PATH=path; {install}"))
         .await?;
     let job = |token: &str, stack: &str, step: &str| {
         let files = if stack == "shop" { "compose.yaml" } else { "compose.yaml:compose.review.yaml" };

@@ -138,6 +138,14 @@ fn setup_tests() -> Vec<MachineTest> {
     ]
 }
 
+fn slow_setup_tests() -> Vec<MachineTest> {
+    tests![
+        ci_example::pushes_deploy_and_a_review_stack_comes_and_goes,
+        install::over_ssh::interrupted_runs_finish_and_machines_are_added,
+        install::over_ssh::a_dedicated_master_stays_one_and_a_reinstalled_machine_rejoins,
+    ]
+}
+
 fn example_tests() -> Vec<MachineTest> {
     tests![
         examples::jobs_complete_before_their_dependents_start,
@@ -188,7 +196,6 @@ fn network_mode_tests(suffix: &str, setup: fn() -> DeploymentSetup) -> Vec<Machi
 fn slow_project_tests() -> Vec<MachineTest> {
     tests![
         projects::project_data_is_imported_and_survives_a_clone_and_a_prune,
-        ci_example::pushes_deploy_and_a_review_stack_comes_and_goes,
         projects::every_command_reads_a_project_as_compose_does,
         projects::docker_compose_prints_the_recorded_session,
         projects::help_tree::every_command_and_flag_of_docker_compose_is_handled,
@@ -244,7 +251,6 @@ fn slow_tests() -> Vec<MachineTest> {
         status::dead_servers_and_crashing_dependencies_are_reported,
         metrics::charts_of_short_runs_and_a_rollout_agree_with_prometheus,
         metrics::stored_metrics_agree_with_prometheus_and_survive_the_leader,
-        install::over_ssh::interrupted_runs_finish_and_machines_are_added_and_replaced,
         install::packages::lintian_accepts_the_package,
         install::release::the_release_is_complete_and_portable,
         install::release::the_rpm_runs_a_stack_across_an_upgrade,
@@ -277,6 +283,7 @@ fn main() -> ExitCode {
     tests.extend(network_mode_tests("::host_ports", DeploymentSetup::plaintext_with_host_ports));
     tests.extend(example_tests());
     tests.extend(setup_tests());
+    tests.extend(slow_setup_tests().into_iter().map(slow));
     tests.extend(slow_tests().into_iter().chain(slow_project_tests()).map(slow));
     for lost in ["a", "b", "c"] {
         let runs =

@@ -92,7 +92,7 @@ pub async fn one_command_turns_empty_servers_into_a_cluster() -> Result<()> {
     Ok(())
 }
 
-pub async fn interrupted_runs_finish_and_machines_are_added_and_replaced() -> Result<()> {
+pub async fn interrupted_runs_finish_and_machines_are_added() -> Result<()> {
     let machines = MachineSet::new()?;
     let (laptop, [a, b, c]) = &empty_servers(&machines).await?;
     b.run("useradd -m -s /bin/bash anna; cp -r .ssh ~anna; chown -R anna ~anna; echo 'echo Welcome' >~anna/.bashrc").await?;
@@ -108,11 +108,6 @@ pub async fn interrupted_runs_finish_and_machines_are_added_and_replaced() -> Re
     .await?;
     b.run("echo 'anna ALL=NOPASSWD: ALL' >/etc/sudoers.d/anna").await?;
 
-    c.run("dpkg --install /mnt/skein.deb; skein init --master-only").await?;
-    succeeds(laptop, "skein cluster create root@c").await?;
-    ensure!(laptop.run("skein node ls -q").await?.trim().is_empty(), "a dedicated master became a node");
-    c.run("skein leave --force").await?;
-
     interrupt(laptop, two, b, "ls /var/tmp/skein.*/skein.deb || ls /usr/bin/skein").await?;
     interrupt(laptop, two, a, "grep ^address /etc/skein/master.toml").await?;
     succeeds(laptop, two).await?;
@@ -125,17 +120,28 @@ pub async fn interrupted_runs_finish_and_machines_are_added_and_replaced() -> Re
     interrupt(laptop, CREATE, b, "grep ^address /etc/skein/master.toml").await?;
     create(laptop).await?;
     has_three_machines(laptop, c).await?;
+    machines.passed();
+    Ok(())
+}
+
+pub async fn a_dedicated_master_stays_one_and_a_reinstalled_machine_rejoins() -> Result<()> {
+    let machines = MachineSet::new()?;
+    let (laptop, [a, _, c]) = &empty_servers(&machines).await?;
+    c.run("dpkg --install /mnt/skein.deb; skein init --master-only").await?;
+    create(laptop).await?;
 
     a.wipe().await?;
     a.boot().await?;
     a.run(SERVER).await?;
     build_package(&machines, "dist")?;
     laptop.run("rm .ssh/known_hosts").await?;
-    let replace = "skein cluster create root@a root@b --package /mnt/skein-*.tar.gz";
+    let replace = "skein cluster create root@a root@b root@c --package /mnt/skein-*.tar.gz";
     fails(laptop, replace, "skein node rm a").await?;
     laptop.run("skein node rm a --force").await?;
     succeeds(laptop, replace).await?;
-    has_three_machines(laptop, a).await?;
+    voters(a, 3).await?;
+    let nodes = laptop.run("skein node ls -q | sort").await?;
+    ensure!(nodes.lines().eq(["a", "b"]), "{nodes}");
 
     succeeds(laptop, "skein cluster create root@c --public --user ben --context prod").await?;
     shows(laptop, "skein --context prod whoami", "ben: admin").await?;
