@@ -1,5 +1,6 @@
 # Only an operator can delete a named volume, so a review stack uses anonymous ones. They outlast its updates, and
-# expire after it is removed.
+# expire 7 days after it is removed. Backups would remain, so it has none.
 services:
   web:
     volumes: ["/site/uploads"]
+    x-skein: { backup: false }
