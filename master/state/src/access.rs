@@ -5,6 +5,7 @@
 //!
 //! See `authorization` for permissions and `skein-security` for cryptography.
 
+mod node_keys;
 mod tokens;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -17,7 +18,7 @@ use skein_common::{
     config::ConfigBytes,
 };
 
-pub use self::tokens::TokenTable;
+pub use self::{node_keys::NodeKeyTable, tokens::TokenTable};
 use crate::{capability::Capability, feature_level::FeatureLevel};
 
 /// Maximum size of a secret. Swarm has the same limit.
@@ -33,7 +34,7 @@ const RECENT_LOGIN: Duration = Duration::from_mins(10);
 pub struct AccessState {
     pub users: OrdMap<String, Arc<User>>,
     pub tokens: TokenTable,
-    pub node_keys: OrdMap<NodeId, Arc<NodeKey>>,
+    pub node_keys: NodeKeyTable,
     pub secrets: OrdMap<String, Arc<Secret>>,
     /// Masters reject plaintext connections. False while a cluster that had no key is migrating to TLS.
     pub requires_tls: bool,
@@ -294,8 +295,7 @@ impl AccessState {
     /// The node with this key, and whether the key may be used for more than renewing it.
     #[must_use]
     pub fn node_of(&self, key: Digest, now: Timestamp) -> Option<(NodeId, bool)> {
-        let is_known = |one: &NodeKey| one.digest == key || one.next == Some(key);
-        let (node, known) = self.node_keys.iter().find(|(_, one)| is_known(one))?;
+        let (node, known) = self.node_keys.owner(key)?;
         Some((*node, known.next == Some(key) || known.expires_at > now))
     }
 }

@@ -78,7 +78,7 @@ pub(super) fn renew_key(step: &mut ApplyContext<'_>, node: NodeId, next: Digest)
     let key = key_of(step, node)?;
     if key.digest != next {
         let key = Arc::new(NodeKey { next: Some(next), ..key });
-        change(step, |access| drop(access.node_keys.insert(node, key)));
+        change(step, |access| access.node_keys.insert(node, key));
     }
     Ok(CommandOutcome::Node(node))
 }
@@ -88,7 +88,7 @@ pub(super) fn confirm_key(step: &mut ApplyContext<'_>, node: NodeId, used: Diges
     if key.next == Some(used) {
         let expires_at = step.state.time + NODE_KEY_LIFE;
         let key = Arc::new(NodeKey { digest: used, expires_at, next: None, ..key });
-        change(step, |access| drop(access.node_keys.insert(node, key)));
+        change(step, |access| access.node_keys.insert(node, key));
     }
     Ok(CommandOutcome::Node(node))
 }
@@ -121,6 +121,6 @@ pub(in crate::apply) fn revoke_replaced(step: &mut ApplyContext<'_>, node: NodeI
 
 fn revoke_key(step: &mut ApplyContext<'_>, node: NodeId) {
     if step.state.access.node_keys.contains_key(&node) {
-        change(step, |access| drop(access.node_keys.remove(&node)));
+        change(step, |access| access.node_keys.remove(node));
     }
 }
