@@ -35,7 +35,7 @@ use std::{
 };
 
 use skein_agent_core::{
-    EndedInstances, HeldInstances,
+    EndedInstances, EndpointTable, HeldInstances,
     balance::{self, EndpointLoad},
 };
 use skein_agent_network::DockerUserJump;
@@ -57,7 +57,7 @@ use self::{
     dormant_services::DormantServices,
     endpoint_feed::{EndpointFeed, EndpointSnapshot},
     load_meter::LoadMeter,
-    saved_endpoints::{EndpointsToSave, SavedEndpoints},
+    saved_endpoints::SavedEndpoints,
     served_port::ServedPort,
     service_names::ServiceNames,
     shared_port_table::SharedPortTable,
@@ -110,7 +110,7 @@ pub struct Balancer {
     told: EndpointSnapshot,
     memory: Option<SavedEndpoints>,
     /// The endpoints to be saved on disk.
-    remembered: watch::Sender<EndpointsToSave>,
+    remembered: watch::Sender<EndpointTable>,
     threads: Option<ListenerThreads>,
     admission: watch::Receiver<Admission>,
     sockets: SocketStore,
@@ -132,7 +132,8 @@ pub struct Balancer {
     network: Option<watch::Receiver<Arc<NetworkView>>>,
     /// The view at its last change.
     followed: Arc<NetworkView>,
-    has_down_nodes: bool,
+    /// The addresses on nodes that are down, even if an endpoint has them.
+    down: BTreeSet<IpAddr>,
     /// The addresses that the threads do not connect to.
     lost: LostAddresses,
     /// The hosts of endpoints on withdrawn nodes.
@@ -190,7 +191,7 @@ impl Balancer {
             docker_user: None,
             network: None,
             followed: Arc::default(),
-            has_down_nodes: false,
+            down: BTreeSet::new(),
             lost: Arc::default(),
             avoided: BTreeSet::new(),
             hosts: HostNames::default(),
@@ -332,11 +333,10 @@ impl Balancer {
         let changed = self.told.changed_instances(&before);
         // Before certificates are fetched, so that saving these endpoints does not delete them.
         if changed.as_ref().is_none_or(|changed| !changed.is_empty()) {
-            let (services, labels) = (self.services(), self.told.table.labels().clone());
-            self.remembered.send_replace(EndpointsToSave { services, labels });
+            self.remembered.send_replace(self.told.table.clone());
         }
         match changed.filter(|changed| self.knows_hosts(changed)) {
-            Some(changed) => self.replace_instances(&changed).await,
+            Some(changed) => self.replace_instances(&changed, &before.table).await,
             None => self.serve().await,
         }
         self.publish();

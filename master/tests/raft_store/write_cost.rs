@@ -38,7 +38,7 @@ async fn a_write_takes_one_entry_one_sync_per_master_and_two_messages_per_follow
         let messages = if node == leader { 0 } else { 2 * WRITES };
         assert!((1..=WRITES + SPARE).contains(&syncs));
         assert!((messages / 4..=messages + SPARE).contains(&reads));
-        assert!(bytes <= 1_000 * WRITES);
+        assert!(bytes <= 800 * WRITES);
     }
     cluster.stop().await;
 }

@@ -67,9 +67,9 @@ impl Balancer {
         let mut lost: BTreeSet<_> =
             members.map(|member| member.address).chain(peers).map(IpAddr::V4).collect();
         lost.extend(hosts(&view, true).filter_map(|host| self.hosts.address(host)));
-        self.has_down_nodes = !lost.is_empty();
+        self.down.clone_from(&lost);
         let Some(threads) = &self.threads else { return };
-        if self.has_down_nodes {
+        if !lost.is_empty() {
             let ports = self.told.table.services().flat_map(|service| &service.ports);
             let endpoints = ports.flat_map(|port| &port.endpoints).map(|endpoint| endpoint.host.as_str());
             for address in endpoints.chain(hosts(&view, false)).filter_map(|host| self.hosts.address(host)) {

@@ -6,18 +6,13 @@
 //!
 //! See `saved_keys` for where certificates are stored.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs, io,
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, fs, io, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use prost::Message;
+use skein_agent_core::EndpointTable;
 use skein_common::{
     ConfigId,
     endpoint::{EndpointsUpdate, ServiceEndpoints},
@@ -41,13 +36,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// The pause is this multiple of the write's duration. A small table is therefore saved almost immediately, which helps
 /// if the power fails right after a deployment. A large one keeps the disk busy for 5 % of the time.
 const PAUSE_FACTOR: u32 = 20;
-
-/// The content of the file.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct EndpointsToSave {
-    pub(crate) services: Vec<Arc<ServiceEndpoints>>,
-    pub(crate) labels: BTreeMap<String, String>,
-}
 
 /// The directory of the saved files. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -92,7 +80,7 @@ impl SavedEndpoints {
     }
 
     /// Saves each new value until `stop` is cancelled; then saves the last one.
-    pub(crate) async fn run(self, mut told: watch::Receiver<EndpointsToSave>, stop: CancellationToken) {
+    pub(crate) async fn run(self, mut told: watch::Receiver<EndpointTable>, stop: CancellationToken) {
         let mut is_failing = false;
         loop {
             let is_told = match stop.run_until_cancelled(told.changed()).await {
@@ -105,7 +93,7 @@ impl SavedEndpoints {
             // The order matters: a certificate is fetched only after its endpoints have been published.
             self.keys.lock().newer.clear();
             let (memory, remembered) = (self.clone(), told.borrow_and_update().clone());
-            let (began, written) = (Instant::now(), remembered.services.clone());
+            let (began, written) = (Instant::now(), remembered.clone());
             let saved = task::spawn_blocking(move || memory.save(&remembered)).await;
             let failed = saved.unwrap_or_else(|panicked| Err(io::Error::other(panicked))).err();
             if let Some(error) = failed.as_ref().filter(|_| !is_failing) {
@@ -119,22 +107,24 @@ impl SavedEndpoints {
             let pause = (began.elapsed() * PAUSE_FACTOR).min(LONGEST_PAUSE);
             // Another receiver, so that `told` still reports the change.
             let mut watching = told.clone();
-            let urgent =
-                async { drop(watching.wait_for(|now| !has_same_access(&written, &now.services)).await) };
+            let all = |table: &EndpointTable| Vec::from_iter(table.services().cloned());
+            let is_urgent = |now: &EndpointTable| {
+                now.changed_instances(&written).is_none() && !has_same_access(&all(&written), &all(now))
+            };
+            let urgent = async { drop(watching.wait_for(is_urgent).await) };
             stop.run_until_cancelled(time::timeout(pause, urgent)).await;
         }
     }
 
-    fn save(&self, remembered: &EndpointsToSave) -> io::Result<()> {
+    fn save(&self, remembered: &EndpointTable) -> io::Result<()> {
         let wire = v1::EndpointsUpdate {
-            services: remembered.services.iter().map(|service| service.as_ref().into()).collect(),
-            labels: Some(v1::NodeLabels { labels: remembered.labels.clone().into_iter().collect() }),
+            services: remembered.services().map(|service| service.as_ref().into()).collect(),
+            labels: Some(v1::NodeLabels { labels: remembered.labels().clone().into_iter().collect() }),
             ..v1::EndpointsUpdate::default()
         };
         durable_file::replace(&self.folder, FILE, &FORMAT.encode(&wire.encode_to_vec()))?;
         let configs = |is_included: fn(&ServiceEndpoints) -> bool| -> BTreeSet<ConfigId> {
-            let routes =
-                remembered.services.iter().filter(|one| is_included(one)).flat_map(|one| &one.routes);
+            let routes = remembered.services().filter(|one| is_included(one)).flat_map(|one| &one.routes);
             routes.flat_map(Route::configs).filter_map(|config| config.id).collect()
         };
         self.keys.lock().arrange(&configs(|_| true), configs(|service| service.route_keys_on_disk))
@@ -194,10 +184,10 @@ mod tests {
         let id = ConfigId::from_random(1);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(saved.save_certificate(id, Bytes::from_static(b"pem")));
-        saved.save(&EndpointsToSave::default()).unwrap();
+        saved.save(&EndpointTable::default()).unwrap();
         assert_eq!(runtime.block_on(saved.certificate(id)).as_deref(), Some(&b"pem"[..]));
         saved.keys.lock().newer.clear();
-        saved.save(&EndpointsToSave::default()).unwrap();
+        saved.save(&EndpointTable::default()).unwrap();
         assert_eq!(runtime.block_on(saved.certificate(id)), None);
     }
 
