@@ -66,7 +66,12 @@ pub(super) async fn back_up(
             let (writers, refresh) = (writers(node, &saved).await?, copy(&mut input, &mut output, progress));
             let paused =
                 staging::while_frozen(&*node.runtime, node.data_dir.as_deref(), &writers, refresh).await?;
-            tracing::info!(replica = name, paused_ms = paused.as_millis(), "staged volumes for a backup");
+            tracing::info!(
+                replica = name,
+                ?writers,
+                paused_ms = paused.as_millis(),
+                "staged volumes for a backup"
+            );
             check_writers(node, &saved, &writers).await?;
         }
         Some(Consistency::Hold(program)) => {

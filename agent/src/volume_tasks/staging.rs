@@ -1,6 +1,6 @@
 //! Freezes the writers of volumes while `skein-volumes` refreshes its staging copy.
 //!
-//! Invariant: they are thawed within [`LIMIT`], and neither Docker nor a disk is needed for that. If the agent dies
+//! Invariant: they are thawed within [`PAUSE_LIMIT`], and neither Docker nor a disk is needed for that. If the agent dies
 //! first, systemd runs [`thaw_abandoned`].
 
 use std::{
@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::future::try_join_all;
 use skein_os::durable_file;
-use skein_volumes_protocol::VolumeDirectory;
+use skein_volumes_protocol::{PAUSE_LIMIT, STAGING_REMEDY, VolumeDirectory};
 use tokio::time::{Instant, timeout};
 
 use super::{VolumeTaskContext, directories::blocking};
@@ -22,7 +22,6 @@ use crate::{
     runtime::{ContainerRuntime, docker},
 };
 
-const LIMIT: Duration = Duration::from_secs(5);
 /// The containers that may be frozen, one id per line. Only one staged backup runs at a time.
 const FILE: &str = "frozen-containers";
 
@@ -52,16 +51,15 @@ pub(super) async fn while_frozen(
         saved.map_err(|error| format!("failed to write to the agent's data directory: {error}"))?;
     }
     let began = Instant::now();
-    let pause = timeout(LIMIT, async {
+    let pause = timeout(PAUSE_LIMIT, async {
         let frozen = try_join_all(writers.iter().map(|writer| runtime.freeze(writer))).await;
-        frozen.map_err(|error| format!("failed to pause a container: {error}"))?;
+        frozen.map_err(|error| {
+            format!("failed to pause a container: {error}; if that recurs, {STAGING_REMEDY}")
+        })?;
         refresh.await
     });
     pause.await.map_err(|_| {
-        format!(
-            "a consistent copy needs a pause of over {LIMIT:?}, so none was made: give the service its own \
-             x-skein.backup with a `schedule`, and for a database also `dump` or `stop`"
-        )
+        format!("a consistent copy needs a pause of over {PAUSE_LIMIT:?}, so none was made: {STAGING_REMEDY}")
     })??;
     Ok(began.elapsed())
 }

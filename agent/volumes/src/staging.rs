@@ -7,11 +7,13 @@
 //! memory mapping updates it only if the page was clean.
 
 use std::{
+    cmp::Reverse,
     collections::{HashMap, HashSet},
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
+    time::{Duration, Instant},
     vec,
 };
 
@@ -22,6 +24,7 @@ use rustic_core::{
     repofile::{BlobType, Node, SnapshotFile},
 };
 use skein_project_files::VOLUME_RECORD;
+use skein_volumes_protocol::{PAUSE_LIMIT, STAGING_REMEDY};
 
 use crate::{
     file_metadata::is_current,
@@ -33,6 +36,10 @@ use crate::{
 
 /// File timestamps come from a coarse clock, and some file systems round them down.
 const TIMESTAMP_LAG_SECONDS: i64 = 2;
+/// Files that were written this recently are likely to change again, so their copies must fit on the disk.
+const RECENT_SECONDS: i64 = 3600;
+/// A rehearsal competes with the writers, so it may take longer than the pause.
+const HOPELESS: Duration = PAUSE_LIMIT.saturating_mul(2);
 
 /// When the backups started.
 #[derive(Clone, Copy)]
@@ -61,21 +68,66 @@ impl StagingCopy {
         directories: &[PathBuf],
         times: BackupTimes,
     ) -> Result<Self, String> {
-        let changed: Vec<_> =
+        let began = Instant::now();
+        let mut changed: Vec<_> =
             source.files().filter(|(_, found)| is_newer(found.ctime(), times.previous)).collect();
-        let mut file =
-            StagingFile::create(directories, changed.iter().map(|(_, found)| disk_usage(found)).sum())?;
-        let (mut synced, mut copies) = (HashSet::new(), HashMap::new());
-        for (path, _) in changed {
-            // If it cannot be opened during the pause either, the backup fails then.
+        changed.sort_by_key(|(_, found)| Reverse(found.mtime()));
+        let written_since = |second| {
+            changed
+                .iter()
+                .filter(|(_, found)| found.mtime() >= second)
+                .map(|(_, found)| disk_usage(found))
+                .sum::<u64>()
+        };
+        let (all, recent) =
+            (written_since(i64::MIN), written_since(times.current.as_second() - RECENT_SECONDS));
+        let file =
+            StagingFile::create(directories, all).or_else(|_| StagingFile::create(directories, recent))?;
+        // The rest is for files that change before the pause.
+        let space = if all <= file.limit { all } else { recent.max(file.limit / 2) };
+        let mut staging = Self { source, times, file, copies: HashMap::new() };
+        staging.copy_within(changed, space)?;
+        if began.elapsed() > HOPELESS {
+            staging.rehearse(HOPELESS)?;
+        }
+        Ok(staging)
+    }
+
+    fn copy_within(&mut self, files: Vec<(PathBuf, fs::Metadata)>, mut space: u64) -> Result<(), String> {
+        let mut synced = HashSet::new();
+        for (path, listed) in files {
+            // If it still exists during the pause, the backup reads it later or fails.
             let Ok(Some((original, found))) = open_regular(&path) else { continue };
             if synced.insert(found.dev()) {
                 rustix::fs::syncfs(&original).map_err(|error| not_copied(&path, &error.into()))?;
             }
-            let copy = file.copy(&path, original, found.len()).map_err(|error| not_copied(&path, &error))?;
-            copies.insert(path, (found, copy));
+            let Some(left) = space.checked_sub(disk_usage(&listed)) else { continue };
+            space = left;
+            let copy =
+                self.file.copy(&path, original, found.len()).map_err(|error| not_copied(&path, &error))?;
+            self.copies.insert(path, (found, copy));
         }
-        Ok(Self { source, times, file, copies })
+        Ok(())
+    }
+
+    /// Does the work of a refresh while the writers run, so that they are not paused in vain.
+    fn rehearse(&mut self, limit: Duration) -> Result<(), String> {
+        let began = Instant::now();
+        for (count, (path, listed)) in (1_u64..).zip(self.source.files()) {
+            if is_newer(listed.ctime(), Some(self.times.current))
+                && let Ok(Some((original, found))) = open_regular(&path)
+            {
+                self.copies.remove(&path);
+                self.file.copy(&path, original, found.len()).map_err(|error| not_copied(&path, &error))?;
+            }
+            if began.elapsed() >= limit {
+                return Err(format!(
+                    "a consistent copy needs a pause of over {PAUSE_LIMIT:?}, so none was made (a trial got only to \
+                     file {count}, {path:?}): {STAGING_REMEDY}"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Must run while the writers are paused.
@@ -90,7 +142,7 @@ impl StagingCopy {
             let is_active = is_newer(ctime, Some(self.times.current));
             let copy = match self.copies.remove(&path) {
                 Some((found, copy)) if !is_active && is_current(&node, &found) => Some(copy),
-                None if !is_newer(ctime, self.times.previous) => None,
+                None if !is_active => None,
                 _ => {
                     let copy = open_unchanged(&path, &node)
                         .and_then(|file| self.file.copy(&path, file, node.meta.size));
@@ -111,8 +163,7 @@ impl StagingCopy {
         problems.check()?;
         match first_changed(&refreshed) {
             Some(path) => Err(format!(
-                "{path:?} changed while Skein's containers were paused: stop the other writer, or choose another \
-                 method in x-skein.backup"
+                "{path:?} changed while Skein's containers were paused: stop the other writer, or {STAGING_REMEDY}"
             )),
             None => Ok(StagedVolumes { entries, read_in_place, problems: problems.clone() }),
         }
@@ -138,7 +189,7 @@ fn first_changed(files: &[(PathBuf, Node)]) -> Option<&PathBuf> {
 /// The volumes as they were during the pause.
 pub(crate) struct StagedVolumes {
     entries: Vec<ReadSourceEntry<StagedFile>>,
-    /// Old files that the last backup turned out to lack, such as those in a renamed directory.
+    /// Files that neither the last backup nor the copy has: they did not fit, or their directory was renamed.
     read_in_place: Arc<Mutex<Vec<(PathBuf, Node)>>>,
     problems: BackupErrors,
 }
@@ -250,6 +301,25 @@ mod tests {
             assert!(is_read_first || read(&staged).is_none());
             assert!(save().is_err());
         }
+    }
+
+    #[test]
+    fn a_file_that_does_not_fit_is_read_in_place() {
+        let (_directory, _, mut copy) = prepare(None, Timestamp::MAX);
+        copy.copies.clear();
+        copy.copy_within(copy.source.files().collect(), 0).unwrap();
+        let staged = copy.refresh(&BackupErrors::default()).unwrap();
+        assert_eq!(read(&staged).unwrap(), "old");
+        assert_eq!(staged.read_in_place.lock().len(), 1);
+    }
+
+    #[test]
+    fn a_slow_rehearsal_fails_and_a_fast_one_does_not_replace_the_refresh() {
+        let (_directory, file, mut copy) = prepare(None, Timestamp::now());
+        assert!(copy.rehearse(Duration::ZERO).unwrap_err().ends_with(STAGING_REMEDY));
+        copy.rehearse(Duration::MAX).unwrap();
+        fs::write(file, "new").unwrap();
+        assert_eq!(read(&copy.refresh(&BackupErrors::default()).unwrap()).unwrap(), "new");
     }
 
     #[test]

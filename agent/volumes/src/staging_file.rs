@@ -13,17 +13,17 @@ use std::{
 };
 
 use rustix::fs::{Mode, OFlags};
+use skein_volumes_protocol::STAGING_REMEDY;
 
 /// The unit in which a copy is compared with its original. Two of them fit in a core's cache.
 const BLOCK: u64 = 64 << 10;
 const PAGE: u64 = 4096;
 const MIB: u64 = 1 << 20;
-const REMEDY: &str = "free up disk space, or choose another method in x-skein.backup";
 
 pub(crate) struct StagingFile {
     file: Arc<File>,
     /// The most disk space that it may use.
-    limit: u64,
+    pub(crate) limit: u64,
     end: u64,
     /// The space that is set aside for each file.
     extents: HashMap<PathBuf, Range<u64>>,
@@ -52,7 +52,8 @@ impl StagingFile {
             });
         }
         Err(format!(
-            "a temporary copy of the changed files needs {} MiB, and may use half of the free space ({}): {REMEDY}",
+            "a temporary copy of the recently written files needs {} MiB, and may use half of the free space \
+             ({}): free up disk space, or {STAGING_REMEDY}",
             needed.div_ceil(MIB),
             reasons.join("; ")
         ))
@@ -85,7 +86,9 @@ impl StagingFile {
             self.file.read_exact_at(&mut old[..read], end)?;
             if new[..read] != old[..read] {
                 if disk_usage(&self.file.metadata()?) + read as u64 > self.limit {
-                    return Err(io::Error::other(format!("it needs over half of the free space: {REMEDY}")));
+                    return Err(io::Error::other(format!(
+                        "it needs over half of the free space: {STAGING_REMEDY}"
+                    )));
                 }
                 self.file.write_all_at(&new[..read], end)?;
             }
@@ -124,7 +127,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let directories = [directory.path().join("missing"), directory.path().to_owned()];
         let reason = StagingFile::create(&directories, u64::MAX).err().unwrap();
-        assert!(reason.ends_with(REMEDY), "{reason}");
+        assert!(reason.ends_with(STAGING_REMEDY), "{reason}");
 
         let mut staging = StagingFile { limit: MIB, ..StagingFile::create(&directories, 1).unwrap() };
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);

@@ -36,11 +36,7 @@ impl FrozenContainers {
     ) -> Result<(), RuntimeError> {
         self.0.lock().insert(container.to_owned(), false);
         wait_for_starting_execs(connection, container).await.map_err(|error| error.on_change(container))?;
-        let failed = |error| {
-            RuntimeError::Failed(format!(
-                "the cgroup of {container:.12}: {error}; unless it has just exited, set `pause` in x-skein.backup"
-            ))
-        };
+        let failed = |error| RuntimeError::Failed(format!("the cgroup of {container:.12}: {error}"));
         // With cgroup v1, the request has to be repeated until every process has stopped.
         while !cgroup::is_frozen(container).map_err(failed)? {
             self.0.lock().insert(container.to_owned(), true);

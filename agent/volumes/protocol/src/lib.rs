@@ -11,7 +11,7 @@
 
 pub mod relay;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,12 @@ pub const INHERITED_ENVIRONMENT: [&str; 8] = [
     "SSL_CERT_FILE",
     "SSL_CERT_DIR",
 ];
+
+/// The longest pause for a staged backup.
+pub const PAUSE_LIMIT: Duration = Duration::from_secs(5);
+/// What to do about data that cannot be staged. A policy without a schedule would take no backups.
+pub const STAGING_REMEDY: &str =
+    "give the service its own x-skein.backup with a `schedule`, and for a database also `dump` or `stop`";
 
 /// The first message to the process.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
