@@ -169,7 +169,7 @@ volumes:
   data:
 ";
 /// From now on, the agent never learns that the staging copy has been refreshed.
-const STALL: &str = r"touch real; mount --bind /opt/skein/skein-volumes real
+const STALL: &str = r"cp /opt/skein/skein-volumes real
     printf '#!/bin/sh\n/root/real | grep --line-buffered -v Copied\n' >stalled; chmod +x stalled
     mount --bind stalled /opt/skein/skein-volumes";
 const KILL_DURING_PAUSE: &str = "container=$(docker ps -q --no-trunc)
