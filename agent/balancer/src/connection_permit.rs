@@ -3,7 +3,7 @@
 //!
 //! An upgraded connection keeps its permit after it has switched from HTTP to another protocol.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use tokio::{sync::OwnedSemaphorePermit, time};
 use tokio_util::sync::CancellationToken;
@@ -23,6 +23,8 @@ pub(crate) struct ConnectionPermit {
     ending: CancellationToken,
     /// Keeps the connection open after that.
     pub(crate) store: SocketStore,
+    /// The address of the socket that accepted the connection; `None` = the connection was handed over.
+    pub(crate) listener: Option<SocketAddr>,
 }
 
 impl ConnectionPermit {
@@ -31,8 +33,9 @@ impl ConnectionPermit {
         stop: CancellationToken,
         ending: CancellationToken,
         store: SocketStore,
+        listener: Option<SocketAddr>,
     ) -> Self {
-        Self { _held: held, stop, ending, store }
+        Self { _held: held, stop, ending, store, listener }
     }
 
     /// Whether the port is closed: in-flight requests are completed, and the client is told to reconnect.

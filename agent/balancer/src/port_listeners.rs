@@ -41,7 +41,7 @@ use super::{
     http,
     service_port::ServicePort,
     shared_port::{PortOwner, SharedPortTls},
-    tcp::{self, ResumedSession},
+    tcp::{self, AddressClaim, ResumedSession},
     tls, udp,
 };
 use crate::{
@@ -304,7 +304,7 @@ async fn run(
     let admit = |owner: &PortOwner, closing| {
         let slot = Arc::clone(&permits).try_acquire_owned().ok()?;
         let held = (slot, owner.admit()?, descriptors.take_always(OF_A_CLIENT));
-        Some(ConnectionPermit::new(held, closing, ending.clone(), store.clone()))
+        Some(ConnectionPermit::new(held, closing, ending.clone(), store.clone(), None))
     };
     let mut sweep = time::interval(SWEEP_EVERY);
     sweep.set_missed_tick_behavior(time::MissedTickBehavior::Delay);
@@ -364,15 +364,16 @@ async fn accept(
     let name = owner.name();
     // Connections inherit this. It closes those of vanished clients, to which no idle timeout may apply.
     let _ = SockRef::from(&listener).set_tcp_keepalive(&TcpKeepalive::new().with_time(DEFAULT_IDLE_TIMEOUT));
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
+    let (local, listener) = match TcpListener::from_std(listener).and_then(|one| Ok((one.local_addr()?, one)))
+    {
+        Ok(listening) => listening,
         Err(error) => {
             let error = &error as &dyn std::error::Error;
             tracing::error!(name, error, "failed to serve a published port");
             return;
         }
     };
-    let local = listener.local_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |local| local.ip());
+    let _claim = AddressClaim::new(local, &owner);
     let mut is_failing = false;
     while admits != Admission::Refuse {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
@@ -399,7 +400,7 @@ async fn accept(
             }
         };
         is_failing = false;
-        if matches!(&owner, PortOwner::Service(port) if !port.is_open_to(peer.ip(), local)) {
+        if matches!(&owner, PortOwner::Service(port) if !port.is_open_to(peer.ip(), local.ip())) {
             continue;
         }
         let Some(client) = owner.admit() else { continue };
@@ -410,6 +411,7 @@ async fn accept(
             closing.clone(),
             ending.clone(),
             store.clone(),
+            Some(local),
         ));
         task::spawn_local(serve(stream, peer, owner.clone(), Rc::clone(&pool), permit));
     }

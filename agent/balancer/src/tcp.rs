@@ -9,6 +9,7 @@
 //! See `balance::http1` in `agent/core` for how request boundaries are detected.
 
 mod handover;
+mod successor;
 
 use std::{
     cell::{Cell, RefCell},
@@ -35,7 +36,7 @@ use tokio::{
 };
 
 use self::handover::OpenSession;
-pub(crate) use self::handover::ResumedSession;
+pub(crate) use self::{handover::ResumedSession, successor::AddressClaim};
 use super::{
     access_log::AccessLogRecord,
     connection_permit::{ConnectionPermit, LAST_CALL},
@@ -117,14 +118,20 @@ async fn serve_from(
     inherited: Option<InheritedEndpoint>,
     mut client: TcpStream,
     peer: SocketAddr,
-    port: Arc<ServicePort>,
+    mut port: Arc<ServicePort>,
     permit: &ConnectionPermit,
 ) {
     let Ok(destination) = client.local_addr() else { return };
     let mut record = port.record("tcp", peer);
-    if let Err(error) =
-        forward_connection(inherited, &mut client, (peer, destination), &port, record.as_deref_mut(), permit)
-            .await
+    if let Err(error) = forward_connection(
+        inherited,
+        &mut client,
+        (peer, destination),
+        &mut port,
+        record.as_deref_mut(),
+        permit,
+    )
+    .await
     {
         tracing::debug!(service = port.name, %peer, error, "connection closed");
         if let Some(record) = &mut record {
@@ -138,7 +145,7 @@ async fn forward_connection(
     mut inherited: Option<InheritedEndpoint>,
     client: &mut TcpStream,
     (peer, destination): (SocketAddr, SocketAddr),
-    port: &Arc<ServicePort>,
+    port: &mut Arc<ServicePort>,
     mut record: Option<&mut AccessLogRecord>,
     permit: &ConnectionPermit,
 ) -> Result<(), String> {
@@ -147,8 +154,12 @@ async fn forward_connection(
             let (held, endpoint, state) = *inherited;
             (TcpRelay::resume(held, record.as_deref_mut(), &state), endpoint, state.unsent)
         } else {
+            successor::follow(port, permit, peer.ip());
             let (mut held, endpoint) =
-                connect_to_any_endpoint(peer, destination, port, record.as_deref_mut()).await?;
+                match connect_to_any_endpoint(peer, destination, port, record.as_deref_mut()).await {
+                    Err(_) if successor::follow(port, permit, peer.ip()) => continue,
+                    connected => connected?,
+                };
             held.record_result(AttemptResult::Reached);
             (TcpRelay::new(held, record.as_deref()), endpoint, UnsentBytes::default())
         };
