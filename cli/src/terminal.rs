@@ -4,7 +4,11 @@
 
 pub mod meter;
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::{
+    fs,
+    io::{self, IsTerminal as _, Write as _},
+    os::unix::fs::FileTypeExt as _,
+};
 
 use rustix::io::Errno;
 use skein_output::{self as output, OutputFormat, TableRow, text};
@@ -73,11 +77,12 @@ impl Terminal {
         self.print(&output::render(items, format, now, self.width.filter(|_| self.out_is_terminal)))
     }
 
-    /// Returns once the reader closes standard output, as `head` does. Never returns for a terminal or a file.
+    /// Returns once the reader closes standard output, as `head` does. Returns only for a pipe.
     pub async fn closed(&self) {
         // The pipe is opened a second time, because polling needs non-blocking mode, and that must not be set on the
-        // standard output that the shell shares. Opening fails for anything that is not a pipe.
-        if !cfg!(target_os = "linux") {
+        // standard output that the shell shares. A socket, such as the journal's, fails to open like a closed pipe.
+        let is_pipe = fs::metadata("/dev/stdout").is_ok_and(|out| out.file_type().is_fifo());
+        if !is_pipe || !cfg!(target_os = "linux") {
             // Other systems would duplicate the descriptor, and share its mode. The next write fails instead.
             return std::future::pending().await;
         }

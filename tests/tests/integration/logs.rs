@@ -142,6 +142,26 @@ impl Reader {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_are_followed_into_a_socket_as_in_a_systemd_unit() -> Result<()> {
+    let mut site = Site::start(1, 1, Duration::ZERO).await?;
+    let (journal, stdout) = tokio::net::UnixStream::pair()?;
+    let _follower = Command::new(process::binary("skein")?)
+        .args(["logs", "web", "-f"])
+        .env_clear()
+        .env("SKEIN_MASTERS", site.cluster.api_address(0))
+        .stdout(std::os::fd::OwnedFd::from(stdout.into_std()?))
+        .kill_on_drop(true)
+        .spawn()?;
+    let mut lines = BufReader::new(journal).lines();
+    for number in ['1', '2'] {
+        site.write(1)?;
+        let line = timeout(LIMIT, lines.next_line()).await??.context("the command has exited")?;
+        assert!(line.ends_with(number), "{line}");
+    }
+    site.cluster.stop().await
+}
+
 #[tokio::test]
 async fn lines_appear_once_across_a_deployment_and_restarts_of_the_agent_the_engine_and_the_leader()
 -> Result<()> {

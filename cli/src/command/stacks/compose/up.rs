@@ -228,9 +228,16 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
         sleep(LAST_LINES).await;
         result
     };
+    let logs = async {
+        match logs::show(app, project, if is_everything { &[] } else { &shown }, &options).await {
+            // The caller still waits for the exit code.
+            Err(failure) if failure.is_closed_output() && args.attached.aborts() => Ok(()),
+            result => result,
+        }
+    };
     tokio::select! {
         result = attended => result,
-        Err(failure) = logs::show(app, project, if is_everything { &[] } else { &shown }, &options), if !shown.is_empty() => Err(failure),
+        Err(failure) = Box::pin(logs), if !shown.is_empty() => Err(failure),
     }
 }
 
