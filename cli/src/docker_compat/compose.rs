@@ -25,7 +25,6 @@ const REJECTED: &[Rejected] = &[
     ("export", &[], "containers run on the nodes", "skein compose cp SERVICE:/ - > FILE.tar"),
     ("pause", &[], NO_PAUSE, "skein compose stop"),
     ("unpause", &[], NO_PAUSE, "skein compose start"),
-    ("volumes", &[], "volumes are listed with their nodes", "skein volume ls"),
     ("watch", &[], NO_WATCH, "run skein compose up -d --build after each edit"),
     ("up", &["-w", "--watch"], NO_WATCH, "run skein compose up -d --build after each edit"),
     ("attach", &["--detach-keys"], "the keys cannot be changed", "detach with Ctrl-P Ctrl-Q"),

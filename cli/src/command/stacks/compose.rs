@@ -104,6 +104,7 @@ pub enum ComposeCommand {
     Events(events::EventsArgs),
     Wait(wait::WaitForExitArgs),
     Images(inspect::ImagesArgs),
+    Volumes(inspect::VolumesArgs),
     Port(inspect::PortArgs),
     Ls(inspect::ProjectListArgs),
     Config(config::ConfigArgs),
@@ -141,6 +142,7 @@ impl ComposeCommand {
             | Self::Events(_)
             | Self::Wait(_)
             | Self::Images(_)
+            | Self::Volumes(_)
             | Self::Port(_)
             | Self::Ls(_)
             | Self::Config(_)
@@ -217,6 +219,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         }
         ComposeCommand::Wait(args) => Box::pin(wait::run(app, &project().await?, &args)).await,
         ComposeCommand::Images(args) => inspect::images(app, &project().await?, &args).await,
+        ComposeCommand::Volumes(args) => inspect::volumes(app, &project().await?, &args).await,
         ComposeCommand::Port(args) => inspect::port(app, &project().await?, &args).await,
         ComposeCommand::Ls(args) => inspect::ls(app, &args).await,
         ComposeCommand::Config(args) => config::run(app, &Project::find(app, &selection)?, &args),

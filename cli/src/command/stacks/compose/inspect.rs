@@ -1,11 +1,11 @@
-//! `skein compose ls`, `images` and `port`.
+//! `skein compose ls`, `images`, `volumes` and `port`.
 
 use serde_json::{Value, json};
 use skein_common::image::with_tag;
 use skein_compose::STACK_LABEL;
 use skein_output::service::{StackSummary, is_run, stack};
 
-use super::{format, ps};
+use super::{deploy, format, ps};
 use crate::{app::App, failure::Failure, images::spec_of, project::Project};
 
 /// List projects
@@ -38,6 +38,18 @@ pub struct ImagesArgs {
     names: Vec<String>,
     /// Format of the list
     #[arg(long, value_parser = ["table", "json"], default_value = "table")]
+    format: String,
+}
+
+/// List the volumes of the project's services; with --quiet, only their names
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose volumes db")]
+pub struct VolumesArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    names: Vec<String>,
+    /// table, json, or a template such as '{{.Name}}'
+    #[arg(long, default_value = "table")]
     format: String,
 }
 
@@ -96,6 +108,22 @@ pub async fn images(app: &App, project: &Project, args: &ImagesArgs) -> Result<(
     } else {
         format::render("table", &["ContainerName", "Repository", "Tag", "ID"], &rows)?
     })?)
+}
+
+pub async fn volumes(app: &App, project: &Project, args: &VolumesArgs) -> Result<(), Failure> {
+    let services = project.existing(app, &args.names).await?;
+    let is_selected = |replica: &String| {
+        replica.rsplit_once('.').is_some_and(|(service, _)| deploy::find(&services, service).is_some())
+    };
+    let listed = app.api.volumes().await?;
+    for one in &listed.unreached {
+        app.terminal.print_stderr(&format!("warning: skipping {}: the node {}", one.node, one.reason));
+    }
+    let own =
+        listed.volumes.iter().filter(|one| one.home_path.is_empty() && one.replicas.iter().any(is_selected));
+    let rows: Vec<_> = own.map(|one| json!({ "Name": one.name, "Node": one.node })).collect();
+    let template = if app.terminal.quiet { "{{.Name}}" } else { &args.format };
+    Ok(app.terminal.print(&format::render(template, &["Node", "Name"], &rows)?)?)
 }
 
 pub async fn port(app: &App, project: &Project, args: &PortArgs) -> Result<(), Failure> {
