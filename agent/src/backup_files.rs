@@ -148,7 +148,8 @@ impl RepositoryCopy {
         }
         Err(io::Error::other(format!(
             "the backups would exceed the {} MiB that their budget and the free space allow: free disk space, raise \
-             volume_backups.disk_percent (now {}) with skein cluster config --set, or back up to a bucket",
+             volume_backups.disk_percent (now {}) with skein cluster config --set, run skein volume forget for \
+             removed services, set x-skein.backup: false on a large one, or back up to a bucket",
             limit >> 20,
             self.task.disk_percent
         )))

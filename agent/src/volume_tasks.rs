@@ -324,6 +324,9 @@ fn prune_operation(
     node: &VolumeTaskContext,
     task: v1::PruneVolumeBackups,
 ) -> Result<RepositoryOperation, TaskFailure> {
+    if task.forget {
+        return Ok(RepositoryOperation::Forget { service: task.service, scope: node.scope(task.scope)? });
+    }
     let keep = BackupRetentionRules {
         last: task.keep_last,
         daily: task.keep_daily,

@@ -153,6 +153,7 @@
 ("/skein.v1.VolumeService/CancelVolumeTask", 3, false, false),
 ("/skein.v1.VolumeService/CopyVolume", 4, true, false),
 ("/skein.v1.VolumeService/CreateVolumeBackup", 3, true, false),
+("/skein.v1.VolumeService/ForgetVolumeBackups", 5, true, false),
 ("/skein.v1.VolumeService/ListVolumeBackups", 2, false, false),
 ("/skein.v1.VolumeService/ListVolumeTasks", 2, false, false),
 ("/skein.v1.VolumeService/ListVolumes", 2, false, false),

@@ -6601,6 +6601,9 @@ pub struct PruneVolumeBackups {
     /// IDs of backups to keep regardless of the retention policy.
     #[prost(string, repeated, tag = "7")]
     pub protected_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Delete all backups of the service in the scope instead. Agents before 0.6 ignore it.
+    #[prost(bool, tag = "8")]
+    pub forget: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6743,7 +6746,8 @@ pub struct VolumeProgress {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VolumeTaskResult {
-    /// The backups that the task created, restored, listed or sampled, latest first.
+    /// The backups that the task created, restored, listed or sampled, latest first. For a prune of the repository in
+    /// the cluster, those that were deleted to stay within the budget.
     #[prost(message, repeated, tag = "1")]
     pub backups: ::prost::alloc::vec::Vec<VolumeBackup>,
     /// The results of ListNodeVolumes.
@@ -24260,6 +24264,21 @@ pub mod stack_service_server {
     }
 }
 #[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ForgetVolumeBackupsRequest {
+    /// Deletes this cluster's backups of the service with this name. It must have been removed, or have no backup policy.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// Instead, deletes the repository that the nodes store. The location must no longer be `cluster`.
+    #[prost(bool, tag = "2")]
+    pub cluster_repository: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ForgetVolumeBackupsResponse {}
+#[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ListVolumesRequest {}
@@ -24729,7 +24748,7 @@ pub struct VolumeTaskStatus {
     /// Unique in the cluster.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// One of backup, restore, copy, prune, verify and replicate.
+    /// One of backup, restore, copy, prune, forget, verify and replicate.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Name of the replica, volume or service.
@@ -25095,6 +25114,33 @@ pub mod volume_service_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Deletes backups permanently. Sends one response when they are gone.
+        pub async fn forget_volume_backups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForgetVolumeBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ForgetVolumeBackupsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.v1.VolumeService/ForgetVolumeBackups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("skein.v1.VolumeService", "ForgetVolumeBackups"),
+                );
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -25257,6 +25303,23 @@ pub mod volume_service_server {
             request: tonic::Request<super::VerifyVolumeBackupsRequest>,
         ) -> std::result::Result<
             tonic::Response<Self::VerifyVolumeBackupsStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ForgetVolumeBackups method.
+        type ForgetVolumeBackupsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<
+                    super::ForgetVolumeBackupsResponse,
+                    tonic::Status,
+                >,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Deletes backups permanently. Sends one response when they are gone.
+        async fn forget_volume_backups(
+            &self,
+            request: tonic::Request<super::ForgetVolumeBackupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ForgetVolumeBackupsStream>,
             tonic::Status,
         >;
     }
@@ -25590,6 +25653,54 @@ pub mod volume_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VerifyVolumeBackupsSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/skein.v1.VolumeService/ForgetVolumeBackups" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForgetVolumeBackupsSvc<T: VolumeService>(pub Arc<T>);
+                    impl<
+                        T: VolumeService,
+                    > tonic::server::ServerStreamingService<
+                        super::ForgetVolumeBackupsRequest,
+                    > for ForgetVolumeBackupsSvc<T> {
+                        type Response = super::ForgetVolumeBackupsResponse;
+                        type ResponseStream = T::ForgetVolumeBackupsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForgetVolumeBackupsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as VolumeService>::forget_volume_backups(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForgetVolumeBackupsSvc(inner);
                         let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,4 +1,4 @@
-//! Keeps the repository in the cluster at half of its limit, so that the next backups fit.
+//! Keeps the repository in the cluster small enough that the next backups fit.
 //!
 //! Invariant: the latest backup of each replica stays, as does the latest one in which each volume had data.
 
@@ -7,7 +7,7 @@ use rustic_core::{
     jiff::Zoned,
     repofile::{SnapshotFile, SnapshotId},
 };
-use skein_volumes_protocol::BackupRetentionRules;
+use skein_volumes_protocol::{Backup, BackupRetentionRules};
 
 use crate::{
     cluster::{ClusterBackend, Space},
@@ -24,38 +24,42 @@ pub(crate) fn prune_options(space: Space) -> RusticResult<PruneOptions> {
     Ok(options.max_repack(repack).max_unused(LimitOption::Percentage(10)))
 }
 
-/// Deletes backups that the retention rules would keep, until the repository is small enough or cannot shrink.
+/// Deletes backups that the retention rules would keep, until the repository is small enough, and returns them.
 pub(crate) fn enforce(
     cluster: &ClusterBackend,
     repository: &Repository,
     policy: &RetentionPolicy,
-) -> RusticResult<()> {
-    let mut before = u64::MAX;
+) -> RusticResult<Vec<Backup>> {
+    let (mut before, mut deleted) = (u64::MAX, Vec::new());
     loop {
         let space = cluster.space()?;
         if space.used <= space.limit / 2 || space.used >= before {
-            return Ok(());
+            return Ok(deleted);
         }
         let options = prune_options(space)?;
         // Planning succeeds only if every snapshot is complete.
         let plan = repository.prune_plan(&options)?;
         let needed = Space { used: plan.stats.size_sum().used, ..space };
-        let surplus = surplus(&snapshots::all(repository)?, policy, needed)?;
+        let all = snapshots::all(repository)?;
+        let surplus = surplus(&all, policy, needed)?;
         if surplus.is_empty() {
             repository.prune(&options, plan)?;
             before = space.used;
         } else {
             repository.delete_snapshots(&surplus)?;
+            deleted
+                .extend(all.iter().filter(|one| surplus.contains(&one.id)).filter_map(snapshots::describe));
         }
     }
 }
 
 /// Selects the oldest backups of the replicas whose history takes the most space. A history below 1% of the limit stays.
 fn surplus(all: &[SnapshotFile], policy: &RetentionPolicy, space: Space) -> RusticResult<Vec<SnapshotId>> {
-    let mut histories = Vec::new();
+    let (mut histories, mut growth) = (Vec::new(), 0);
     for latest_first in series(all, &policy.scope) {
         let backups: Vec<_> = latest_first.iter().filter_map(snapshots::describe).collect();
         let Some(service) = backups.first().map(|backup| backup.replica.service.clone()) else { continue };
+        growth += backups.first_chunk().map_or(0, |[latest, _]| latest.added_bytes);
         let keep = BackupRetentionRules { last: 1, ..BackupRetentionRules::default() };
         let minimum = RetentionPolicy { service, keep, ..policy.clone() };
         let expendable = minimum.expired(&latest_first, |_| false, &Zoned::now())?;
@@ -67,8 +71,14 @@ fn surplus(all: &[SnapshotFile], policy: &RetentionPolicy, space: Space) -> Rust
         histories.push(history.filter(|(id, _)| expendable.contains(id)).collect::<Vec<_>>());
     }
     let weight = |history: &[(SnapshotId, u64)]| history.iter().map(|(_, freed)| freed).sum::<u64>();
+    let essential = space.used.saturating_sub(histories.iter().map(|history| weight(history)).sum());
+    // History gets half of the remaining space, or less if the next backups would not fit at the current growth.
+    let target = essential
+        .midpoint(space.limit)
+        .min((space.limit / 5 * 4).saturating_sub(growth))
+        .max(space.limit / 2);
     let (mut used, mut selected) = (space.used, Vec::new());
-    while used > space.limit / 2
+    while used > target
         && let Some(largest) = histories.iter_mut().max_by_key(|history| weight(history))
         && weight(largest) > space.limit / 100
         && let Some((id, freed)) = largest.pop()

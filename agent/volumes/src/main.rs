@@ -91,6 +91,7 @@ fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Ba
         RepositoryOperation::Prune { service, keep, scope, protected } => {
             prune::prune(&access, &RetentionPolicy { service, keep, scope, protected })
         }
+        RepositoryOperation::Forget { service, scope } => prune::forget(&access, &service, scope),
         RepositoryOperation::Verify { scope, sample_bytes } => verify::verify(&access, &scope, sample_bytes),
         RepositoryOperation::SaveCopy { node, volumes } => {
             let (replica, options) = (Replica { node, ..Replica::default() }, BackupOptions::default());

@@ -7,7 +7,7 @@ use rustic_core::{
     PruneOptions, RusticResult,
     jiff::{Span, Zoned},
 };
-use skein_volumes_protocol::Backup;
+use skein_volumes_protocol::{Backup, BackupScope};
 
 use crate::{
     budget,
@@ -24,7 +24,8 @@ const REUSED_WITHIN: i64 = 24;
 /// Planning fails if another node saves a backup between the reads of the index and the snapshots.
 const PLAN_ATTEMPTS: u32 = 5;
 
-/// Applies the retention policy, and returns the service's remaining backups.
+/// Applies the retention policy, and returns the service's remaining backups. In the cluster, it returns those that
+/// the budget has deleted instead.
 pub(crate) fn prune(access: &RepositoryOpener, policy: &RetentionPolicy) -> Result<Vec<Backup>, String> {
     let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
     let _turn = access.lock()?;
@@ -33,13 +34,28 @@ pub(crate) fn prune(access: &RepositoryOpener, policy: &RetentionPolicy) -> Resu
         return Err(format!("no space was freed because {}", verify::report(&access.location, &damage)));
     }
     if let Some(cluster) = access.cluster() {
-        budget::enforce(cluster, &repository, policy).map_err(|error| access.explain(&error))?;
+        return budget::enforce(cluster, &repository, policy).map_err(|error| access.explain(&error));
     }
     access.remove_abandoned();
     let mut left =
         snapshots::list(&repository, Some(&policy.service), None).map_err(|error| access.explain(&error))?;
     left.retain(|backup| policy.scope.contains(backup));
     Ok(left)
+}
+
+pub(crate) fn forget(
+    access: &RepositoryOpener,
+    service: &str,
+    scope: BackupScope,
+) -> Result<Vec<Backup>, String> {
+    let Some(repository) = access.existing()? else { return Ok(Vec::new()) };
+    let is_own = |backup: Backup| backup.replica.service == service && scope.contains(&backup);
+    let deleted = snapshots::all(&repository).and_then(|all| {
+        let own = all.iter().filter(|one| snapshots::describe(one).is_some_and(is_own));
+        repository.delete_snapshots(&own.map(|one| one.id).collect::<Vec<_>>())
+    });
+    deleted.map_err(|error| access.explain(&error))?;
+    prune(access, &RetentionPolicy { scope, ..RetentionPolicy::default() })
 }
 
 /// Returns the damaged snapshots that remain. While there are any, it is unknown which data is unused.

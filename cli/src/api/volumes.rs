@@ -114,6 +114,13 @@ impl ApiClient {
         )
     }
 
+    pub async fn forget_volume_backups(
+        &self,
+        request: v1::ForgetVolumeBackupsRequest,
+    ) -> Result<Streaming<v1::ForgetVolumeBackupsResponse>, Failure> {
+        call!(self, RetrySafety::WhenNotDone, volumes.forget_volume_backups(request))
+    }
+
     pub async fn restore_volumes(
         &self,
         request: v1::RestoreVolumeBackupRequest,

@@ -44,6 +44,7 @@ impl VolumeService for FakeMasterServer {
     type CreateVolumeBackupStream = VolumeRpcStream<v1::CreateVolumeBackupResponse>;
     type RestoreVolumeBackupStream = VolumeRpcStream<v1::RestoreVolumeBackupResponse>;
     type VerifyVolumeBackupsStream = VolumeRpcStream<v1::VerifyVolumeBackupsResponse>;
+    type ForgetVolumeBackupsStream = VolumeRpcStream<v1::ForgetVolumeBackupsResponse>;
 
     /// Responds like a master of version 0.2.
     async fn list_volume_tasks(
@@ -71,6 +72,13 @@ impl VolumeService for FakeMasterServer {
         &self,
         _: Request<v1::VerifyVolumeBackupsRequest>,
     ) -> VolumeRpcResult<Self::VerifyVolumeBackupsStream> {
+        answers(Vec::new())
+    }
+
+    async fn forget_volume_backups(
+        &self,
+        _: Request<v1::ForgetVolumeBackupsRequest>,
+    ) -> VolumeRpcResult<Self::ForgetVolumeBackupsStream> {
         answers(Vec::new())
     }
 

@@ -139,6 +139,14 @@ impl VolumePlanner {
             }
             // The node that has just responded is the most likely to be reachable.
             (VolumeWork::Copy(_), _) => self.enter(task, TaskStep::Deleting, Vec::new()),
+            (VolumeWork::Prune { .. }, _) if self.is_in_cluster() && !snapshots.is_empty() => {
+                let problem = shortened(&replication::early_deletion(&snapshots));
+                self.enter(
+                    &VolumeTask { problem, ..VolumeTask::clone(task) },
+                    TaskStep::Succeeded,
+                    Vec::new(),
+                )
+            }
             _ => self.enter(task, TaskStep::Succeeded, Vec::new()),
         };
         if let (VolumeWork::Restore(restore), TaskStep::Writing) = (&task.work, task.step) {
@@ -214,6 +222,11 @@ impl VolumePlanner {
         if task.work.replica().is_some_and(is_removed) {
             return Some("its service was removed".to_owned());
         }
+        if let VolumeWork::Forget { service } = &task.work
+            && let Some(reason) = self.need_for_backups(service)
+        {
+            return Some(reason);
+        }
         // Failing now would leave the replica stopped, whereas a retry after the boot completes the restore.
         let home =
             task.work.replica().and_then(|(service, slot)| self.state.volumes().data_node(service, slot));
@@ -230,11 +243,20 @@ impl VolumePlanner {
         back.map(|node| format!("{} is back online", self.state.node_name(node)))
     }
 
+    /// Why the backups of the service with this name must not be deleted.
+    fn need_for_backups(&self, name: &str) -> Option<String> {
+        if self.state.may_share_backups() {
+            return Some("this cluster was rebuilt, and the original may still use these backups".to_owned());
+        }
+        self.state.backup_policy(self.state.service_by_name(name).filter(|service| !service.deleting)?)?;
+        Some(format!("{name} is still backed up: first remove it, or set x-skein.backup: false"))
+    }
+
     fn start(&self, task: &VolumeTask) -> Option<Transition> {
         if let Some(other) = self.blocker(task) {
             let reason = match other.work {
                 VolumeWork::Backup { .. } => "a restore replaces its data",
-                VolumeWork::Prune { .. } => "a restore needs the repository",
+                VolumeWork::Prune { .. } | VolumeWork::Forget { .. } => "a restore needs the repository",
                 _ => return None,
             };
             return self.cancel(other.id, reason).filter(|_| is_restore(task));
@@ -249,7 +271,9 @@ impl VolumePlanner {
                 self.enter(task, TaskStep::Writing, Vec::new())
             }
             VolumeWork::Copy(_) => self.enter(task, TaskStep::Opening, Vec::new()),
-            VolumeWork::Prune { .. } => self.enter(task, TaskStep::Deleting, Vec::new()),
+            VolumeWork::Prune { .. } | VolumeWork::Forget { .. } => {
+                self.enter(task, TaskStep::Deleting, Vec::new())
+            }
             VolumeWork::Verify => self.enter(task, TaskStep::Verifying, Vec::new()),
         })
     }
@@ -297,6 +321,7 @@ impl VolumePlanner {
         };
         let target = match (&work, service, work.replica()) {
             (VolumeWork::Extract { volumes, .. }, ..) => volumes.join(","),
+            (VolumeWork::Forget { service }, ..) => service.clone(),
             (VolumeWork::Copy(copy), ..) => copy.volume.clone(),
             (_, Some(service), Some((_, slot))) => self.state.slot_name(service, slot),
             (_, Some(service), None) => service.spec.name.clone(),

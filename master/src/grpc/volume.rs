@@ -7,6 +7,7 @@
 
 mod backup;
 mod copy;
+mod forget;
 mod list;
 mod locate;
 mod replica;
@@ -71,6 +72,7 @@ impl VolumeService for Api {
     type CreateVolumeBackupStream = VolumeResponseStream<v1::CreateVolumeBackupResponse>;
     type MoveVolumesStream = VolumeResponseStream<v1::MoveVolumesResponse>;
     type RestoreVolumeBackupStream = VolumeResponseStream<v1::RestoreVolumeBackupResponse>;
+    type ForgetVolumeBackupsStream = VolumeResponseStream<v1::ForgetVolumeBackupsResponse>;
     type VerifyVolumeBackupsStream = VolumeResponseStream<v1::VerifyVolumeBackupsResponse>;
 
     async fn list_volumes(
@@ -187,6 +189,13 @@ impl VolumeService for Api {
     ) -> RpcResult<v1::CancelVolumeTaskResponse> {
         let leader = on_leader!(self, VolumeServiceClient::cancel_volume_task(&request));
         Ok(Response::new(tasks::cancel(&leader.volumes, request.into_inner().id).await?))
+    }
+
+    async fn forget_volume_backups(
+        &self,
+        request: Request<v1::ForgetVolumeBackupsRequest>,
+    ) -> RpcResult<Self::ForgetVolumeBackupsStream> {
+        stream_from_leader!(self, request, forget_volume_backups, forget::forget)
     }
 
     async fn verify_volume_backups(

@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 use skein_common::{NodeId, node::Liveness};
 use skein_master_planner::volume_tasks::holders::{self, FileStep, Files, StoredCopy};
-use skein_master_state::storage::backup_holders::BackupHolders;
+use skein_master_state::storage::{backup_holders::BackupHolders, volume_tasks::VolumeEffect};
 use skein_proto::v1::{
     self, BackupFileAction as Action, BackupFileRequest as Request, BackupFileResponse as Response,
     serve_image_tasks_response::Task as NodeTask, volume_task::Task,
 };
 
-use super::{LeaderVolumes, VolumeError, agent_task::OnProgress};
+use super::{LeaderVolumes, VolumeError};
 use crate::{images::LeaderImages, status::ImageError};
 
 const CHUNK_BYTES: u64 = 1 << 20;
@@ -107,7 +107,10 @@ impl LeaderVolumes {
     }
 
     /// Chooses the holders, and gives each of them all files.
-    pub(super) async fn replicate(&self, on_progress: OnProgress<'_>) -> Result<BackupHolders, String> {
+    pub(super) async fn replicate(
+        &self,
+        on_progress: impl Fn(v1::VolumeProgress) + Send,
+    ) -> Result<BackupHolders, String> {
         let state = self.store.snapshot();
         let expected: Vec<_> = state
             .backup_holders()
@@ -137,6 +140,38 @@ impl LeaderVolumes {
             on_progress(progress);
         }
         Ok(plan.holders)
+    }
+
+    /// Deletes the repository from all connected nodes, once the backups have another location.
+    pub async fn delete_repository(self: &Arc<Self>) -> Result<(), VolumeError> {
+        // If the location changes back, the next task takes the turn, which stops the deletion.
+        let mut relay = None;
+        self.decide(|planner| {
+            let (state, nodes) = (&planner.state, planner.possible_holders().map(|node| node.id));
+            if state.settings().config.volume_backups.is_in_cluster() {
+                return Err("backups are still stored in the cluster: first change volume_backups.location"
+                    .to_owned());
+            }
+            if let Some(node) = state.backup_holders().find(|node| !planner.agents.contains_key(&node.id)) {
+                return Err(format!(
+                    "{} holds backups and is not connected: start or remove it",
+                    node.description.name
+                ));
+            }
+            relay = Some(self.relay(Access::Exclusive, nodes.collect()));
+            let reset = vec![VolumeEffect::Replicated(BackupHolders::default())];
+            Ok(state.backup_holders().next().map(|_| planner.record(reset)))
+        })
+        .await?;
+        let relay = relay.ok_or(VolumeError::Stopping)?;
+        for (node, copy) in relay.listings(&request(Action::List, String::new())).await {
+            let files = copy.map_err(VolumeError::Rejected)?.files;
+            let paths: Vec<_> = holders::in_order(&files).rev().map(|(path, _)| path.clone()).collect();
+            for path in paths {
+                relay.ask(node, &request(Action::Remove, path)).await.map_err(VolumeError::Rejected)?;
+            }
+        }
+        Ok(())
     }
 }
 

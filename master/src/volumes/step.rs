@@ -55,7 +55,8 @@ impl LeaderVolumes {
         let lacks = |capability| state.node(node).is_some_and(|one| legacy::agent_lacks(one, capability));
         let is_relayed = !is_local && state.settings().config.volume_backups.is_in_cluster();
         if (lacks(AgentCapability::HomeVolumes) && !is_local && (stages || !homes.is_empty()))
-            || (is_relayed && lacks(AgentCapability::ClusterRepository))
+            || ((is_relayed || matches!(&task, Task::Prune(one) if one.forget))
+                && lacks(AgentCapability::ClusterRepository))
         {
             return Err(VolumeError::OldAgent { node: name });
         }
@@ -186,6 +187,10 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
         (VolumeWork::Prune { service }, _) => {
             Task::Prune(service.and_then(|id| prune(planner, state.service(id)?)).unwrap_or_default())
         }
+        (VolumeWork::Forget { service }, _) => {
+            let scope = scope(state, Some(planner.now));
+            Task::Prune(v1::PruneVolumeBackups { service, scope, forget: true, ..Default::default() })
+        }
         (VolumeWork::Replicate, _) => {
             return Err(VolumeError::Rejected("only the leader replicates backups".to_owned()));
         }
@@ -230,6 +235,7 @@ fn prune(planner: &VolumePlanner, service: &Service) -> Option<v1::PruneVolumeBa
     let keep = planner.state.backup_policy(service)?.keep;
     Some(v1::PruneVolumeBackups {
         service: service.spec.name.clone(),
+        forget: false,
         keep_last: keep.last,
         keep_daily: keep.daily,
         keep_weekly: keep.weekly,

@@ -16,7 +16,7 @@ const BACK_UP: [&str; 3] = ["volume", "backup", "shop_db.1"];
 /// A backup does not finish while `/data/wait` exists.
 const COMPOSE: &str = "services:
   db:
-    image: busybox:local
+    image: box:1
     command: sleep 9999
     stop_grace_period: 1s
     volumes: ['data:/data']
@@ -69,6 +69,8 @@ async fn restores(cluster: &Deployment) -> Result<String> {
 
 async fn finish(cluster: Deployment) -> Result<()> {
     cluster.skein(&["stack", "rm", "shop"]).await?;
+    cluster.skein(&["volume", "forget", "shop_db"]).await?;
+    ensure!(cluster.skein(&["volume", "backups", "-o", "name"]).await?.is_empty());
     cluster.finish(&[warnings::STOPPED_MASTERS, &["a volume task failed"]]).await
 }
 
@@ -92,6 +94,7 @@ pub async fn backups_survive_full_disks_and_a_deleted_copy() -> Result<()> {
     if back_up(&cluster).await.is_err() {
         back_up(&cluster).await?;
     }
+    ensure!(cluster.skein(&["volume", "forget", "--cluster-repository"]).await.is_err(), "it is in use");
     // The refilled copy is an ordinary repository.
     cluster
         .node("n2")?
@@ -104,6 +107,13 @@ pub async fn backups_survive_full_disks_and_a_deleted_copy() -> Result<()> {
     cluster.skein(&["secret", "set", "volume-backup-password", "./password"]).await?;
     cluster.skein(&["cluster", "config", "--set", &format!("volume_backups.location={SHARED}/copy")]).await?;
     restores(&cluster).await?;
+
+    let forget = ["volume", "forget", "--cluster-repository"];
+    wait::until("the holders are emptied", LIMIT, async || {
+        cluster.skein(&forget).await.map_err(|error| error.to_string())
+    })
+    .await?;
+    ensure!(cluster.node("n2")?.run(&format!("find {BACKUPS} -type f")).await?.is_empty());
     finish(cluster).await
 }
 

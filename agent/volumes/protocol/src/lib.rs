@@ -101,6 +101,8 @@ pub enum RepositoryOperation {
         #[serde(default)]
         protected: Vec<String>,
     },
+    /// Deletes all backups of a service in the scope, and then prunes.
+    Forget { service: String, scope: BackupScope },
     /// Checks that the repository has all the data of every backup in the scope. Then reads back a random sample of
     /// about `sample_bytes` from the latest backup of each replica, and returns those backups.
     Verify { scope: BackupScope, sample_bytes: u64 },

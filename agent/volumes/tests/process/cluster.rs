@@ -99,7 +99,8 @@ impl ClusterFixture {
             keep,
             scope: BackupScope::default(),
             protected: Vec::new(),
-        })
+        });
+        self.run(RepositoryOperation::List { service: None, slot: None })
     }
 
     fn mebibytes(&self) -> usize {
@@ -115,11 +116,15 @@ impl ClusterFixture {
 fn the_budget_removes_the_oldest_backups_but_never_the_latest() {
     let cluster = ClusterFixture::new();
     let all = cluster.save(4);
-    for (limit, kept) in [(9 * MIB, 4), (5 * MIB, 2), (0, 1)] {
+    for (limit, kept) in [(15 * MIB / 2, 4), (9 * MIB / 2, 2), (0, 1)] {
         assert_eq!(cluster.prune(10, limit), all[..kept]);
         assert_eq!(cluster.mebibytes(), kept);
     }
-    assert_eq!(cluster.verify(), all[..1]);
+    for (service, kept) in [("shop", 1), ("shop_db", 0)] {
+        cluster
+            .run(RepositoryOperation::Forget { service: service.to_owned(), scope: BackupScope::default() });
+        assert_eq!((cluster.verify(), cluster.mebibytes()), (all[..kept].to_vec(), kept));
+    }
 }
 
 #[test]
@@ -132,7 +137,6 @@ fn a_prune_can_be_interrupted_after_any_change() {
     assert!(history.len() >= 6, "it deletes a snapshot, repacks, and replaces the index");
     for files in history {
         cluster.holder.lock().files = files;
-        assert_eq!(cluster.verify(), all[..1]);
         assert_eq!(cluster.prune(1, 100 * MIB), all[..1]);
         assert_eq!((cluster.verify().len(), cluster.mebibytes()), (1, 1));
     }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: Ctrl-C stops only the CLI. The cluster finishes any copy, backup or restore that it has started.
 
+mod forget;
 mod relocate;
 mod restore;
 
@@ -15,7 +16,7 @@ use skein_proto::v1::{
     create_volume_backup_response::News as BackupNews, verify_volume_backups_response::News as VerifyNews,
 };
 
-use self::{relocate::MoveArgs, restore::RestoreArgs};
+use self::{forget::ForgetArgs, relocate::MoveArgs, restore::RestoreArgs};
 use crate::{app::App, completion, failure::Failure, terminal::meter::ProgressMeter};
 
 /// How long a deployment waits for the list of backups.
@@ -34,6 +35,7 @@ pub enum VolumeSubcommand {
     Backup(BackupArgs),
     Backups(BackupsArgs),
     Restore(RestoreArgs),
+    Forget(ForgetArgs),
     Verify(VerifyArgs),
     Tasks(TasksArgs),
     Cancel(CancelArgs),
@@ -181,6 +183,7 @@ pub async fn run(app: &App, command: VolumeSubcommand) -> Result<(), Failure> {
         VolumeSubcommand::Backup(args) => back_up(app, &args.target, args.fresh_start).await,
         VolumeSubcommand::Backups(args) => list_backups(app, &args).await,
         VolumeSubcommand::Restore(args) => restore::run(app, &args).await,
+        VolumeSubcommand::Forget(args) => forget::run(app, args).await,
         VolumeSubcommand::Verify(_) => verify(app).await,
         VolumeSubcommand::Tasks(_) => app.print_list(&app.api.volume_tasks().await?),
         VolumeSubcommand::Cancel(args) => {

@@ -10,7 +10,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use skein_common::{NodeId, cluster::VolumeBackupConfig, node::Liveness, placement::constraint::POOL_LABEL};
+use skein_common::{
+    NodeId,
+    cluster::VolumeBackupConfig,
+    node::{Liveness, Node},
+    placement::constraint::POOL_LABEL,
+};
 use skein_master_state::{ClusterState, storage::backup_holders::BackupHolders};
 
 const COPIES: usize = 2;
@@ -46,6 +51,10 @@ pub struct Replication {
 
 pub(super) fn required_copies(state: &ClusterState) -> usize {
     state.nodes().take(COPIES).count()
+}
+
+pub(super) fn is_staying(node: &Node) -> bool {
+    node.is_durable() || (node.liveness != Liveness::Down && node.is_drained_for_reboot())
 }
 
 /// The nodes that must all acknowledge each write.
@@ -165,7 +174,7 @@ fn choose(state: &ClusterState, copies: &BTreeMap<NodeId, StoredCopy>, size: u64
         let (node, holds) = (state.node(*id)?, state.settings().backup_holders.nodes.contains(id));
         let is_full = VolumeBackupConfig::share_of_backups(copy.limit) <= size;
         let in_pool = node.label(POOL_LABEL).is_some();
-        let rank = (!node.is_durable(), is_full, !holds, in_pool, copy.files.is_empty(), Reverse(copy.limit));
+        let rank = (!is_staying(node), is_full, !holds, in_pool, copy.files.is_empty(), Reverse(copy.limit));
         (holds || size < copy.limit).then_some((rank, *id))
     });
     ranked.collect::<BTreeSet<_>>().into_iter().take(COPIES).map(|(_, id)| id).collect()
@@ -181,6 +190,8 @@ fn size(files: &Files) -> u64 {
     files.values().fold(0, |sum, size| sum.saturating_add(*size))
 }
 
-fn in_order(files: &Files) -> impl DoubleEndedIterator<Item = (&String, &u64)> {
+/// The files in the order in which they are copied. They are deleted in reverse.
+#[must_use]
+pub fn in_order(files: &Files) -> impl DoubleEndedIterator<Item = (&String, &u64)> {
     COPY_ORDER.into_iter().flat_map(|part| files.iter().filter(move |(path, _)| path.starts_with(part)))
 }

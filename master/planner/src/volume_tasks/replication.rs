@@ -3,7 +3,7 @@
 //! Invariant: a prune runs alone, because it deletes data immediately. Nothing writes during a replication, so a new
 //! holder misses nothing.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
     NodeId,
@@ -14,7 +14,11 @@ use skein_master_state::{
     storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 
-use super::{VolumePlanner, holders::required_copies};
+use super::{
+    VolumePlanner,
+    catalog::Snapshot,
+    holders::{is_staying, required_copies, write_targets},
+};
 
 /// A holder that reboots is not replaced, unless a task needs it.
 const REPLACE_AFTER: Duration = Duration::from_mins(10);
@@ -30,7 +34,18 @@ const fn adds_data(task: &VolumeTask) -> bool {
 }
 
 const fn is_prune(task: &VolumeTask) -> bool {
-    matches!(task.work, VolumeWork::Prune { .. })
+    matches!(task.work, VolumeWork::Prune { .. } | VolumeWork::Forget { .. })
+}
+
+/// The warning about backups that a prune has deleted to stay within the budget.
+pub(super) fn early_deletion(deleted: &[Snapshot]) -> String {
+    let services: BTreeSet<_> = deleted.iter().map(|one| one.service.as_str()).collect();
+    format!(
+        "deleted {} of the oldest backups of {} for lack of space: free disk space, raise \
+         volume_backups.disk_percent, or run skein volume forget for removed services",
+        deleted.len(),
+        Vec::from_iter(services).join(", ")
+    )
 }
 
 impl VolumePlanner {
@@ -98,6 +113,15 @@ impl VolumePlanner {
         Some((VolumeWork::Prune { service: None }, holder.id))
     }
 
+    /// Whether a failed backup may have filled the budget, so that scheduled ones would fail until the next prune.
+    pub(super) fn awaits_cleanup(&self) -> bool {
+        self.due_prune_for_space().is_some()
+            && write_targets(&self.state).is_ok()
+            && self.latest_finished(adds_data).is_some_and(|task| task.step == TaskStep::Failed)
+            // The prune could wait for hours.
+            && self.tasks.active().all(|task| task.work.is_maintenance())
+    }
+
     fn interval_after(&self, last: &VolumeTask) -> Duration {
         let can_refill = self.lacks_holders()
             && self.possible_holders().any(|node| node.is_durable() && !self.holds(node));
@@ -123,7 +147,7 @@ impl VolumePlanner {
     }
 
     fn lacks_holders(&self) -> bool {
-        self.state.backup_holders().filter(|node| node.is_durable()).count() < required_copies(&self.state)
+        self.state.backup_holders().filter(|node| is_staying(node)).count() < required_copies(&self.state)
     }
 
     fn absent_holders(&self) -> impl Iterator<Item = &Node> {

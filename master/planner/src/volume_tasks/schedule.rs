@@ -33,7 +33,8 @@ impl VolumePlanner {
             return None;
         }
         self.fail_over(id).or_else(|| {
-            let (work, node) = self.due_backup().or_else(|| self.due_maintenance())?;
+            let (work, node) =
+                self.due_backup().filter(|_| !self.awaits_cleanup()).or_else(|| self.due_maintenance())?;
             self.submit(id, work, node).ok()
         })
     }

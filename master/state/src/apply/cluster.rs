@@ -143,6 +143,11 @@ pub(super) fn configure(
     network_mode::check(step.state, &config.networking)?;
     let modified_revision = step.state.revision;
     let (old, new) = (&before.config.volume_backups, &config.volume_backups);
+    if old.is_in_cluster() && !new.is_in_cluster() {
+        let message =
+            "the earlier backups stay on the nodes until you run skein volume forget --cluster-repository";
+        step.event(EventSeverity::Info, "BackupLocationChanged", EventSubject::Cluster, message.to_owned());
+    }
     let may_share_backups = before.may_share_backups && old.location == new.location;
     step.put_settings(ClusterSettings {
         config,

@@ -194,7 +194,10 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
             one_off.spec.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FIFTH, Ord::max)
         }
         CommandKind::VolumeTask(update)
-            if update.task.iter().any(|task| task.work == VolumeWork::Replicate) =>
+            if update
+                .task
+                .iter()
+                .any(|task| matches!(task.work, VolumeWork::Replicate | VolumeWork::Forget { .. })) =>
         {
             FeatureLevel::SIXTH
         }

@@ -7,12 +7,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use skein_common::{
-    NodeId, Timestamp,
-    node::{Liveness, Node},
-};
-
-use crate::ClusterState;
+use skein_common::{NodeId, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,18 +23,5 @@ pub struct BackupHolders {
 impl BackupHolders {
     pub(crate) fn is_unset(&self) -> bool {
         *self == Self::default()
-    }
-}
-
-impl ClusterState {
-    /// The nodes that have all backups which were saved in the cluster, even if the location has changed since.
-    pub fn backup_holders(&self) -> impl Iterator<Item = &Node> {
-        self.settings.backup_holders.nodes.iter().filter_map(|id| self.node(*id)).map(AsRef::as_ref)
-    }
-
-    /// The holders from which a backup that was requested at this time can be restored.
-    pub fn holders_of_backup(&self, at: Timestamp) -> impl Iterator<Item = &Node> {
-        let is_stored = at >= self.settings.backup_holders.since;
-        self.backup_holders().filter(move |node| is_stored && node.liveness != Liveness::Down)
     }
 }

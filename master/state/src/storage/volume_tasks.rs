@@ -36,7 +36,7 @@ pub struct VolumeTask {
     pub created_at: Timestamp,
     /// When the current step times out, or when the task finished.
     pub deadline: Timestamp,
-    /// Why the task failed; empty = it has not.
+    /// Why the task failed, or what a successful prune has deleted early.
     pub problem: String,
 }
 
@@ -66,6 +66,10 @@ pub enum VolumeWork {
     Verify,
     /// The leader chooses the holders of the repository in the cluster, and copies the files that they lack.
     Replicate,
+    /// Deletes all backups of the service with this name.
+    Forget {
+        service: String,
+    },
 }
 
 /// Replaces the data of a replica.
@@ -162,6 +166,7 @@ impl VolumeWork {
             Self::Copy(_) => "copy",
             Self::Prune { .. } => "prune",
             Self::Verify => "verify",
+            Self::Forget { .. } => "forget",
             Self::Replicate => "replicate",
         }
     }
@@ -189,7 +194,7 @@ impl VolumeWork {
 
     #[must_use]
     pub const fn is_maintenance(&self) -> bool {
-        matches!(self, Self::Prune { .. } | Self::Verify | Self::Replicate)
+        matches!(self, Self::Prune { .. } | Self::Verify | Self::Replicate | Self::Forget { .. })
     }
 }
 

@@ -75,7 +75,7 @@ Keys (skein cluster config shows their current values):
   acme.dns_only                          validate all hosts through the DNS provider
   console.host                           host name of the web console
   console.certificate                    secret containing its certificate and key, or auto
-  volume_backups.location                directory shared by all nodes, or s3://BUCKET/PREFIX
+  volume_backups.location                cluster, a shared directory, or s3://BUCKET/PREFIX
   volume_backups.schedule                when all data is backed up, or off
   volume_backups.password_secret         secret containing the backup password
   volume_backups.s3_endpoint             S3 endpoint URL

@@ -134,3 +134,36 @@ fn a_writer_relies_only_on_data_that_all_holders_have() {
     );
     assert!(view_for_writing(&[files(FULL), Files::new()]).is_err());
 }
+
+#[test]
+fn only_backups_that_are_no_longer_taken_can_be_forgotten() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(nightly("db", "data"));
+    for step in [TaskStep::Opening, TaskStep::Saving, TaskStep::Deleting] {
+        leader.complete(step);
+    }
+    let (forget, node) = (VolumeWork::Forget { service: "db".to_owned() }, leader.0.node("n1"));
+    assert!(leader.submit(forget.clone(), node).unwrap().is_empty());
+    leader.0.update(db, with_volumes("db", &["data"]));
+    assert!(leader.0.state.volumes().backups_of(db, SLOT).last.is_some());
+    assert_eq!(leader.submit(forget, node).unwrap(), ["forget deleting"]);
+    assert_eq!(leader.0.state.volumes().backups_of(db, SLOT).last, None);
+}
+
+#[test]
+fn a_prune_follows_a_failed_backup_and_reports_early_deletions() {
+    let mut leader = Leader::with_holders();
+    let copies = [("n1", FULL, 99), ("n2", FULL, 99)];
+    leader.replicate(&copies).unwrap();
+    leader.deploy(nightly("media", "media"));
+    leader.0.pass(Duration::from_mins(5));
+    leader.deploy(nightly("db", "data"));
+    leader.replicate(&copies).unwrap();
+    assert_eq!(leader.settle(), ["prune deleting"]);
+    let (planner, done) =
+        (leader.planner(), StepResult::Done { snapshots: vec![snapshot()], warnings: Vec::new() });
+    let prune = planner.tasks.active().next().unwrap();
+    leader.0.accept(CommandKind::VolumeTask(planner.report(prune.id, prune.version, done).unwrap().update));
+    assert!(leader.0.state.events().any(|event| &*event.reason == "BackupsDeletedEarly"));
+    assert_eq!(leader.settle(), ["backup opening"]);
+}

@@ -79,7 +79,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
 
 fn set_holders(step: &mut ApplyContext<'_>, backup_holders: BackupHolders) {
     let before = ClusterSettings::clone(&step.state.settings);
-    if before.backup_holders.nodes != backup_holders.nodes {
+    if before.backup_holders.nodes != backup_holders.nodes && !backup_holders.nodes.is_empty() {
         let names: Vec<_> = backup_holders.nodes.iter().map(|node| step.state.node_name(*node)).collect();
         let message = format!("volume backups are stored on {}", names.join(" and "));
         step.event(EventSeverity::Info, "BackupHoldersChanged", EventSubject::Cluster, message);
@@ -130,6 +130,18 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
                     ..Default::default()
                 });
             }
+        }
+        (VolumeWork::Forget { service }, TaskStep::Deleting) => {
+            let id = step.state.service_by_name(service).map(|service| service.id);
+            step.state.volumes.forget_last_backups(service, id);
+        }
+        (VolumeWork::Prune { .. }, TaskStep::Succeeded) if !task.problem.is_empty() => {
+            step.event(
+                EventSeverity::Warning,
+                "BackupsDeletedEarly",
+                EventSubject::Cluster,
+                task.problem.clone(),
+            );
         }
         (work, TaskStep::Failed) if work.replica().is_none() => {
             let message = format!("failed to {} {}: {}", work.name(), task.target, task.problem);

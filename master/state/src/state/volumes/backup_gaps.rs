@@ -1,9 +1,10 @@
 //! Queries about what keeps volume backups from protecting a replica: data that they omit, and a repository that
-//! another cluster may still use.
+//! has lost its holders, or that another cluster may still use.
 
 use std::path::Path;
 
 use skein_common::{
+    Timestamp,
     instance::Slot,
     node::{Liveness, Node},
     service::{BackupMethod, ServiceSpec},
@@ -63,6 +64,17 @@ impl<'a> VolumeIndex<'a> {
 }
 
 impl ClusterState {
+    /// The nodes that have all backups which were saved in the cluster, even if the location has changed since.
+    pub fn backup_holders(&self) -> impl Iterator<Item = &Node> {
+        self.settings.backup_holders.nodes.iter().filter_map(|id| self.node(*id)).map(AsRef::as_ref)
+    }
+
+    /// The holders from which a backup that was requested at this time can be restored.
+    pub fn holders_of_backup(&self, at: Timestamp) -> impl Iterator<Item = &Node> {
+        let is_stored = at >= self.settings.backup_holders.since;
+        self.backup_holders().filter(move |node| is_stored && node.liveness != Liveness::Down)
+    }
+
     /// Whether this may be a rehearsal of a rebuild, whose original still saves volume backups under the same ID. Any
     /// node that has returned from before the restore shows that it is not.
     #[must_use]

@@ -58,6 +58,18 @@ impl VolumeStore {
         self.data.insert(owner, records);
     }
 
+    /// The backups of the service with this name are deleted. `id` is set if it still exists.
+    pub(crate) fn forget_last_backups(&mut self, name: &str, id: Option<ServiceId>) {
+        for (replica, known) in self.backups.clone().into_iter().filter(|(replica, _)| Some(replica.0) == id)
+        {
+            self.set_backups(replica, ReplicaBackups { last: None, ..Arc::unwrap_or_clone(known) });
+        }
+        let retained = self.retained_volumes.clone().into_iter();
+        self.retained_volumes = retained
+            .map(|one| VolumeRecord { last: one.last.filter(|_| one.service != name), ..one })
+            .collect();
+    }
+
     /// Follows a reset of cluster time, after which no backup or use of data may be in the future.
     pub(in crate::state) fn limit_times(&mut self, now: Timestamp) {
         for (replica, known) in self.backups.clone() {
