@@ -54,9 +54,10 @@ pub(super) async fn begin_restore(
         HomeRestore::begin(&own.name, own.path.as_ref(), own.project_directory.as_ref(), &writable, at)
     };
     blocking(begin).await.map_err(|error| {
+        let rest = if home.is_host_path { "; to restore the rest, list its mount in x-skein.data.shared" } else { "" };
         format!(
-            "cannot replace {}: {error}; restore it with --into VOLUME, then copy the files there",
-            home.path
+            "cannot replace {}: {error}; restore it with --volume {} --into VOLUME, then copy the files there{rest}",
+            home.path, home.name
         )
     })
 }

@@ -137,13 +137,19 @@ pub fn other_node(state: &ClusterState, service: &Service, slot: Slot) -> Result
         .map_or_else(|| place_on(None), Ok)
 }
 
-/// The nodes to which other data of the replica's project has moved from its node. Only a node with all of it can become
-/// the project's home.
+/// The node that a restore takes the replica from. Once that is removed, it is among those with stale copies.
+pub(crate) fn previous_nodes(state: &ClusterState, service: ServiceId, slot: Slot) -> BTreeSet<NodeId> {
+    let volumes = state.volumes();
+    volumes.data_node(service, slot).map_or_else(|| volumes.former_copies(service, slot), |own| [own].into())
+}
+
+/// The nodes to which other data of the replica's stack has moved from its node. A reader of several volumes needs them
+/// on one node, as does a project's next home.
 fn successors(state: &ClusterState, service: &Service, slot: Slot) -> BTreeSet<NodeId> {
-    let (volumes, own) = (state.volumes(), state.volumes().data_node(service.id, slot));
-    let project = state.services_of_stack(service.spec.stack()).filter(|one| one.spec.is_in_project());
-    let moved =
-        project.filter(|one| own.is_some_and(|own| volumes.former_copies(one.id, slot).contains(&own)));
+    let (volumes, left) = (state.volumes(), previous_nodes(state, service.id, slot));
+    let stack = state.services_of_stack(service.spec.stack());
+    let related = stack.filter(|one| one.spec.is_in_project() || state.has_implicit_backups(one));
+    let moved = related.filter(|one| !volumes.former_copies(one.id, slot).is_disjoint(&left));
     moved.filter_map(|one| volumes.home(one.id, slot)).collect()
 }
 

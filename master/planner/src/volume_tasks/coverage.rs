@@ -10,7 +10,10 @@ use skein_master_state::{
 };
 
 use super::{ReplicaKey, VolumePlanner, catalog::Snapshot, sharers};
-use crate::{data_placement::Replica, node_loss::awaiting_node};
+use crate::{
+    data_placement::Replica,
+    node_loss::{awaiting_node, previous_nodes},
+};
 
 fn current_data(state: &ClusterState, (id, slot): ReplicaKey) -> Vec<&DataRecord> {
     state.service(id).map(|service| state.volumes().data_in_use(service, slot)).unwrap_or_default()
@@ -90,6 +93,22 @@ pub(super) fn needs_own_restore(state: &ClusterState, (id, slot): ReplicaKey, no
     let is_elsewhere = state.volumes().data_node(id, slot).is_some_and(|own| own != node);
     (known.last.is_some() && is_elsewhere)
         || (known.lacks_data() && state.service(id).is_some_and(|service| service.spec.backup.is_some()))
+}
+
+/// Whether another service has already brought this volume or host path to the node, for a replica without a policy. One
+/// that reads the data of several writers has no backup that would bring all of it.
+pub(super) fn has_arrived(state: &ClusterState, (id, slot): ReplicaKey, name: &String, node: NodeId) -> bool {
+    let volumes = state.volumes();
+    let Some(service) = state.service(id).filter(|one| one.spec.backup.is_none()) else { return false };
+    let origins = previous_nodes(state, id, slot);
+    state.services_of_stack(service.spec.stack()).any(|other| {
+        volumes.known_slots(other.id).into_iter().any(|slot| {
+            volumes.data_node(other.id, slot) == Some(node)
+                && !volumes.lacks_data(other.id, slot)
+                && !volumes.former_copies(other.id, slot).is_disjoint(&origins)
+                && volumes.backup_contents(other, slot, node).contains(name)
+        })
+    })
 }
 
 /// Rejects a move that would separate a shared volume from its data.

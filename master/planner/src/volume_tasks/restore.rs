@@ -17,7 +17,9 @@ use super::{
     ReplicaKey, Transition, VolumePlanner,
     catalog::{Snapshot, choose},
     change,
-    coverage::{check_failover, check_move, check_read_only, check_replaceable, needs_own_restore},
+    coverage::{
+        check_failover, check_move, check_read_only, check_replaceable, has_arrived, needs_own_restore,
+    },
 };
 use crate::data_placement::keeps_replicas_together;
 
@@ -327,7 +329,9 @@ impl VolumePlanner {
             let is_at_risk = Some(replica) != task.work.replica()
                 && (is_elsewhere || self.state.volumes().lacks_data(service, slot));
             let is_unwritten = is_dump && needs_own_restore(&self.state, replica, task.node);
-            match names.iter().find(|name| is_at_risk && (is_unwritten || !restore.volumes.contains(name))) {
+            let is_there =
+                |name| restore.volumes.contains(name) || has_arrived(&self.state, replica, name, task.node);
+            match names.iter().find(|&name| is_at_risk && (is_unwritten || !is_there(name))) {
                 Some(name) => {
                     let (other, node) = (&task.target, self.state.node_name(task.node));
                     let reason = format!(

@@ -155,7 +155,10 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     report_lost_homes(app, &lost).await?;
     match failures.len() {
         0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
-        count => Err(Failure::Failed(format!("{count} of {} replicas were not restored", all.len()))),
+        count => Err(Failure::Failed(format!(
+            "{count} of {} replicas were not restored\nnext: retry, or give up the data that has no backup: skein node rm {node} --force",
+            all.len()
+        ))),
     }
 }
 

@@ -164,3 +164,26 @@ fn a_host_path_keeps_its_backups_after_down_and_waits_for_them_after_a_removal()
     leader.restore_elsewhere(&backups[0]);
     assert!(leader.runs_on(db).is_some());
 }
+
+#[test]
+fn a_reader_resumes_once_all_of_its_writers_are_restored() {
+    for is_removed in [false, true] {
+        let (mut leader, mut proxy) = (Leader::new(), in_project("proxy", &["media", "pages"]));
+        proxy.container.mounts.iter_mut().for_each(|mount| mount.read_only = true);
+        let writers = ["media", "pages"].map(|name| leader.deploy(in_project(name, &[name])));
+        let proxy = leader.deploy(proxy);
+        leader.set_schedule("@hourly");
+        leader.finish_tasks();
+        let (backups, id) = (writers.map(|id| leader.backup_of(id)), leader.runs_on(proxy).unwrap());
+        leader.0.judge(id, Liveness::Down);
+        if is_removed {
+            leader.0.accept(CommandKind::DeleteNode { id, expected: None, force: true });
+        }
+        leader.settle();
+        for backup in &backups {
+            assert_eq!(leader.runs_on(proxy), None);
+            leader.restore_elsewhere(backup);
+        }
+        assert_eq!(writers.map(|id| leader.runs_on(id).unwrap()), [leader.runs_on(proxy).unwrap(); 2]);
+    }
+}
