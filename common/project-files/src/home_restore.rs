@@ -1,7 +1,7 @@
 //! Puts the content of a backup or a volume in the place of a path at a project's home.
 //!
 //! Invariant: nothing is deleted, and no link is followed. The new content is staged, and the old one kept, outside all
-//! paths that the project's containers can write to.
+//! paths that the project's containers can write to. Only a mount point must have both inside it.
 
 use std::{
     collections::BTreeSet,
@@ -31,7 +31,7 @@ pub struct HomeRestore {
     pub aside: PathBuf,
     live: PathBuf,
     project: PathBuf,
-    /// The other writable paths inside it, which are restored separately.
+    /// The other writable paths inside it, which are restored separately, and the directories of the restore.
     inner: Vec<PathBuf>,
 }
 
@@ -73,7 +73,9 @@ impl HomeRestore {
         let device = |path: &Path| {
             path.ancestors().find_map(|one| Some(one.metadata().ok().filter(fs::Metadata::is_dir)?.dev()))
         };
-        if outer == parent || device(parent) != device(live) {
+        let is_mount_point = outer == live && device(parent) != device(live);
+        let parent = if is_mount_point { live } else { parent };
+        if outer.parent().is_none() || device(parent) != device(live) {
             let (live, parent) = (live.display(), parent.display());
             return Err(io::Error::other(format!("{live} is on another file system than {parent}")));
         }
@@ -85,8 +87,12 @@ impl HomeRestore {
         check_no_link(&replaced.join(".gitignore"))?;
         fs::create_dir_all(&replaced)?;
         fs::write(replaced.join(".gitignore"), "*\n")?;
-        let inner =
-            writable.iter().filter(|path| *path != live).filter_map(|path| path.strip_prefix(live).ok());
+        let own = [staging.clone(), replaced.clone()];
+        let inner = writable
+            .iter()
+            .chain(&own)
+            .filter(|path| *path != live)
+            .filter_map(|path| path.strip_prefix(live).ok());
         Ok(Self {
             staging,
             aside: replaced
@@ -127,6 +133,7 @@ impl HomeRestore {
         mut kept: BTreeSet<PathBuf>,
     ) -> io::Result<Vec<Rename>> {
         check_no_link(&self.live)?;
+        check_no_link(&self.aside)?;
         if_exists(fs::remove_file(content.join(VOLUME_RECORD)))?;
         let file = content.join(SINGLE_FILE);
         let is_file =
