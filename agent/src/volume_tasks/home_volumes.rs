@@ -54,7 +54,7 @@ pub(super) async fn begin_restore(
         HomeRestore::begin(&own.name, own.path.as_ref(), own.project_directory.as_ref(), &writable, at)
     };
     blocking(begin).await.map_err(|error| {
-        let rest = if home.is_host_path { "; to restore the rest, list its mount in x-skein.data.shared" } else { "" };
+        let rest = if home.is_host_path { "; to restore the rest, add io.skein.backup-omit=TARGET to deploy.labels" } else { "" };
         format!(
             "cannot replace {}: {error}; restore it with --volume {} --into VOLUME, then copy the files there{rest}",
             home.path, home.name

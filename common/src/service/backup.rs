@@ -5,18 +5,20 @@
 //!
 //! See `master/planner` for which replicas are due, and `ClusterConfig` for where backups are stored.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Schedule, ServiceSpec,
+    MountKind, Schedule, ServiceSpec,
     schedule::{CalendarError, CronCalendar},
 };
 use crate::{Timestamp, Violations};
 
 /// A service label: with `false`, the cluster's backup schedule does not apply to the service.
 pub const BACKUP_LABEL: &str = "io.skein.backup";
+/// A service label: the targets of the host paths that backups omit, separated by commas.
+const OMIT_LABEL: &str = "io.skein.backup-omit";
 /// Prevents a mistyped number from retaining every backup.
 const MAX_KEPT: u32 = 1_000;
 const MAX_LINE: usize = 256;
@@ -148,6 +150,33 @@ impl ServiceSpec {
         self.backup.is_none() && self.labels.get(BACKUP_LABEL).is_none_or(|value| value != "false")
     }
 
+    /// Whether the user has excluded the host path at this target from backups.
+    #[must_use]
+    pub fn omits_from_backups(&self, target: &str) -> bool {
+        let mut listed = self.labels.get(OMIT_LABEL).into_iter().flat_map(|list| list.split(','));
+        listed.any(|path| Path::new(path.trim()) == Path::new(target))
+    }
+
+    /// Whether its policy, or the implicit one, can save host paths. No automatic failover writes to another host's.
+    #[must_use]
+    pub fn can_save_host_paths(&self) -> bool {
+        let saves_all = |policy: &BackupPolicy| {
+            policy.volumes.is_empty()
+                && policy.on_node_loss.is_none()
+                && !matches!(policy.method, BackupMethod::Dump { .. })
+        };
+        self.is_in_project()
+            && !self.mode.is_per_node()
+            && self.data_mounts().any(|mount| mount.kind == MountKind::Bind)
+            && self.backup.as_deref().map_or_else(|| self.accepts_implicit_backups(), saves_all)
+    }
+
+    /// Whether it has a policy of its own, which has only host paths to save.
+    #[must_use]
+    pub fn backs_up_only_host_paths(&self) -> bool {
+        self.backup.is_some() && self.can_save_host_paths() && !self.has_local_volumes()
+    }
+
     /// Whether a replica may be restored on another node while its own node is down. After a boot, it waits for a
     /// master, because it would otherwise become a second writer.
     #[must_use]
@@ -212,7 +241,7 @@ fn check_volumes(spec: &ServiceSpec, policy: &BackupPolicy, found: &mut Violatio
             );
         }
         BackupMethod::Dump { .. } => {}
-        _ if !spec.has_local_volumes() => {
+        _ if !(spec.has_local_volumes() || spec.can_save_host_paths()) => {
             found.add("spec.backup", "the service has no local volume: mount one, or set dump and load");
         }
         _ => {}

@@ -147,8 +147,12 @@ pub(crate) fn previous_nodes(state: &ClusterState, service: ServiceId, slot: Slo
 /// on one node, as does a project's next home.
 fn successors(state: &ClusterState, service: &Service, slot: Slot) -> BTreeSet<NodeId> {
     let (volumes, left) = (state.volumes(), previous_nodes(state, service.id, slot));
-    let stack = state.services_of_stack(service.spec.stack());
-    let related = stack.filter(|one| one.spec.is_in_project() || state.has_implicit_backups(one));
+    let paths = volumes.host_paths(service);
+    let related = state.services().filter(|one| {
+        (one.spec.stack() == service.spec.stack()
+            && (one.spec.is_in_project() || state.has_implicit_backups(one)))
+            || one.spec.data_mounts().any(|mount| paths.iter().any(|path| path.overlaps(&mount.source)))
+    });
     let moved = related.filter(|one| !volumes.former_copies(one.id, slot).is_disjoint(&left));
     moved.filter_map(|one| volumes.home(one.id, slot)).collect()
 }

@@ -48,7 +48,7 @@ pub(super) fn host_paths(state: &ClusterState, work: &VolumeWork) -> Vec<v1::Hom
     let mut paths = state.volumes().host_paths(service);
     paths.retain(|path| match work {
         VolumeWork::Restore(restore) => restore.volumes.contains(&path.name),
-        _ => state.has_implicit_backups(service),
+        _ => state.volumes().saved_host_paths(service).contains(path),
     });
     let describe = |HostPath { name, path }| v1::HomeVolume {
         name,

@@ -30,8 +30,8 @@ pub const INHERITED_ENVIRONMENT: [&str; 8] = [
 /// The longest pause for a staged backup.
 pub const PAUSE_LIMIT: Duration = Duration::from_secs(5);
 /// What to do about data that cannot be staged. A policy without a schedule would take no backups.
-pub const STAGING_REMEDY: &str =
-    "give the service its own x-skein.backup with a `schedule`, and for a database also `dump` or `stop`";
+pub const STAGING_REMEDY: &str = "give the service its own x-skein.backup with a `schedule`, and for a database also `dump` or `stop`; to \
+     omit a host path, add io.skein.backup-omit=TARGET to deploy.labels";
 
 /// The first message to the process.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

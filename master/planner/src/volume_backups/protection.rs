@@ -57,7 +57,7 @@ impl BackupGap {
                 "no other node that is up has the backups",
                 "add a node, or run skein backup enable --location s3://BUCKET/PREFIX",
             ),
-            Self::OptedOut => ("x-skein.backup excludes it", ""),
+            Self::OptedOut => ("its service excludes it", ""),
             Self::NoSchedule => {
                 ("x-skein.backup has no schedule", "add a schedule, or remove x-skein.backup")
             }
@@ -132,7 +132,10 @@ fn of_replica(
     let scheduled_replicas = Vec::from_iter(is_scheduled.then(|| replica.clone()));
     let last_backup = known.last.filter(|_| is_saved && volumes.data_node(service.id, slot) == Some(node));
     let config = &state.settings().config.volume_backups;
+    let is_omitted =
+        spec.data_mounts().any(|one| one.source == data.source && spec.omits_from_backups(&one.target));
     let gap = match (policy, known.failure) {
+        _ if is_omitted && !is_saved => Some(BackupGap::OptedOut),
         (None, _) if !spec.accepts_implicit_backups() => Some(BackupGap::OptedOut),
         (None, _) if config.active_schedule().is_none() => Some(BackupGap::Disabled),
         (None, _) => Some(BackupGap::Omitted),

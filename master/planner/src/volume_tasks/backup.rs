@@ -5,7 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skein_common::{NodeId, instance::Instance, service::BackupMethod};
+use skein_common::{
+    NodeId,
+    instance::Instance,
+    service::{BackupMethod, ServiceSpec},
+};
 use skein_master_state::{
     state::DataKind,
     storage::{
@@ -140,10 +144,14 @@ impl VolumePlanner {
         let stops = self.policy(replica.0).is_some_and(|policy| policy.method == BackupMethod::Stop);
         let Some(service) = state.service(replica.0).filter(|_| stops) else { return Vec::new() };
         let saved = state.volumes().saved_volumes(service, replica.1, node);
+        let paths = state.volumes().saved_host_paths(service);
+        let writes_path = |spec: &ServiceSpec| {
+            spec.data_mounts().any(|mount| paths.iter().any(|path| path.overlaps(&mount.source)))
+        };
         let writes = |instance: &Instance| {
             state.names_of(instance).is_some_and(|names| {
                 let mut mounts = names.spec.container.mounts.iter().filter(|mount| !mount.read_only);
-                mounts.any(|mount| saved.contains(&names.fill(&mount.source)))
+                mounts.any(|mount| saved.contains(&names.fill(&mount.source))) || writes_path(names.spec)
             })
         };
         let running = state.instances_on(node).filter(|one| one.occupies().is_some() && writes(one));
@@ -155,7 +163,8 @@ impl VolumePlanner {
                 .unwrap_or_default();
             **cause == StopCause::Backup
                 && state.volumes().data_node(*id, *slot).is_none_or(|home| home == node)
-                && volumes.iter().any(|name| saved.contains(name))
+                && (volumes.iter().any(|name| saved.contains(name))
+                    || state.service(*id).is_some_and(|other| writes_path(&other.spec)))
         };
         writers.extend(state.volumes().stopped_slots().filter(is_held).map(|(id, slot, _)| (id, slot)));
         writers.into_iter().filter(|writer| *writer != replica && state.service(writer.0).is_some()).collect()

@@ -95,9 +95,9 @@ pub fn unrestored(state: &ClusterState, replica: ReplicaKey, snapshots: &[Snapsh
     // Host paths pass no record to the next service, as volumes do after `down`.
     let has_same_paths =
         node.and_then(|id| state.node(id)).is_some_and(|node| node.created_at < latest.created_at)
-            && state
-                .service(service)
-                .is_some_and(|one| state.has_implicit_backups(one) && !one.spec.has_local_volumes())
+            && state.service(service).is_some_and(|one| {
+                !state.volumes().saved_host_paths(one).is_empty() && !one.spec.has_local_volumes()
+            })
             && latest.volumes == state.volumes().needed_contents(state.service(service)?, slot);
     if latest.is_local(state) && !was_recreated && (was_running || has_same_paths) {
         return None;

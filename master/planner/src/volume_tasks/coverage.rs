@@ -226,13 +226,23 @@ pub(super) fn check_read_only(
 #[must_use]
 pub fn unclaimed_host_paths(state: &ClusterState, restore: &RestoreWork, node: NodeId) -> Vec<String> {
     let Some(service) = state.service(restore.service) else { return Vec::new() };
-    let mut paths = state.volumes().host_paths(service);
+    let (mut paths, origins) =
+        (state.volumes().host_paths(service), previous_nodes(state, service.id, restore.slot));
+    // Another project has shared the path on the previous node, and was restored first.
+    let has_same_origin = |name: &str| {
+        let other = state.service_by_name(name);
+        other.is_some_and(|one| !state.volumes().former_copies(one.id, restore.slot).is_disjoint(&origins))
+    };
     paths.retain(|path| {
-        let mut there =
-            state.volumes().all_data().filter(|(_, one)| one.node == node && path.overlaps(&one.source));
+        let mut there = state
+            .volumes()
+            .all_data()
+            .filter(|(_, one)| one.node == node && path.path.starts_with(&one.source));
         restore.volumes.contains(&path.name)
             && !there.any(|(name, one)| {
-                name == service.spec.name || one.stack.as_deref() == Some(service.spec.stack())
+                name == service.spec.name
+                    || has_same_origin(name)
+                    || one.stack.as_deref() == Some(service.spec.stack())
             })
     });
     paths.iter().map(|one| one.path.display().to_string()).collect()

@@ -90,7 +90,8 @@ pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> V
     host_paths.retain(|path| restore.volumes.contains(&path.name));
     let overlaps = |service: &Service| {
         if host_paths.iter().any(|path| service.spec.data_group().any(|source| path.overlaps(source))) {
-            return owner.is_some_and(|owner| owner.spec.stack() == service.spec.stack());
+            return owner.is_some_and(|owner| owner.spec.stack() == service.spec.stack())
+                || !state.volumes().saved_host_paths(service).is_empty();
         }
         let mut own = service.spec.container.mounts.iter().filter_map(|mount| mount.only_at_home());
         own.any(|own| {

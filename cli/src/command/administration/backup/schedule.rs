@@ -18,7 +18,8 @@ use crate::{
 ///
 /// Covers named volumes, and the directories and writable host paths of Compose projects. Each backup pauses the
 /// containers that write to the data for at most 5 seconds. A service with x-skein.backup keeps its own policy, and
-/// x-skein.backup: false excludes it. The command takes the first backups, and exits with code 1 if one fails.
+/// x-skein.backup: false excludes it. To omit one host path, add io.skein.backup-omit=TARGET to deploy.labels. The
+/// command takes the first backups, and exits with code 1 if one fails.
 ///
 /// Two nodes of the cluster store the backups by default. Only a bucket or a directory elsewhere survives the loss of
 /// the site. Both need the secret volume-backup-password, and a bucket also volume-backup-s3.

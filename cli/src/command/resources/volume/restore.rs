@@ -4,6 +4,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     io::{self, IsTerminal as _},
+    path::Path,
     time::{Duration, SystemTime},
 };
 
@@ -16,7 +17,7 @@ use skein_output::{
     volume::{replica as replica_name, short_id},
 };
 use skein_proto::v1::{
-    DataKind, DataNeed, Node, RestoreVolumeBackupRequest, VolumeBackup,
+    DataKind, DataNeed, ListVolumeBackupsResponse, Node, NodeData, RestoreVolumeBackupRequest, VolumeBackup,
     restore_volume_backup_response::News as RestoreNews,
 };
 
@@ -136,13 +137,22 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     }
     let is_empty =
         lost.local_volumes.is_empty() && lost.data.iter().all(|data| data.kind() == DataKind::PushedImage);
-    let backups = if is_empty { Vec::new() } else { app.api.volume_backups("", false).await?.backups };
+    let ListVolumeBackupsResponse { backups, warnings, .. } = if is_empty {
+        ListVolumeBackupsResponse::default()
+    } else {
+        app.api.volume_backups("", false).await?
+    };
+    // A replica that has failed over without its host path is restored only by name.
+    super::warn(app, &warnings);
     let (all, mut failures) = (restorable(lost.clone(), &backups), Vec::new());
     let mut left = all.clone();
     let at = text::instant(args.at.map(Into::into).as_ref());
     let limit = at.unwrap_or_else(|| skein_os::clock::now() + CLOCK_TOLERANCE);
     confirm_loss(app, args, &lost, &all, &backups, limit).await?;
-    for name in restore_order(&all, &backups, limit) {
+    let mut order = restore_order(&all, &backups, limit);
+    // The restore of a host path requires it to be vacant, so it precedes those inside it.
+    order.sort_by_cached_key(|name| Reverse(inner_paths(&lost, name)));
+    for name in order {
         if left.contains(name) {
             failures.extend(restore(app, args, name).await.err().map(|failure| (name, failure)));
             left = restorable(app.api.node(node).await?, &backups);
@@ -153,13 +163,35 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
         app.terminal.print_stderr(&format!("failed to restore {name}: {failure}"));
     }
     report_lost_homes(app, &lost).await?;
-    match failures.len() {
+    let rest = app.api.node(node).await?;
+    let stranded: BTreeSet<_> =
+        unsaved(&rest, &backups).map(|data| &data.owner).filter(|name| !all.contains(*name)).collect();
+    match failures.len() + stranded.len() {
         0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
         count => Err(Failure::Failed(format!(
             "{count} of {} replicas were not restored\nnext: retry, or give up the data that has no backup: skein node rm {node} --force",
-            all.len()
+            all.len() + stranded.len()
         ))),
     }
+}
+
+/// The node's data that numbered replicas need, and of whose users none has a backup.
+fn unsaved<'a>(node: &'a Node, backups: &[VolumeBackup]) -> impl Iterator<Item = &'a NodeData> {
+    let saved: BTreeSet<_> = backups.iter().map(replica_name).collect();
+    node.data.iter().filter(move |data| {
+        matches!(data.need(), DataNeed::InUse | DataNeed::Stopped)
+            && data.owner.rsplit_once('.').is_some_and(|(_, slot)| slot.parse::<u32>().is_ok())
+            && !node.data.iter().any(|other| other.source == data.source && saved.contains(&other.owner))
+    })
+}
+
+/// The number of host paths on the node that are inside those of the replica.
+fn inner_paths(node: &Node, replica: &str) -> usize {
+    let is_inner = |inner: &&NodeData| {
+        let mut own = node.data.iter().filter(|one| one.owner == replica && one.source != inner.source);
+        own.any(|outer| Path::new(&inner.source).starts_with(&outer.source))
+    };
+    node.data.iter().filter(is_inner).count()
 }
 
 /// Shows which writes the restores discard, before any of them starts.
@@ -173,6 +205,9 @@ async fn confirm_loss(
 ) -> Result<(), Failure> {
     let (node, until) =
         (skein_output::node::name(lost), text::instant(lost.liveness_at.as_ref()).unwrap_or_else(text::now));
+    for NodeData { source, owner, .. } in unsaved(lost, backups) {
+        app.terminal.print_stderr(&text::printable(&format!("warning: {source} of {owner} has no backup")));
+    }
     let spans = replicas.iter().filter_map(|name| {
         let (from, _) = latest_backup(name, backups, limit)?;
         let [start, end] = [from, until].map(text::rfc3339_seconds);

@@ -187,3 +187,37 @@ fn a_reader_resumes_once_all_of_its_writers_are_restored() {
         assert_eq!(writers.map(|id| leader.runs_on(id).unwrap()), [leader.runs_on(proxy).unwrap(); 2]);
     }
 }
+
+#[test]
+fn a_policy_of_its_own_saves_the_host_paths_that_are_not_omitted() {
+    let (mut leader, mut spec) = (Leader::new(), in_project("db", &["/srv/db", "/media"]));
+    let ids = [spec.clone(), in_project("tool", &["/srv"])].map(|spec| leader.deploy(spec));
+    let before = leader.0.live(ids[0])[0].id;
+    spec.labels.insert("io.skein.backup-omit".to_owned(), "/media".to_owned());
+    leader.0.update(ids[0], ServiceSpec { backup: nightly("db", "rows").backup, ..spec });
+    leader.settle();
+    assert_eq!(leader.0.live(ids[0])[0].id, before);
+    assert_eq!(leader.backup_of(ids[0]).volumes, ["shop_host.srv.db"]);
+    assert_eq!(leader.complete(TaskStep::Opening), ["backup saving"]);
+    assert_eq!(ids.map(|id| leader.runs_on(id)), [None, None]);
+    leader.finish_tasks();
+    let gaps = ["/srv/db", "/media"].map(|source| leader.gap(leader.runs_on(ids[1]).unwrap(), source));
+    assert_eq!(gaps, [None, Some(BackupGap::OptedOut)]);
+}
+
+#[test]
+fn projects_that_share_a_host_path_stay_together() {
+    let (mut leader, mut player) = (Leader::new(), in_project("player", &["/media"]));
+    player.labels.insert(STACK_LABEL.to_owned(), "tv".to_owned());
+    let nodes = Vec::from_iter(leader.0.state.nodes().map(|node| node.id));
+    nodes[1..].iter().for_each(|node| leader.0.set_availability(*node, Availability::Paused));
+    let ids = [in_project("web", &["/media"]), player].map(|spec| leader.deploy(spec));
+    nodes.iter().for_each(|node| leader.0.set_availability(*node, Availability::Active));
+    leader.set_schedule("@hourly");
+    leader.finish_tasks();
+    let backups = ids.map(|id| leader.backup_of(id));
+    leader.0.judge(nodes[0], Liveness::Down);
+    leader.settle();
+    assert_eq!(backups.map(|backup| leader.restore_elsewhere(&backup).len()), [1, 0]);
+    assert_eq!(leader.runs_on(ids[0]).unwrap(), leader.runs_on(ids[1]).unwrap());
+}

@@ -55,6 +55,7 @@ impl<'a> VolumeIndex<'a> {
         let (mut data, saved) = (self.data_in_use(service, slot), self.saved_host_paths(service));
         data.retain(|one| {
             one.kind != DataKind::Volume
+                && !service.spec.omits_from_backups(&one.target)
                 && !saved.iter().any(|path| path.contains(&one.source))
                 && !(is_dispensable(&one.source) || is_dispensable(&one.target))
                 && (expects_all || is_inside_saved_volume(&service.spec, one))

@@ -11,7 +11,7 @@ use skein_common::{
     service::{BackupKeep, BackupPolicy, Mount, MountKind},
 };
 
-use super::{DataRecord, VolumeIndex, is_dispensable};
+use super::{DataRecord, VolumeIndex};
 use crate::{
     capability::Capability,
     state::{ClusterState, DataKind, Service},
@@ -20,6 +20,8 @@ use crate::{
 const IMPLICIT_KEEP: BackupKeep = BackupKeep { last: 6, daily: 7, weekly: 0, monthly: 0 };
 /// Follows the stack in the name of a host path.
 const HOST_INFIX: &str = "_host.";
+/// The agent's unit has `PrivateTmp=`. Data there is reported as unprotected.
+const HIDDEN_FROM_AGENTS: [&str; 2] = ["/tmp", "/var/tmp"];
 /// With a prefix, the name must be a valid file name.
 const MAX_NAME_BYTES: usize = 230;
 
@@ -122,7 +124,10 @@ impl VolumeIndex<'_> {
             return Vec::new();
         }
         let binds = spec.data_mounts().filter(|mount| {
-            mount.kind == MountKind::Bind && !mount.source.contains("{{") && !is_dispensable(&mount.source)
+            mount.kind == MountKind::Bind
+                && !mount.source.contains("{{")
+                && !spec.omits_from_backups(&mount.target)
+                && !HIDDEN_FROM_AGENTS.iter().any(|tree| Path::new(&mount.source).starts_with(tree))
         });
         let all: BTreeSet<_> = binds.map(|mount| Path::new(&mount.source)).collect();
         let outermost = all.iter().filter(|path| !path.ancestors().skip(1).any(|above| all.contains(above)));
@@ -132,10 +137,13 @@ impl VolumeIndex<'_> {
             .collect()
     }
 
-    /// The host paths that the service's next backup contains.
+    /// The host paths that the service's next backup contains. A policy for volumes gains them only with the cluster's
+    /// schedule, so that an upgrade does not enlarge its backups.
     #[must_use]
     pub fn saved_host_paths(self, service: &Service) -> Vec<HostPath<'_>> {
-        if self.state.has_implicit_backups(service) { self.host_paths(service) } else { Vec::new() }
+        let (spec, schedule) = (&service.spec, self.state.settings.config.volume_backups.active_schedule());
+        let is_wanted = spec.backs_up_only_host_paths() || (schedule.is_some() && spec.can_save_host_paths());
+        if is_wanted && service.owner.is_none() { self.host_paths(service) } else { Vec::new() }
     }
 
     /// The names of the volumes and host paths in the replica's next backup.
@@ -148,25 +156,26 @@ impl VolumeIndex<'_> {
     /// The names of the volumes and host paths that restores must bring to another node before the replica runs there.
     #[must_use]
     pub fn needed_contents(self, service: &Service, slot: Slot) -> Vec<String> {
-        let paths = self.may_have_implicit_backups(service, slot).then(|| self.host_paths(service));
+        let paths = self.may_have_full_backups(service, slot).then(|| self.host_paths(service));
         self.volume_names(service, slot)
             .into_iter()
             .chain(paths.into_iter().flatten().map(|path| path.name))
             .collect()
     }
 
-    /// Backups stay restorable after the schedule is turned off.
-    fn may_have_implicit_backups(self, service: &Service, slot: Slot) -> bool {
+    /// Whether backups may cover more than pinned volumes. They stay restorable after the schedule is turned off.
+    fn may_have_full_backups(self, service: &Service, slot: Slot) -> bool {
         self.state.has_implicit_backups(service)
+            || !self.saved_host_paths(service).is_empty()
             || (self.state.settings.config.volume_backups.schedule.is_some()
-                && service.spec.backup.is_none()
+                && (service.spec.backup.is_none() || service.spec.can_save_host_paths())
                 && self.store.backups.contains_key(&(service.id, slot)))
     }
 
-    /// The node with the data of a replica that has implicit backups, but that no volume pins: it has only host paths,
+    /// The node with the data of a replica that has backups, but that no volume pins: it has only host paths,
     /// or the runs of a schedule write for it.
     pub(crate) fn unpinned_node(self, service: &Service, slot: Slot) -> Option<NodeId> {
-        self.may_have_implicit_backups(service, slot).then_some(())?;
+        self.may_have_full_backups(service, slot).then_some(())?;
         let is_unpinned = !service.spec.has_local_volumes()
             || (service.spec.schedule.is_some() && self.home(service.id, slot).is_none());
         Some(self.latest_data(service, service.generation, slot).filter(|_| is_unpinned)?.node)
