@@ -152,9 +152,17 @@ fn port_rules(ports: &Ports, is_ipv6: bool) -> Vec<String> {
 /// Repeats for each port the bans of single addresses that are in `FORWARD` or in a chain that it calls. A jump to such a
 /// chain would keep its owner, such as fail2ban, from deleting it.
 fn ban_rules(table: FilterTable<'_>, port_rules: &[String]) -> Vec<String> {
-    let calls = table.rules("FORWARD").filter_map(|rule| rule.split_once(" -j "));
-    let calls =
-        calls.filter(|(only, chain)| ["", " -p tcp", " -p udp"].contains(only) && *chain != DOCKER_USER);
+    let calls = table.rules("FORWARD").filter_map(|rule| {
+        let (conditions, chain) = rule.split_once(" -j ").filter(|(_, chain)| *chain != DOCKER_USER)?;
+        match Vec::from_iter(conditions.split_whitespace())[..] {
+            [] => Some(("", chain)),
+            // These are a container's ports, which are unknown here, so the ban covers all.
+            ["-p", protocol] | ["-p", protocol, "-m", _, "--dport" | "--dports", _] => {
+                Some((protocol, chain))
+            }
+            _ => None,
+        }
+    });
     let mut found = Vec::new();
     for (protocol, chain) in calls.chain([("", "FORWARD")]) {
         for (source, target) in
@@ -163,7 +171,7 @@ fn ban_rules(table: FilterTable<'_>, port_rules: &[String]) -> Vec<String> {
             let is_single =
                 !source.contains(' ') && source.ends_with(if source.contains(':') { "/128" } else { "/32" });
             if is_single && (target == "DROP" || target.starts_with("REJECT ")) {
-                let ports = port_rules.iter().filter(|rule| rule.contains(protocol));
+                let ports = port_rules.iter().filter(|rule| rule.contains(&format!(" -p {protocol}")));
                 found.extend(ports.map(|rule| format!(" -s {source}{}", rule.replace(DOCKER_USER, target))));
             }
         }
@@ -232,7 +240,9 @@ mod tests {
         let ports =
             [Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, "[::]:80".parse().unwrap())).into();
         let after = |rules: &str| {
-            let listing = format!("-P INPUT ACCEPT\n-N DOCKER-USER\n-A FORWARD -p tcp -j jail\n{rules}");
+            let listing = format!(
+                "-P INPUT ACCEPT\n-N DOCKER-USER\n-A FORWARD -p tcp -m multiport --dports 80,443 -j jail\n{rules}"
+            );
             changes(FilterTable(&listing), &port_rules(&ports, false))
         };
         for rule in
