@@ -203,7 +203,8 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         Slot::Number(number) => number,
         Slot::Node(_) => 0,
     };
-    let named = state.service(instance.service).filter(|one| container.is_kept() && one.owner.is_none());
+    let named =
+        state.service(instance.service).filter(|one| container.is_in_project() && one.has_container_name());
     Some(Assignment {
         instance: instance.id,
         service: instance.service,

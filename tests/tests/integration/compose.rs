@@ -265,10 +265,10 @@ async fn a_name_with_capitals_is_converted_unless_its_stack_exists() -> Result<(
     let write =
         |name: &str| fs::write(shop.directory.path().join("compose.override.yaml"), format!("name: {name}"));
     write("Shop")?;
-    assert_eq!(shop.succeeds("compose ps -q").await?, "shop_db.1\n");
+    assert_eq!(shop.succeeds("compose ps --format {{.Instance}}").await?, "shop_db.1\n");
     write("Blog")?;
     shop.succeeds("compose -p Blog up -d").await?;
-    assert_eq!(shop.succeeds("compose ps -q").await?, "Blog_db.1\n");
+    assert_eq!(shop.succeeds("compose ps --format {{.Instance}}").await?, "Blog_db.1\n");
     shop.succeeds("compose down -v").await?;
     shop.cluster.stop().await
 }

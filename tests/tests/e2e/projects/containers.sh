@@ -86,6 +86,11 @@ commands() {
     compose stop app
     docker start forge
     is_run 9
+    docker exec "$(compose ps -q app)" true
+    "${skein[@]}" exec "$(compose ps -q app)" true
+    compose run -d --rm --name rescue worker
+    eventually docker exec rescue true
+    docker stop rescue
     compose scale app=2 2>&1 | grep -q 'has a container_name'
 
     docker kill shop-worker-1

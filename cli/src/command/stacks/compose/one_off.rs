@@ -7,7 +7,7 @@ mod overrides;
 use std::time::Duration;
 
 use skein_common::service::{
-    BalancePolicy, DependencyCondition, JobPolicy, OneOff, ServiceMode, ServiceSpec,
+    BalancePolicy, CONTAINER_NAME_LABEL, DependencyCondition, JobPolicy, OneOff, ServiceMode, ServiceSpec,
 };
 use skein_compose::{STACK_LABEL, Stack, StackService};
 use skein_output::service::{name, state};
@@ -53,7 +53,7 @@ pub struct OneOffArgs {
     options: RunOptions,
     #[command(flatten)]
     overrides: ServiceOverrides,
-    /// Name the run PROJECT_SERVICE-run-NAME, and fail if that exists
+    /// Name the container NAME and the run PROJECT_SERVICE-run-NAME, and fail if that exists
     #[arg(long)]
     name: Option<String>,
     /// Do not start the dependencies
@@ -83,6 +83,7 @@ impl OneOffArgs {
     /// The spec that the masters receive.
     fn job(&self, service: &ServiceSpec) -> ServiceSpec {
         let mut job = ServiceSpec { sizing: None, ..OneOff::default().job(service) };
+        job.labels.extend(self.name.clone().map(|name| (CONTAINER_NAME_LABEL.to_owned(), name)));
         if self.overrides.publishes() {
             job.ports.clone_from(&service.ports);
             job.balance.copy_addresses(&service.balance);

@@ -10,6 +10,7 @@ use skein_common::{
     service::{PortPublishing, ServiceSpec},
 };
 use skein_compose::{STACK_LABEL, stack::image_pins::pinned_name};
+use skein_master_state::Capability;
 use skein_output::{
     OutputFormat,
     instance::{self, has_terminated, is_wanted, phase},
@@ -25,7 +26,7 @@ const STATES: [&str; 8] =
     ["created", "running", "restarting", "exited", "unknown", "paused", "removing", "dead"];
 const COLUMNS: [&str; 7] = ["Name", "Image", "Service", "Node", "Status", "Ports", "Message"];
 
-/// List the project's containers
+/// List the project's containers; with --quiet, only their IDs
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein compose ps -a\n  skein compose ps --format json web")]
 pub struct PsArgs {
@@ -78,6 +79,13 @@ pub async fn run(app: &App, project: &Project, args: &PsArgs) -> Result<(), Fail
     if args.services {
         keys.dedup();
         return keys.iter().try_for_each(|key| Ok(app.terminal.print_line(key)?));
+    }
+    // Earlier masters accept only the name of an instance in other commands.
+    if app.terminal.quiet && Capability::KeptContainers.is_enabled_at(app.api.status().await?.level) {
+        let mut references = rows
+            .iter()
+            .filter_map(|row| row["ID"].as_str().filter(|id| !id.is_empty()).or(row["Name"].as_str()));
+        return references.try_for_each(|one| Ok(app.terminal.print_line(&text::printable(one))?));
     }
     if app.terminal.quiet || app.format != OutputFormat::Table {
         return app.print_list(&instances);
