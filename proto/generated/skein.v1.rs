@@ -23650,6 +23650,9 @@ pub struct DeployStackRequest {
     /// The volumes that must exist on a node before a service starts with them.
     #[prost(string, repeated, tag = "18")]
     pub external_volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The sources of mounts that are single files at the project's home. Removing such a mount causes only a warning.
+    #[prost(string, repeated, tag = "40")]
+    pub single_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -103,11 +103,20 @@ pub(super) async fn select_snapshots(
     deployed: &[Mount],
 ) -> Result<(), Failure> {
     let homes = || deployed.iter().filter_map(|mount| Some((&mount.source, mount.options.home.as_deref()?)));
-    let is_here = homes().any(|(_, home)| home.travels) && {
+    let is_here = homes().next().is_some() && {
         let cluster = locate(app, stack, false).await?;
         cluster.home == cluster.checkout
     };
     for (name, home) in homes() {
+        if let Some(path) = stack.paths.iter().find(|path| !is_here && !home.travels && path.name == *name)
+            && !is_missing(&path.local)
+            && digest(&path.project, &path.local).is_ok_and(|own| own != home.tracked)
+        {
+            app.terminal.print_stderr(&printable(&format!(
+                "warning: containers do not get this checkout's {home}: edit it in {}",
+                home.project
+            )));
+        }
         let is_live = |path: &ProjectPath| {
             is_here && home.travels && PhysicalPath::of(&path.local).path == Path::new(&home.path)
         };
@@ -231,6 +240,12 @@ impl SettledHome {
             return Ok(());
         };
         stack.set_home(&project);
+        let in_place =
+            self.facts.cluster.paths.iter().filter(|(_, one)| self.here.is_some() && !one.in_volume);
+        let files = in_place
+            .filter(|(_, one)| plan::home_of(one).is_some_and(|home| Path::new(&home.path).is_file()));
+        stack.home.single_files = files.map(|(name, _)| name.clone()).collect();
+        stack.home.single_files.sort();
         for (path, how) in &self.uses {
             let physical = self.facts.physical(&path.local).display().to_string();
             let home =
@@ -261,13 +276,17 @@ impl SettledHome {
             } else {
                 (
                     known.project.to_string(),
-                    "update that checkout and run skein compose up there; mount source files with :ro to deploy them from anywhere",
+                    "check out this version in that directory and run skein compose up there; mount source files with :ro to deploy them from anywhere",
                 )
             };
-            let problem = format!(
-                "the files that Git tracks in {} differ from those that were deployed in {place}",
-                path.key
-            );
+            let key = &path.key;
+            let problem = if known.tracked.is_empty() {
+                format!(
+                    "cannot compare the files that Git tracks in {key} with those in {place}, where it tracks none"
+                )
+            } else {
+                format!("the files that Git tracks in {key} differ from those that were deployed in {place}")
+            };
             return Err(Failure::Failed(format!("{}\nnext: {next}", printable(&problem))));
         }
         stack.set_home_path(&path.name, &known);

@@ -42,6 +42,8 @@ pub struct StorageIntent {
     pub accepts_change: bool,
     /// The volumes that must exist.
     pub external: Vec<String>,
+    /// The sources that are single files at a home, and may therefore lose their mounts.
+    pub single_files: Vec<String>,
 }
 
 /// What one node has of a volume or host path.
@@ -286,9 +288,12 @@ impl<'a> StorageAdmission<'a> {
     /// Why a service must not start, and what the user can do.
     pub fn decide(self, survey: &StorageSurvey) -> Result<AdmittedStorage, Rejection> {
         let mut admitted = AdmittedStorage::default();
+        let mut harmless = Vec::new();
         for spec in self.new_specs() {
-            let changes = changed_mounts::find(self.before, &spec, survey);
-            admitted.warnings.extend(changes.into_iter().map(|text| (spec.name.clone(), text)));
+            for (text, is_harmless) in changed_mounts::find(self.before, &spec, self.intent, survey) {
+                let list = if is_harmless { &mut harmless } else { &mut admitted.warnings };
+                list.push((spec.name.clone(), text));
+            }
         }
         self.admit_homes(survey, &mut admitted)?;
         let (changed, all) = (admitted.warnings.len(), self.uses());
@@ -324,6 +329,7 @@ impl<'a> StorageAdmission<'a> {
         if !(problems.is_empty() || self.intent.accepts_change) {
             return Err(unconfirmed(&problems.join(";\n")));
         }
+        admitted.warnings.extend(harmless);
         // A rejection would block a host path that all nodes have, an old leftover, or an unrelated project.
         admitted.warnings.extend(findings(&others, |one| first_use::unused_copy(self, one, survey)));
         admitted.warnings.extend(findings(&all, |one| other_names::renamed_project(self, one, survey)));

@@ -183,6 +183,7 @@ impl ServiceService for Api {
         let intent = StorageIntent {
             accepts_change: request.accept_storage_change,
             external: request.external_volumes.clone(),
+            ..StorageIntent::default()
         };
         let (reference, one_off, write) = decode::run_one_off(request).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;

@@ -181,6 +181,7 @@ impl Api {
         let intent = StorageIntent {
             accepts_change: request.accept_storage_change,
             external: std::mem::take(&mut request.external_volumes),
+            single_files: std::mem::take(&mut request.single_files),
         };
         let before = self.state_for_deployment(&request.stack).await?;
         let request::DecodedDeployment { mut deploy, write, requested, warnings: notes } =

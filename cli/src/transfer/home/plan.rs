@@ -41,7 +41,7 @@ fn overlap(one: &Path, other: &Path) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
-fn home_of(location: &PathLocation) -> Option<HomePath> {
+pub(super) fn home_of(location: &PathLocation) -> Option<HomePath> {
     Some(location.mount.as_ref()?.options.as_ref()?.home.clone()?.into())
 }
 

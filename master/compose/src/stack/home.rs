@@ -25,6 +25,8 @@ pub struct HomeDeclarations {
     pub sent: BTreeSet<String>,
     /// The user has reached the project through a symbolic link, such as `current`. The reader does not set this.
     pub is_behind_link: bool,
+    /// The names of the deployed paths that are single files at this home. The reader does not set this.
+    pub single_files: Vec<String>,
 }
 
 impl Stack {

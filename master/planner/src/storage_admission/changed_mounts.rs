@@ -10,23 +10,37 @@ use skein_master_state::{
 
 use super::{StorageIntent, StorageSurvey, StorageUse, describe};
 
-/// Returns one sentence for each such path. `state` does not have the new spec yet.
-pub(super) fn find(state: &ClusterState, new: &ServiceSpec, survey: &StorageSurvey) -> BTreeSet<String> {
+/// Returns one sentence for each such path, and whether a warning is enough. `state` does not have the new spec yet.
+pub(super) fn find(
+    state: &ClusterState,
+    new: &ServiceSpec,
+    intent: &StorageIntent,
+    survey: &StorageSurvey,
+) -> BTreeSet<(String, bool)> {
     let current = state.service_by_name(&new.name);
     let removed = state.volumes().removed_mounts(&new.name);
     let mut found = BTreeSet::new();
     if !(new.is_in_project() || current.map_or(removed.is_some(), |one| one.spec.is_in_project())) {
         return found;
     }
-    let sentence = |record: &DataRecord, instead: &str| {
-        let (data, node) = (describe(&record.source), state.node_name(record.node));
-        format!(
-            "the data of {} at {} is in {data} on {node}, but the service would start with {instead}",
-            new.name, record.target
-        )
-    };
     // Unknown for a service that version 0.4 has removed.
     let old = current.map(|one| one.spec.container.mounts.as_slice()).or(removed);
+    let sentence = |record: &DataRecord, instead: &str| {
+        let mount = old.and_then(|old| at(old, record)).filter(|one| state.volumes().moved_to(one).is_none());
+        let data = mount
+            .and_then(Mount::home_volume)
+            .map_or_else(|| describe(&record.source), |home| home.path.clone());
+        let (name, target, node) = (&new.name, &record.target, state.node_name(record.node));
+        if intent.single_files.contains(&record.source) && at(&new.container.mounts, record).is_none() {
+            return (format!("{name} no longer mounts {data}, which remains on {node}"), true);
+        }
+        (
+            format!(
+                "the data of {name} at {target} is in {data} on {node}, but the service would start with {instead}"
+            ),
+            false,
+        )
+    };
     for (_, records) in state.volumes().data_by_name(&new.name) {
         let is_superseded = |one: &DataRecord| {
             let mut later = records.iter().filter(|other| other.instance > one.instance);

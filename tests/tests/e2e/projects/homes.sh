@@ -90,7 +90,14 @@ stays() {
     CI=true prints 'home remains .*/shop on' up
     sees 3 2 a a a
     echo 3 >site/code && CI=true refuses 'Git tracks in ./site differ' up
+    prints "do not get this checkout's ./site" skein compose restart
     cd ../shop
+
+    # A file may lose its mount, but a directory with data only on request.
+    sed -i "s|'./data:/data', ||" compose.yaml && refuses "is in $PWD/data on" up --dry-run
+    git checkout -q compose.yaml
+    sed -i "s|'./single:/single', ||" compose.yaml && prints "no longer mounts $PWD/single" up --dry-run
+    git checkout -q compose.yaml
 
     # Nothing follows a new link.
     mv data ../data && mkdir ../other && ln -s ../other data

@@ -88,6 +88,7 @@ pub async fn send(app: &App, stack: &Stack, options: v1::DeployStackRequest) -> 
         configs: wire(&stack.configs),
         secrets: wire(&stack.secrets),
         keep: stack.kept_names(),
+        single_files: stack.home.single_files.clone(),
         external_volumes: stack.external_volumes.clone(),
         compose_file: stack.export(),
         include_services: true,

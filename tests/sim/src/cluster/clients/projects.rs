@@ -241,7 +241,7 @@ impl SimCluster {
         let rehearsal = Command { at: self.master_time(master), ..Command::by(Actor::User, command.clone()) };
         let outcome = after.apply(Revision(before.revision().0 + 1), &rehearsal).outcome;
         outcome.map_err(|rejection| rejection.to_string())?;
-        let intent = &StorageIntent { accepts_change, external: Vec::new() };
+        let intent = &StorageIntent { accepts_change, ..StorageIntent::default() };
         let admission = StorageAdmission { before: &before, after: &after, command: &command, intent };
         let admitted =
             admission.decide(&self.survey(admission)).map_err(|rejection| rejection.to_string())?;
