@@ -33,7 +33,7 @@
   const groups = $derived(
     sortedBy(
       [...Map.groupBy(problems, ({ cause, event }) => `${cause} ${ownerOf(event)}`).values()].flatMap((group) =>
-        group.slice(-1).map((first) => ({ ...first, times: group.length })),
+        group.slice(-1).map((first) => ({ ...first, event: (group[0] ?? first).event, times: group.length })),
       ),
       ({ cause }) => TONES.indexOf(CAUSES[cause]),
     ),

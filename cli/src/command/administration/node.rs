@@ -2,7 +2,10 @@
 
 mod reboot;
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
 
 use clap_complete::ArgValueCompleter;
 use skein_output::node::{describe_data, name, needed_data};
@@ -274,7 +277,14 @@ async fn remove(app: &App, node: &str, force: bool) -> Result<(), Failure> {
 
 /// The drain itself reports a node that cannot be read.
 async fn warn_of_data_left_behind(app: &App, node: &str) {
-    for data in app.api.node(node).await.map(|node| node.data).unwrap_or_default() {
+    let all = app.api.node(node).await.map(|node| node.data).unwrap_or_default();
+    let bound = all.iter().filter(|data| (data.need(), data.kind()) == (DataNeed::InUse, DataKind::Volume));
+    for replica in BTreeSet::from_iter(bound.map(|data| &data.owner)) {
+        app.terminal.print_stderr(&format!(
+            "warning: {replica} stays down until you activate {node}, which has its data"
+        ));
+    }
+    for data in all {
         if data.need() == DataNeed::InUse
             && matches!(data.kind(), DataKind::BindMount | DataKind::AnonymousVolume)
         {
