@@ -49,13 +49,15 @@ async fn down_of_one_service_deletes_only_the_volumes_that_no_other_uses() -> Re
     let shop = Shop::up("web: { image: 'a:1' }").await?;
     fs::write(shop.directory.path().join("compose.override.yaml"), "volumes: { rows: {}, media: {} }")?;
     shop.write("db: { image: 'a:1', volumes: ['rows:/r', 'media:/m'] }, web: { image: 'a:1', volumes: ['media:/m'] }")?;
+    let engine = shop.cluster.engine("n1")?;
+    engine.keep_volumes_in(shop.directory.path());
+    let directories = [engine.foreign_volume("shop_rows")?, engine.foreign_volume("shop_media")?];
     shop.succeeds("compose up -d").await?;
     assert_eq!(shop.succeeds("compose volumes -q").await?, "shop_media\nshop_rows\n");
     assert_eq!(shop.succeeds("compose volumes -q web").await?, "shop_media\n");
     shop.succeeds("compose stop web").await?;
     shop.succeeds("compose down -v db").await?;
-    let volumes = shop.succeeds("volume ls").await?;
-    assert!(volumes.contains("shop_media") && !volumes.contains("shop_rows"), "{volumes}");
+    assert_eq!(directories.map(|one| one.exists()), [false, true]);
     shop.cluster.stop().await
 }
 
