@@ -195,7 +195,7 @@ async fn output(
                 let v1::ExecStarted { instance_name, node_name, .. } = started;
                 // The terminal may be in raw mode.
                 let note = format!(
-                    "{instance_name} on {node_name} uses a snapshot of the project's files: edits reach it at the next up\r\n"
+                    "{instance_name} on {node_name} uses a snapshot of the project's files: edits reach it at the next up or restart\r\n"
                 );
                 out.stderr(note.into()).await?;
             }

@@ -38,7 +38,10 @@ pub(super) fn check(
                 return refuse(format!("{key} is routed to service {}", name(owner)));
             }
             if let Some(owner) = state.ingress_owner(Protocol::Tcp, listen).filter(others) {
-                return refuse(format!("{listen}/tcp is published by service {}", name(owner)));
+                return refuse(format!(
+                    "{listen}/tcp is published by service {}: replace that port with a route, or set another listen port",
+                    name(owner)
+                ));
             }
             if let Some(owner) = state.sharing_with_tls(listen, !has_tls).find(others) {
                 let (is, other) = if has_tls { ("with", "without") } else { ("without", "with") };
