@@ -59,52 +59,57 @@ const DATABASES: [Database; 3] = [
 ];
 
 impl Database {
-    async fn query(&self, laptop: &Machine, sql: &str) -> Result<String> {
-        let command = format!("skein compose exec -T {} {} <<END\n{sql}\nEND", self.writers[0], self.client);
-        Ok(Vec::from_iter(laptop.run(&command).await?.split_whitespace()).join(" "))
+    async fn query(&self, server: &Machine, sql: &str) -> Result<String> {
+        let command =
+            format!("docker exec -i {} {} <<END\n{sql}\nEND", container(self.writers[0]), self.client);
+        Ok(Vec::from_iter(server.run(&command).await?.split_whitespace()).join(" "))
     }
 
     /// Waits until a query has a result, and returns it.
-    async fn wait_for(&self, laptop: &Machine, sql: &str) -> Result<String> {
+    async fn wait_for(&self, server: &Machine, sql: &str) -> Result<String> {
         wait::until(&format!("{}: {sql}", self.writers[0]), LIMIT, async || {
-            let result = self.query(laptop, sql).await.map_err(|error| format!("{error:#}"))?;
+            let result = self.query(server, sql).await.map_err(|error| format!("{error:#}"))?;
             wait::expect(!result.is_empty(), || "no result".to_owned()).map(|()| result)
         })
         .await
     }
 
     /// The load ends with its machine, so it cannot replace lost rows.
-    async fn start_load(&self, laptop: &Machine, server: &Machine) -> Result<()> {
-        self.wait_for(laptop, "SELECT 1;").await?;
-        self.query(laptop, &[self.setup, SCHEMA].concat()).await?;
+    async fn start_load(&self, server: &Machine) -> Result<()> {
+        self.wait_for(server, "SELECT 1;").await?;
+        self.query(server, &[self.setup, SCHEMA].concat()).await?;
         for writer in self.writers {
-            let container = format!("$(docker ps -q --filter label=io.skein.service-name=shop_{writer})");
+            let container = container(writer);
             server.write(writer, format!("{LOAD} | docker exec -i {container} {}", self.client))?;
             server.run(&format!("systemd-run --unit load-{writer} bash /root/{writer}")).await?;
         }
-        self.latest_order(laptop).await.map(drop)
+        self.latest_order(server).await.map(drop)
     }
 
     /// Waits for further orders, which shows that the load is running.
-    async fn latest_order(&self, laptop: &Machine) -> Result<String> {
-        let count = self.query(laptop, "SELECT count(*) FROM orders;").await?;
+    async fn latest_order(&self, server: &Machine) -> Result<String> {
+        let count = self.wait_for(server, "SELECT count(*) FROM orders;").await?;
         self.wait_for(
-            laptop,
+            server,
             &format!("SELECT id FROM orders WHERE id > {count} + 20 ORDER BY id DESC LIMIT 1;"),
         )
         .await
     }
 
     /// Takes a backup under load. Returns a query about the rows from before it, and its result.
-    async fn back_up(&self, laptop: &Machine) -> Result<(String, String)> {
+    async fn back_up(&self, laptop: &Machine, server: &Machine) -> Result<(String, String)> {
         let sql = format!(
             "SELECT count(*), sum(amount) FROM orders WHERE id <= {};",
-            self.latest_order(laptop).await?
+            self.latest_order(server).await?
         );
-        let rows = self.query(laptop, &sql).await?;
+        let rows = self.wait_for(server, &sql).await?;
         show(laptop, &format!("skein volume backup shop_{}", self.writers[0])).await?;
-        self.latest_order(laptop).await.map(|_| (sql, rows))
+        self.latest_order(server).await.map(|_| (sql, rows))
     }
+}
+
+fn container(service: &str) -> String {
+    format!("$(docker ps -q --filter label=io.skein.service-name=shop_{service})")
 }
 
 async fn show(laptop: &Machine, command: &str) -> Result<()> {
@@ -129,9 +134,9 @@ pub async fn databases_survive_the_loss_of_their_machine(lost: &str) -> Result<(
     laptop.run(&set_others("pause")).await?;
     show(laptop, "skein compose up -d").await?;
     laptop.run(&set_others("activate")).await?;
-    try_join_all(DATABASES.iter().map(|database| database.start_load(laptop, server))).await?;
+    try_join_all(DATABASES.iter().map(|database| database.start_load(server))).await?;
     show(laptop, "skein backup enable").await?;
-    let saved = try_join_all(DATABASES.iter().map(|database| database.back_up(laptop))).await?;
+    let saved = try_join_all(DATABASES.iter().map(|database| database.back_up(laptop, server))).await?;
     for writer in DATABASES.iter().flat_map(|database| database.writers) {
         server.run(&format!("systemctl is-active load-{writer}")).await?;
     }
@@ -148,11 +153,21 @@ pub async fn databases_survive_the_loss_of_their_machine(lost: &str) -> Result<(
     show(laptop, &format!("skein volume restore --node {lost}")).await?;
     let balance = "SELECT sum(amount) - (SELECT sum(total) FROM accounts) FROM orders;";
     for (database, (sql, rows)) in DATABASES.iter().zip(&saved) {
-        database.wait_for(laptop, "SELECT 1;").await?;
+        let server = wait::until(&format!("{} responds", database.writers[0]), LIMIT, async || {
+            let mut errors = Vec::new();
+            for server in servers {
+                match database.query(server, "SELECT 1;").await {
+                    Ok(_) => return Ok(server),
+                    Err(error) => errors.push(error.to_string()),
+                }
+            }
+            Err(errors.join("\n"))
+        })
+        .await?;
         for (sql, expected) in
             [(sql.as_str(), rows.as_str()), (balance, "0"), (database.check, database.intact)]
         {
-            let found = database.query(laptop, sql).await?;
+            let found = database.wait_for(server, sql).await?;
             ensure!(found == expected, "{}: {sql} gives {found}, not {expected}", database.writers[0]);
         }
     }
