@@ -1,6 +1,6 @@
 //! The gRPC API: one file per service, which decodes, executes and encodes each call, plus shared code.
 //!
-//! Invariant: wire types are used only here and in `sessions`; all other modules use domain types. Errors are returned
+//! Invariant: the state machine and the planner receive only domain types, never wire types. Errors are returned
 //! only as [`crate::status::CallError`].
 //!
 //! See `server/api_services.rs` for the servers and their limits.
