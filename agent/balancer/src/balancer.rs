@@ -335,7 +335,9 @@ impl Balancer {
         if changed.as_ref().is_none_or(|changed| !changed.is_empty()) {
             self.remembered.send_replace(self.told.table.clone());
         }
-        match changed.filter(|changed| self.knows_hosts(changed)) {
+        // A rollout may have freed a port that was taken.
+        let has_all_ports = self.conflicts.taken.lock().is_empty();
+        match changed.filter(|changed| has_all_ports && self.knows_hosts(changed)) {
             Some(changed) => self.replace_instances(&changed, &before.table).await,
             None => self.serve().await,
         }
