@@ -34,7 +34,8 @@ pub(in crate::cluster) const HEARTBEAT: u64 = 2_000;
 
 #[derive(Debug)]
 pub struct SimNode {
-    pub has_held_backups: bool,
+    /// It is a holder of the repository in the cluster, or has not deleted its copy yet.
+    pub holds_backups: bool,
     pub id: NodeId,
     pub name: String,
     pub description: Arc<NodeDescription>,
@@ -153,7 +154,7 @@ impl SimNode {
             stale: BTreeSet::new(),
             drained_until: 0,
             overloaded_at: None,
-            has_held_backups: false,
+            holds_backups: false,
             was_delisted: false,
             omitted_until: 0,
             revision: SeenRevision::default(),

@@ -40,7 +40,7 @@ const REPAIRS_PER_HOUR: usize = 3;
 const SHORT_OUTAGE: u64 = 60_000;
 
 pub fn is_precious(machine: &SimNode) -> bool {
-    machine.system.has_master || !machine.stored.is_empty() || machine.has_held_backups
+    machine.system.has_master || !machine.stored.is_empty() || machine.holds_backups
 }
 
 pub fn spec(min: u32, capacity: Resources) -> PoolSpec {

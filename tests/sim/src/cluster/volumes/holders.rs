@@ -59,7 +59,7 @@ impl SimCluster {
             }
         }
         for node in &mut self.nodes {
-            node.has_held_backups |= plan.holders.nodes.contains(&node.id);
+            node.holds_backups = plan.holders.nodes.union(&plan.holders.former).any(|id| *id == node.id);
         }
         Some(StepResult::Replicated(plan.holders))
     }
