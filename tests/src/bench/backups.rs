@@ -37,7 +37,7 @@ const ADDED: &str = "skein volume backups -o json | grep -iom 1 'added_*bytes[^,
 const STORED: &str = "du -sb /var/lib/skein/agent/backups | cut -f 1";
 const COLUMNS: [(&str, MeasurementUnit); 4] = [
     ("pause", MeasurementUnit::Milliseconds),
-    ("duration, with pruning", MeasurementUnit::Seconds),
+    ("duration", MeasurementUnit::Seconds),
     ("CPU time of Skein on all machines", MeasurementUnit::Seconds),
     ("data added to each copy", MeasurementUnit::Megabytes),
 ];
