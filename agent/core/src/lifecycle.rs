@@ -230,10 +230,8 @@ fn run(
             if assignment.container.attached {
                 record.set_obstacle(AWAITS_CLIENT, situation.now);
             }
-            LifecycleStep::Act(EngineAction::Start {
-                instance: container.instance,
-                container: container.id.clone(),
-            })
+            let (instance, container) = (container.instance, container.id.clone());
+            LifecycleStep::Act(EngineAction::Start { instance, container })
         }
         // The stop has not completed yet: retry it.
         Some((container, ContainerStatus::Running { .. })) if record.ending.is_some() => {

@@ -224,7 +224,7 @@ impl NetworkController {
             }
             let evict = || {
                 let mut members = self.reassigned.iter().filter_map(|address| plan.local.get(address));
-                members.try_for_each(|member| driver::evict_other_owner(member))
+                members.try_for_each(driver::evict_other_owner)
             };
             if let Some((path, _)) = &mut self.running {
                 evict()?;

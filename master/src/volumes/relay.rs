@@ -134,7 +134,7 @@ impl LeaderVolumes {
             match step {
                 FileStep::Copy { path, size, from, to } => relay.copy(path, size, from, to).await?,
                 FileStep::Remove { path, node } => {
-                    drop(relay.ask(node, &request(Action::Remove, path)).await?)
+                    relay.ask(node, &request(Action::Remove, path)).await?;
                 }
             }
             on_progress(progress);

@@ -130,7 +130,7 @@ impl TryFrom<v1::NetworkUpdate> for NetworkUpdate {
                 }
                 Entry::RemovedMember(at) => removals.push(NetworkKey::Member(parse("removed_member", &at)?)),
                 Entry::RemovedShard(number) => {
-                    removals.extend(number.try_into().map(Shard).map(NetworkKey::Shard))
+                    removals.extend(number.try_into().map(Shard).map(NetworkKey::Shard));
                 }
             }
         }

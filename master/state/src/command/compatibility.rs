@@ -187,20 +187,20 @@ fn level_of_recovery(command: &RecoveryCommand) -> FeatureLevel {
     }
 }
 
+const fn level_of_volume_work(work: Option<&VolumeWork>) -> FeatureLevel {
+    match work {
+        Some(VolumeWork::Replicate | VolumeWork::Forget { .. }) => FeatureLevel::SIXTH,
+        _ => FeatureLevel::THIRD,
+    }
+}
+
 /// Fields are listed one by one, so that a new one does not compile before its level is decided.
 fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
     match kind {
         CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => {
             one_off.spec.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FIFTH, Ord::max)
         }
-        CommandKind::VolumeTask(update)
-            if update
-                .task
-                .iter()
-                .any(|task| matches!(task.work, VolumeWork::Replicate | VolumeWork::Forget { .. })) =>
-        {
-            FeatureLevel::SIXTH
-        }
+        CommandKind::VolumeTask(update) => level_of_volume_work(update.task.as_ref().map(|task| &task.work)),
         CommandKind::Data(DataCommand::Recreate(_)) => FeatureLevel::SIXTH,
         CommandKind::Image(crate::workloads::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
         CommandKind::SetOwner { kind: _, name: _, stacks: _ }
@@ -222,9 +222,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::Access(_) | CommandKind::Volumes(_) | CommandKind::CompareStates { replaced: _ } => {
             FeatureLevel::SECOND
         }
-        CommandKind::Certificate(_) | CommandKind::Network(_) | CommandKind::VolumeTask(_) => {
-            FeatureLevel::THIRD
-        }
+        CommandKind::Certificate(_) | CommandKind::Network(_) => FeatureLevel::THIRD,
         CommandKind::CreateService { id: _, spec }
         | CommandKind::UpdateService { id: _, expected: _, spec } => level_of_spec(spec),
         CommandKind::Autoscale { decisions } => level_of_decisions(decisions),

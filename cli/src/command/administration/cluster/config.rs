@@ -332,7 +332,9 @@ mod tests {
             for text in [Some(text), None] {
                 key.write(&mut config, text).unwrap();
                 let sent = reflect(Some(&config.transcode_to().unwrap())).unwrap();
-                assert_eq!(key.read(&sent).as_deref(), text, "{}", key.name);
+                // An omitted schedule would keep the current one.
+                let expected = text.or((key.name == "volume_backups.schedule").then_some("off"));
+                assert_eq!(key.read(&sent).as_deref(), expected, "{}", key.name);
             }
         }
     }

@@ -54,11 +54,12 @@ impl<'a> VolumeIndex<'a> {
             policy.is_none_or(|policy| policy.volumes.is_empty()) && !self.state.is_legacy_service(service);
         let (mut data, saved) = (self.data_in_use(service, slot), self.saved_host_paths(service));
         data.retain(|one| {
-            one.kind != DataKind::Volume
-                && !service.spec.omits_from_backups(&one.target)
-                && !saved.iter().any(|path| path.contains(&one.source))
-                && !(is_dispensable(&one.source) || is_dispensable(&one.target))
-                && (expects_all || is_inside_saved_volume(&service.spec, one))
+            let is_saved =
+                one.kind == DataKind::Volume || saved.iter().any(|path| path.contains(&one.source));
+            let is_unwanted = service.spec.omits_from_backups(&one.target)
+                || is_dispensable(&one.source)
+                || is_dispensable(&one.target);
+            !(is_saved || is_unwanted) && (expects_all || is_inside_saved_volume(&service.spec, one))
         });
         data
     }
