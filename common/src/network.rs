@@ -80,6 +80,13 @@ impl Ipv4Network {
     pub const fn place(self, address: Ipv4Addr) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.base.to_bits() | (address.to_bits() & !mask(self.prefix)))
     }
+
+    /// The network of the same size that is `distance` such networks away.
+    #[must_use]
+    pub fn neighbor(self, distance: i32) -> Self {
+        let offset = distance.unbounded_shl(32 - u32::from(self.prefix()));
+        Self::cut(self.base().to_bits().wrapping_add_signed(offset).into(), self.prefix())
+    }
 }
 
 /// Splits `HOST` or `HOST:PORT`, where the host is a name, an IPv4 address, or an IPv6 address in brackets.

@@ -199,6 +199,12 @@ impl Node {
         };
         constraints.all(|constraint| constraint.holds(subject))
     }
+
+    /// Whether it runs a balancer and is not down.
+    #[must_use]
+    pub fn has_live_balancer(&self) -> bool {
+        self.description.balances && self.liveness != Liveness::Down
+    }
 }
 
 #[cfg(test)]

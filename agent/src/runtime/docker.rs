@@ -29,6 +29,7 @@ mod profile;
 mod reuse;
 mod sidecars;
 mod sockets;
+mod starting_execs;
 mod uninstall;
 mod usage;
 mod view;

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use super::NetworkEntry;
 use crate::{NodeId, ServiceId};
 
 /// Nodes have the remaining shards, so that a deployment does not affect them.
@@ -29,16 +28,5 @@ impl Shard {
     #[must_use]
     pub fn of_node(node: NodeId) -> Self {
         Self((SERVICE_SHARDS + node.get() % NODE_SHARDS).to_le_bytes()[0])
-    }
-
-    #[must_use]
-    pub fn of(entry: &NetworkEntry) -> Self {
-        match entry {
-            NetworkEntry::Settings(_) => Self::SETTINGS,
-            NetworkEntry::Node(location) => Self::of_node(location.node),
-            NetworkEntry::Peer(peer) => Self::of_node(peer.node),
-            NetworkEntry::Service(service) => Self::of_service(service.service),
-            NetworkEntry::Member(member) => Self::of_service(member.service),
-        }
     }
 }

@@ -175,6 +175,17 @@ pub struct NetworkChange {
 
 impl NetworkEntry {
     #[must_use]
+    pub fn shard(&self) -> Shard {
+        match self {
+            Self::Settings(_) => Shard::SETTINGS,
+            Self::Node(location) => Shard::of_node(location.node),
+            Self::Peer(peer) => Shard::of_node(peer.node),
+            Self::Service(service) => Shard::of_service(service.service),
+            Self::Member(member) => Shard::of_service(member.service),
+        }
+    }
+
+    #[must_use]
     pub const fn key(&self) -> NetworkKey {
         match self {
             Self::Settings(_) => NetworkKey::Settings,

@@ -15,7 +15,6 @@ use imbl::{OrdSet, ordset::DiffItem};
 use skein_common::{
     InstanceId, NodeId, Timestamp,
     instance::{DesiredState, Instance, InstancePhase},
-    node::{Liveness, Node},
 };
 
 use crate::ClusterState;
@@ -47,10 +46,6 @@ pub fn limit(state: &ClusterState, instance: &Instance) -> Duration {
 #[must_use]
 pub const fn balancers(state: &ClusterState) -> &OrdSet<NodeId> {
     &state.index.balancers
-}
-
-pub(crate) fn is_awaited(node: &Node) -> bool {
-    node.description.balances && node.liveness != Liveness::Down
 }
 
 /// The instances that are being drained, and what the balancers have confirmed.

@@ -15,9 +15,7 @@ use skein_common::{
 
 use crate::{
     apply::MAX_EVENTS,
-    drain,
-    networks::{addresses::block_after, tunnel_facts::tunnel_facts},
-    state::{ClusterState, Service, StateIndexes},
+    state::{ClusterState, Service, StateIndexes, tunnel_facts::tunnel_facts},
 };
 
 /// A violated invariant.
@@ -250,15 +248,11 @@ fn recompute(state: &ClusterState) -> StateIndexes {
         on_node: state.instances().filter_map(|i| Some((i.node?, i.id))).collect(),
         requests_by_time: state.requests.iter().map(|(id, request)| (request.at, id.clone())).collect(),
         tunnel_facts: state.nodes().flat_map(|node| tunnel_facts(node)).collect(),
-        balancers: state.nodes().filter(|node| drain::is_awaited(node)).map(|node| node.id).collect(),
+        balancers: state.nodes().filter(|node| node.has_live_balancer()).map(|node| node.id).collect(),
         ..StateIndexes::default()
     };
-    index.blocks_before_gaps = index
-        .blocks
-        .iter()
-        .copied()
-        .filter(|block| !index.blocks.contains(&block_after(*block, 1)))
-        .collect();
+    index.blocks_before_gaps =
+        index.blocks.iter().copied().filter(|block| !index.blocks.contains(&block.neighbor(1))).collect();
     for service in state.services() {
         index.stopping_services.extend(service.is_stopping().then_some(service.id));
         index.runs.extend(service.owner.map(|owner| (owner, service.id)));

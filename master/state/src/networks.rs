@@ -7,7 +7,6 @@
 pub(crate) mod addresses;
 mod book;
 mod entries;
-pub(crate) mod tunnel_facts;
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -27,6 +27,7 @@ mod rollback_targets;
 mod sizing;
 mod snapshot_format;
 mod time_reset;
+pub(crate) mod tunnel_facts;
 pub mod volumes;
 pub(crate) mod written_objects;
 
@@ -64,7 +65,6 @@ use crate::{
     certificates::AcmeState,
     command::{CommandOutcome, Rejection},
     feature_level::FeatureLevel,
-    networks::tunnel_facts::TunnelFact,
     owners::OwnerTable,
     scaling::sizing::{NodePressure, ServiceSizing},
     storage::{backup_holders::BackupHolders, volume_tasks::VolumeTasks},
@@ -197,7 +197,7 @@ pub(crate) struct StateIndexes {
     pub(crate) blocks: OrdSet<Ipv4Network>,
     /// Those that a free block follows.
     pub(crate) blocks_before_gaps: OrdSet<Ipv4Network>,
-    pub(crate) tunnel_facts: OrdSet<(TunnelFact, NodeId)>,
+    pub(crate) tunnel_facts: OrdSet<(tunnel_facts::TunnelFact, NodeId)>,
     /// See [`crate::drain::balancers`].
     pub(crate) balancers: OrdSet<NodeId>,
     pub(crate) services_by_name: OrdMap<String, ServiceId>,

@@ -81,7 +81,7 @@ impl Database {
         for writer in self.writers {
             let container = container(writer);
             server.write(writer, format!("{LOAD} | docker exec -i {container} {}", self.client))?;
-            server.run(&format!("systemd-run --unit load-{writer} bash /root/{writer}")).await?;
+            server.run(&format!("systemd-run --unit load-{writer} bash ~/{writer}")).await?;
         }
         self.latest_order(server).await.map(drop)
     }
@@ -185,7 +185,7 @@ volumes:
 ";
 /// From now on, the agent never learns that the staging copy has been refreshed.
 const STALL: &str = r"cp /opt/skein/skein-volumes real
-    printf '#!/bin/sh\n/root/real | grep --line-buffered -v Copied\n' >stalled; chmod +x stalled
+    printf '#!/bin/sh\n%s/real | grep --line-buffered -v Copied\n' $PWD >stalled; chmod +x stalled
     mount --bind stalled /opt/skein/skein-volumes";
 const KILL_DURING_PAUSE: &str = "container=$(docker ps -q --no-trunc)
     state=$(find /sys/fs/cgroup -path \"*$container*\" -name freezer.state -o -path \"*$container*\" -name cgroup.events)

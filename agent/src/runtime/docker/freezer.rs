@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time;
 
 use super::{
-    super::RuntimeError, connection::EngineConnection, pause::wait_for_starting_execs, usage::cgroup,
+    super::RuntimeError, connection::EngineConnection, starting_execs::wait_for_starting_execs, usage::cgroup,
 };
 
 const POLL: Duration = Duration::from_millis(5);

@@ -97,7 +97,7 @@ impl<C: RoutingCodec> RoutingLog<C> {
             NetworkEntry::Service(service) => self.note_service(service),
             NetworkEntry::Member(member) => topic = self.place_member(member),
         }
-        let entry = encode(Shard::of(&entry), RoutingChange::Network(entry));
+        let entry = encode(entry.shard(), RoutingChange::Network(entry));
         self.topics.insert(&topic, key, entry.clone());
         self.topics.insert(&Topic::Everything, key, entry);
     }

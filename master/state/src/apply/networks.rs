@@ -21,9 +21,9 @@ use crate::{
     networks::{
         CreatedNetwork, NetworkCommand,
         addresses::{block_of, held_address},
-        tunnel_facts::TunnelFact,
     },
     owners::{NameKind, Owner},
+    state::tunnel_facts::TunnelFact,
 };
 
 pub(super) fn apply(step: &mut ApplyContext<'_>, command: &NetworkCommand) -> ApplyCommandResult {

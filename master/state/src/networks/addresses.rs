@@ -18,10 +18,6 @@ pub(crate) const fn block_of(address: Ipv4Addr) -> Ipv4Network {
     Ipv4Network::cut(address, BLOCK_PREFIX)
 }
 
-pub(crate) fn block_after(block: Ipv4Network, distance: i32) -> Ipv4Network {
-    block_of(block.base().to_bits().wrapping_add_signed(distance << (32 - BLOCK_PREFIX)).into())
-}
-
 /// The address of an instance whose container may exist.
 pub(crate) fn held_address(instance: &Instance) -> Option<Ipv4Addr> {
     instance.occupies().and(instance.address)
@@ -48,7 +44,7 @@ impl ClusterState {
             if !self.index.blocks.contains(&first) {
                 return Some(first);
             }
-            let free = block_after(*self.index.blocks_before_gaps.get_next(&first)?, 1);
+            let free = self.index.blocks_before_gaps.get_next(&first)?.neighbor(1);
             range.contains(free.base()).then_some(free)
         })
     }

@@ -12,8 +12,11 @@ use skein_common::{
     service::RESERVED_NAMES_LABEL,
 };
 
-use super::{addresses::held_address, tunnel_facts::TunnelFact};
-use crate::{ClusterState, state::Service};
+use super::addresses::held_address;
+use crate::{
+    ClusterState,
+    state::{Service, tunnel_facts::TunnelFact},
+};
 
 /// WireGuard over IPv6, which is more than VXLAN needs.
 const TUNNEL_OVERHEAD: u16 = 80;

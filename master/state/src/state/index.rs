@@ -15,12 +15,11 @@ use skein_common::{
     service::{AutoscaleMetric, Generation, PortPublishing, Protocol, Route, ServiceSpec},
 };
 
-use super::{ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Service, StateIndexes};
-use crate::{
-    drain,
-    networks::{addresses::block_after, tunnel_facts::tunnel_facts},
-    scaling::sizing::{ReplicaLoad, ServiceSizing},
+use super::{
+    ClusterState, DemandHistory, NodeOccupancy, RecordedRequest, Service, StateIndexes,
+    tunnel_facts::tunnel_facts,
 };
+use crate::scaling::sizing::{ReplicaLoad, ServiceSizing};
 
 /// The data of an instance that the indexes depend on.
 #[derive(PartialEq)]
@@ -379,7 +378,7 @@ impl StateIndexes {
         self.blocks.extend(node.network.blocks.iter().copied());
         self.update_gaps(node);
         self.tunnel_facts.extend(tunnel_facts(node));
-        self.balancers.extend(drain::is_awaited(node).then_some(node.id));
+        self.balancers.extend(node.has_live_balancer().then_some(node.id));
     }
 
     fn remove_node(&mut self, node: &Node) {
@@ -391,8 +390,8 @@ impl StateIndexes {
     }
 
     fn update_gaps(&mut self, node: &Node) {
-        for block in node.network.blocks.iter().flat_map(|block| [block_after(*block, -1), *block]) {
-            if self.blocks.contains(&block) && !self.blocks.contains(&block_after(block, 1)) {
+        for block in node.network.blocks.iter().flat_map(|block| [block.neighbor(-1), *block]) {
+            if self.blocks.contains(&block) && !self.blocks.contains(&block.neighbor(1)) {
                 self.blocks_before_gaps.insert(block);
             } else {
                 self.blocks_before_gaps.remove(&block);

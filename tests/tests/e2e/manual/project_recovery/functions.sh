@@ -174,9 +174,9 @@ restart_master() {
 # A third project, which has its home in a local directory
 check_out_wiki() {
     tar -C app -c busybox | docker import - wiki:1
-    mkdir /root/wiki && cp /mnt/wiki.yaml /root/wiki/compose.yaml && touch /root/wiki/notes
+    mkdir ~/wiki && cp /mnt/wiki.yaml ~/wiki/compose.yaml && touch ~/wiki/notes
 }
-wiki() { env -C /root/wiki skein compose "$@"; }
+wiki() { env -C ~/wiki skein compose "$@"; }
 # in_wiki SCRIPT: runs in each directory with data.
 in_wiki() {
     for service in db web media; do

@@ -40,7 +40,7 @@ pub(crate) fn tunnel_facts(node: &Node) -> impl Iterator<Item = (TunnelFact, Nod
 
 impl ClusterState {
     /// The first entry of the index from `fact` on.
-    pub(super) fn tunnel_fact_from(&self, fact: TunnelFact) -> Option<(TunnelFact, NodeId)> {
+    pub(crate) fn tunnel_fact_from(&self, fact: TunnelFact) -> Option<(TunnelFact, NodeId)> {
         self.index.tunnel_facts.get_next(&(fact, NodeId::from_random(0))).copied()
     }
 
