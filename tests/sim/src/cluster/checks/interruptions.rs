@@ -41,6 +41,19 @@ pub struct InterruptionLedger {
     coexisting: BTreeSet<InstanceId>,
 }
 
+impl InterruptionLedger {
+    /// A successor that is given up while its predecessor stays has replaced nothing.
+    fn return_slot(&mut self, state: &ClusterState, successor: &Instance) {
+        if let Some(holder) = successor.beside.and_then(|id| state.instance(id)).filter(|one| one.is_live())
+            && let Some(latest) = self.placed.get_mut(&(successor.service, successor.slot))
+            && *latest == successor.id
+        {
+            *latest = holder.id;
+            self.replaced_in_place.remove(&holder.id);
+        }
+    }
+}
+
 pub(in crate::cluster) fn is_singleton(spec: &ServiceSpec) -> bool {
     spec.replicas() <= Some(1) && spec.autoscale.is_none() && spec.update.order == UpdateOrder::StopFirst
 }
@@ -106,6 +119,7 @@ impl SimCluster {
             if let Some(old) = old.filter(|old| old.is_live() && !instance.is_live()) {
                 let is_unused = !old.is_ready() && (is_outdated(before, old) || old.beside.is_some());
                 ledger.given_up.insert(instance.id, is_unused.then_some(Excuse::NeverServed));
+                ledger.return_slot(after, old);
             } else if old.is_some() && instance.is_live() {
                 ledger.given_up.remove(&instance.id);
             } else if old.is_none() && instance.node.is_some() {
