@@ -11,10 +11,10 @@ use skein_common::{
     InstanceId, ServiceId,
     instance::{DesiredState, Instance, Slot, assignment::Assignment},
     node::Availability,
-    service::{RestartCondition, ServiceSpec, UpdateOrder},
+    service::{RESTARTED_LABEL, RestartCondition, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
-    AppliedCommand, ClusterState, state::StateChange, workloads::command_runs::RunPurpose,
+    AppliedCommand, Capability, ClusterState, state::StateChange, workloads::command_runs::RunPurpose,
 };
 
 use crate::{
@@ -34,6 +34,8 @@ pub struct InterruptionLedger {
     placed: BTreeMap<(ServiceId, Slot), InstanceId>,
     /// Instances whose direct successor is on the same node.
     replaced_in_place: BTreeSet<InstanceId>,
+    /// The marks of restarts from before the cluster could keep containers. They ask for new ones.
+    pub recreations: BTreeSet<String>,
     started_commands: BTreeSet<ServiceId>,
     /// Instances that were created while their service could run as several containers.
     replicated: BTreeSet<InstanceId>,
@@ -104,6 +106,10 @@ impl SimCluster {
         let (mut ledger, after) = (std::mem::take(&mut self.interruptions), &self.raft.state);
         let several = after.services().filter(|one| !is_singleton(&one.spec));
         ledger.coexisting.extend(several.flat_map(|one| after.instances_of(one.id)).map(|one| one.id));
+        if !after.supports(Capability::KeptContainers) {
+            let marks = after.services().filter_map(|one| one.spec.container.labels.get(RESTARTED_LABEL));
+            ledger.recreations.extend(marks.cloned());
+        }
         for change in &applied.changes {
             let StateChange::Instance { instance, .. } = change else { continue };
             if instance.lost || instance.node.is_some_and(|node| after.node(node).is_none()) {
