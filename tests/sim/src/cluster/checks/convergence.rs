@@ -41,7 +41,7 @@ impl SimCluster {
             let gone = self.user.expected.keys().find(|name| state.service_by_name(name).is_none());
             gone.map(|name| format!("service {name} is missing"))
         };
-        let plan = || pending_planner_work(state, now);
+        let plan = || pending_planner_work(state, now, now + Duration::from_millis(STAYS));
         let balancers = (0..self.nodes.len()).find_map(|node| self.unconverged_balancer(node));
         let scaling = || self.unconverged_scaling(now);
         nodes
@@ -115,11 +115,13 @@ impl SimCluster {
     }
 
     /// Whether the planner will move an instance while the cluster must stay converged, or right afterward. Such a move
-    /// is due once a node has been stable for long enough.
+    /// is due once a node has been stable for long enough, or a successor has waited long enough for a pool.
     pub(in crate::cluster) fn upcoming_move(&self) -> Option<String> {
-        let end = self.master_time(self.raft.leader?) + Duration::from_millis(2 * STAYS + 10_000);
+        let now = self.master_time(self.raft.leader?);
+        let end = now + Duration::from_millis(2 * STAYS + 10_000);
         crate::cluster::sizing::has_moves(&self.raft.state, end)
             .then(|| "an instance is about to move".to_owned())
+            .or_else(|| pending_planner_work(&self.raft.state, now, end))
     }
 
     fn unconverged_service(&self, service: &Service) -> Option<String> {
@@ -198,9 +200,9 @@ impl SimCluster {
     }
 }
 
-/// Returns what the planner would still do now, or within the time for which the cluster must stay converged.
-fn pending_planner_work(state: &ClusterState, now: Timestamp) -> Option<String> {
-    let (mut state, mut now, end) = (state.clone(), now, now + Duration::from_millis(STAYS));
+/// Returns what the planner would still do now, or before `end`.
+fn pending_planner_work(state: &ClusterState, mut now: Timestamp, end: Timestamp) -> Option<String> {
+    let mut state = state.clone();
     loop {
         let mut ids = || InstanceId::from_random(1);
         let PlannerOutput { mut plan, wake_at, .. } =
