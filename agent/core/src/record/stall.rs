@@ -75,7 +75,9 @@ pub(crate) fn note(
     let stall =
         record.stall.get_or_insert(Stall { since: now, latest: now, start_hangs_since: None, overdue: None });
     stall.latest = now;
-    if is_start
+    // A restarted agent removes the container instead of repeating its start, and a hung start blocks that too.
+    let replaces_start = record.remade && !is_stopping && matches!(action, EngineAction::Remove { .. });
+    if (is_start || replaces_start)
         && assignments.get(instance).is_some_and(|own| !own.container.mounts.iter().any(may_be_remote))
     {
         stall.start_hangs_since.get_or_insert(now);
