@@ -145,6 +145,15 @@ fn exposed(container: &SeenContainer, assignment: &Assignment) -> Vec<PortBindin
     container.ports.iter().copied().filter(|port| !is_assigned(port)).collect()
 }
 
+/// Waits for the step in flight. That can take until its timeout, and a process that is gone must not serve meanwhile.
+pub(crate) fn await_step(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> LifecycleStep {
+    let runs = current(record, situation).is_some_and(|container| container.status.is_running());
+    if record.phase() == InstancePhase::Ready && !runs {
+        record.withdraw(situation.now);
+    }
+    LifecycleStep::Wait(None)
+}
+
 /// Returns the next step. `need` gets the assignment's image and whether to look for a newer version of it.
 pub(crate) fn next(
     record: &mut InstanceRecord,

@@ -396,7 +396,7 @@ impl NodeState {
         lifecycle::observe(record, &situation);
         reuse::notice_start(record, &situation, instance, &self.assignments);
         let next = match self.busy.contains(&instance) {
-            true => LifecycleStep::Wait(None),
+            true => lifecycle::await_step(record, &situation),
             false => lifecycle::next(record, &situation, |image, anew| self.images.need(image, anew, now)),
         };
         let (probes, next_probe) = lifecycle::probe(record, &situation);
