@@ -10,6 +10,7 @@ eventually() { local end=$((SECONDS + 90)); until "$@"; do [ $SECONDS -lt $end ]
 shows() { compose ps -a --format '{{.Status}}: {{.Message}}' "$1" | grep -qE "$2"; }
 has_lines() { [ "$(grep -c "$2" "$1")" = "$3" ]; }
 has_name() { [ -n "$(docker ps -q --filter "name=^$1$")" ]; }
+is_removed() { "${skein[@]}" service inspect "$1" 2>&1 | grep -q NOT_FOUND; }
 identity() { docker inspect -f '{{.Id}}' forge shop-side-1; }
 serves() { [ "$(docker exec "$1" timeout 2 wget -qO- "http://$2/starts" 2>/dev/null | wc -l)" = "$3" ]; }
 # is_run N: the first container runs for the N-th time, and has its secret, its sidecar and its service's name.
@@ -91,6 +92,7 @@ commands() {
     compose run -d --rm --name rescue worker
     eventually docker exec rescue true
     docker stop rescue
+    eventually is_removed shop_worker-run-rescue
     compose scale app=2 2>&1 | grep -q 'has a container_name'
 
     docker kill shop-worker-1
