@@ -183,7 +183,13 @@ async fn request_cluster_key(
             };
             match answer {
                 Ok(answer) => return Ok(answer.into_inner()),
-                Err(status) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => {
+                // tonic reports a broken connection as UNKNOWN.
+                Err(status)
+                    if matches!(
+                        status.code(),
+                        Code::Unavailable | Code::DeadlineExceeded | Code::Unknown
+                    ) =>
+                {
                     reason = status.message().to_owned();
                 }
                 Err(status) => return Err(JoinError::Refused { reason: status.message().to_owned() }.into()),
