@@ -31,6 +31,9 @@ pub(super) use crate::packed_files::MARK_NANOS;
 /// The name of a file while it is being written.
 pub(super) const PARTIAL: &str = ".skein-partial";
 
+/// Git looks for a NUL byte in this much of a file to tell whether it is binary.
+const SAMPLE_BYTES: u64 = 8000;
+
 /// A name in an open directory, and what has that name.
 pub(super) struct Place<'a> {
     directory: OwnedFd,
@@ -102,6 +105,16 @@ impl<'a> Place<'a> {
         }
         let file = File::from(open_in(&self.directory, self.name, OFlags::RDONLY).ok()?);
         digest_of(&file, 0..self.found?.st_size.cast_unsigned()).ok()
+    }
+
+    /// Whether it is a regular file that is not known to be text.
+    pub fn is_binary(&self) -> bool {
+        let is_text = |file: OwnedFd| {
+            let mut start = Vec::new();
+            File::from(file).take(SAMPLE_BYTES).read_to_end(&mut start).is_ok() && !start.contains(&0)
+        };
+        self.kind() == Some(EntryKind::File)
+            && !open_in(&self.directory, self.name, OFlags::RDONLY).is_ok_and(is_text)
     }
 
     pub fn owner_of_parent(&self) -> io::Result<(u32, u32)> {

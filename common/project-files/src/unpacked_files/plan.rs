@@ -1,7 +1,7 @@
 //! Decides what a deployment changes in a directory that containers write to. `docs/reference/projects.md` has the rules.
 //!
 //! Invariant: a file is replaced or removed only if a deployment put it there, or if the user has emptied it to resolve
-//! a conflict. It is removed only if Git tracked it, or together with the file whose name it extends.
+//! a conflict. It is removed only if Git tracked it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,13 +41,22 @@ struct Planner<'a> {
     written: BTreeSet<&'a OsStr>,
     /// The project has changed such a file too, so its copy of these directories has another history.
     has_diverged: bool,
+    /// The directories in which Git has deleted a file that a container has changed. The others may be its data too.
+    in_use: BTreeSet<&'a OsStr>,
+    /// The files whose next version could be corrupted by a journal of the current one.
+    journaled: BTreeSet<&'a OsStr>,
     removed: BTreeSet<&'a OsStr>,
     /// Source files come first, because their conflicts need action.
     conflicts: BTreeSet<(bool, OsString)>,
     after: Record,
 }
 
-pub(super) fn plan(before: &Record, version: &Version<'_>, found: &BTreeMap<OsString, PathState>) -> Plan {
+pub(super) fn plan(
+    before: &Record,
+    version: &Version<'_>,
+    found: &BTreeMap<OsString, PathState>,
+    is_binary: impl Fn(&OsStr) -> bool,
+) -> Plan {
     let (wanted, checkout, tracked) = (&version.entries, &version.checkout, version.tracked());
     let (rules, matcher) = (&checkout.rules, checkout.rules.matcher());
     // After `git rm --cached`, a file is ignored instead of deleted.
@@ -68,12 +77,15 @@ pub(super) fn plan(before: &Record, version: &Version<'_>, found: &BTreeMap<OsSt
         rules: [matcher, before.rules.matcher()],
         written: BTreeSet::new(),
         has_diverged: false,
+        in_use: BTreeSet::new(),
+        journaled: BTreeSet::new(),
         removed: BTreeSet::new(),
         conflicts: BTreeSet::new(),
         after: Record { reference: None, rules: latest.clone(), disputed: BTreeMap::new(), ..before.clone() },
     };
     planner.find_writes();
     planner.find_disputes();
+    planner.find_journals(is_binary);
     planner.remove();
     planner.write();
     planner
@@ -154,6 +166,24 @@ impl<'a> Planner<'a> {
                 None => self.written.insert(parents(path).next().filter(|_| !is_directory).unwrap_or(path)),
             };
         }
+        let changed = self.source.iter().copied().filter(|path| {
+            !self.wanted.contains_key(*path) && matches!(self.state(path), PathState::Written { .. })
+        });
+        self.in_use = changed.filter_map(|path| parents(path).next()).collect();
+    }
+
+    /// A binary `NAME-wal` that stays although the checkout lacks it may be the journal of a binary `NAME`.
+    fn find_journals(&mut self, is_binary: impl Fn(&OsStr) -> bool) {
+        let (found, wanted) = (self.found, self.wanted);
+        for path in found.keys().filter(|path| !wanted.contains_key(*path)) {
+            for main in shorter_names(path).filter(|main| wanted.contains_key(*main)) {
+                let is_outdated = self.state(main) == PathState::Unpacked { is_current: false };
+                if is_outdated && !self.is_deleted(path) && is_binary(main) && is_binary(path) {
+                    self.journaled.insert(main);
+                    self.conflicts.insert((true, path.clone()));
+                }
+            }
+        }
     }
 
     /// Finds the files that both the project and a container have changed.
@@ -208,10 +238,11 @@ impl<'a> Planner<'a> {
 
     /// Reports a path that must not change, because it is in data or in a diverged directory.
     fn withholds(&mut self, path: &OsStr, entry: &Entry) -> bool {
+        let is_journaled = shorter_names(path).chain([path]).any(|one| self.journaled.contains(one));
         let conflict = match self.group(path, entry.is_directory()).filter(|one| self.is_data(one)) {
             Some(IgnoredGroup::Directory(data) | IgnoredGroup::Content(data)) => Some((true, data)),
             Some(IgnoredGroup::Files(_)) => Some((true, path.to_owned())),
-            None if !entry.is_directory() && self.has_written_companion(path) => {
+            None if !entry.is_directory() && (is_journaled || self.has_written_companion(path)) => {
                 Some((true, path.to_owned()))
             }
             None => (parents(path).filter(|one| self.has_diverged && self.written.contains(one)).last())
@@ -222,11 +253,6 @@ impl<'a> Planner<'a> {
 
     fn remove(&mut self) {
         let mut occupied = BTreeSet::new();
-        // Git has deleted a file there that a container has changed, so the others may be its data too.
-        let changed = self.source.iter().copied().filter(|path| {
-            !self.wanted.contains_key(*path) && matches!(self.state(path), PathState::Written { .. })
-        });
-        let in_use: BTreeSet<_> = changed.filter_map(|path| parents(path).next()).collect();
         for (path, state) in self.found.iter().rev() {
             let gone =
                 self.old(path).filter(|old| self.wanted.get(path).is_none_or(|new| new.kind != old.kind));
@@ -235,7 +261,7 @@ impl<'a> Planner<'a> {
                     PathState::Directory => old.is_directory() && !occupied.contains(path.as_os_str()),
                     _ => matches!(state, PathState::Unpacked { .. }),
                 };
-                is_untouched && !self.retains(path, old, &in_use) && !self.withholds(path, old)
+                is_untouched && !self.retains(path, old) && !self.withholds(path, old)
             });
             if is_removed {
                 self.removed.insert(path);
@@ -247,15 +273,14 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Whether a path stays although this checkout lacks it. Only Git shows that a file was deleted on purpose.
-    fn retains(&mut self, path: &OsStr, old: &Entry, in_use: &BTreeSet<&OsStr>) -> bool {
-        let is_deleted =
-            path != ROOT && self.source.contains(path) && parents(path).all(|one| !in_use.contains(one));
-        // An old journal would corrupt the database that replaces its own.
-        let is_outdated = shorter_names(path).any(|main| {
-            self.wanted.contains_key(main) && self.state(main) == PathState::Unpacked { is_current: false }
-        });
-        if is_deleted || (is_outdated && !old.is_directory() && !self.before.is_foreign(self.checkout)) {
+    /// For a path that this checkout lacks. Only Git shows that it was deleted on purpose.
+    fn is_deleted(&self, path: &OsStr) -> bool {
+        path != ROOT && self.source.contains(path) && parents(path).all(|one| !self.in_use.contains(one))
+    }
+
+    /// Whether a path stays although this checkout lacks it.
+    fn retains(&mut self, path: &OsStr, old: &Entry) -> bool {
+        if self.is_deleted(path) {
             return false;
         }
         if !old.is_directory()

@@ -179,8 +179,9 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
         let paths = volume.conflicts.iter().map(|path| format!("{}/{path}", volume.target.trim_end_matches('/')));
         let paths: Vec<_> = paths.map(|path| path.trim_end_matches('/').to_owned()).collect();
         format!(
-            "{} did not receive your version of {}, because a container has written there. For a file that Git tracks, empty \
-             it in the container, then restart the service. For data, move your copy out of the project. Only to delete \
+            "{} did not receive your version of {}, because a container has written there, or your checkout lacks a \
+             file. For a file that Git tracks, empty it in the container, then restart the service. For data, move your \
+             copy out of the project. To discard an old database journal, deploy an empty one. Only to delete \
              everything that containers wrote, as for a restore, run skein compose down, skein volume rm {} and up",
             state.instance_name(one),
             paths.join(", "),

@@ -96,9 +96,24 @@ fn untracked_data_survives_deployments_from_the_server() {
 }
 
 #[test]
-fn a_new_database_from_the_server_does_not_get_the_old_journal() {
-    let mut test = taken_over(".gitignore", "other", "a.db=1 a.db-wal=1");
-    test.origin = Some("server:/releases/1".to_owned());
-    test.deploy_only("a.db=2");
-    assert_eq!(test.on_node(), "a.db=2");
+fn a_new_database_does_not_get_the_old_journal() {
+    let (old, server) = ("a.db=\0old a.db-shm=\0old a.db-wal=\0old", Some("server:/releases/1"));
+    for (rules, origin) in [("other", server), ("a.db*", server), ("other", None)] {
+        let mut test = taken_over(".gitignore", rules, old);
+        test.origin = origin.map(str::to_owned);
+        for _ in 0..2 {
+            assert_eq!(test.deploy_only("a.db=\0new a.db-shm=\0new b=2"), ["a.db", "a.db-shm", "a.db-wal"]);
+            assert_eq!(test.on_node(), format!("{old} b=2"));
+        }
+        let new = "a.db=\0new a.db-shm= a.db-wal= b=2";
+        assert_eq!((test.deploy_only(new).len(), test.on_node().as_str()), (0, new));
+    }
+}
+
+#[test]
+fn replacing_a_file_removes_none_with_a_similar_name() {
+    let mut test = Test::new();
+    test.deploy_only("app=\0old app.log=1 notes=1 notes-old=1 notes.zip=\0");
+    assert_eq!(test.deploy_only("app=\0new notes=2"), ["app.log", "notes-old", "notes.zip"]);
+    assert_eq!(test.on_node(), "app=\0new app.log=1 notes=2 notes-old=1 notes.zip=\0");
 }
