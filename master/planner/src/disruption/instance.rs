@@ -155,6 +155,21 @@ pub(super) fn is_only_record_of_exit(state: &ClusterState, instance: &Instance) 
         && !service.lifecycle.has_finished(instance.slot)
 }
 
+/// Whether the instance has left a container that the next start would continue in, and nothing shows that its files
+/// can be lost. One that has completed its work does not count.
+pub(super) fn has_stopped_container(state: &ClusterState, instance: &Instance) -> bool {
+    let Some(service) = state.service(instance.service) else { return false };
+    let (spec, slot) = (&service.spec, instance.slot);
+    !instance.is_live()
+        && (service.is_stopped() || instance.desired == DesiredState::Run)
+        && matches!(spec.mode, ServiceMode::Replicated { .. })
+        && (has_opted_out(spec) || !is_interchangeable(spec))
+        && state
+            .container_donor(service.id, slot, service.generation)
+            .is_some_and(|one| one.id == instance.id)
+        && !state.completed_slots(service).contains(&slot)
+}
+
 /// Whether a second start would repeat work that the user has limited to one attempt.
 fn runs_once(service: &Service, own: &ServiceSpec) -> bool {
     if own.mode.is_job() {

@@ -9,7 +9,9 @@ use skein_master_state::state::{DataKind, DataNeed, NodeData};
 
 use super::{
     Assessment, Blocker, Obstacle, Ruling,
-    instance::{is_only_record_of_exit, stops_first, waiting_replacement},
+    instance::{
+        MOVABLE_LABEL, has_stopped_container, is_only_record_of_exit, stops_first, waiting_replacement,
+    },
 };
 
 const UNVERIFIED: &str = "it may have data or a master that the cluster has no record of";
@@ -51,6 +53,14 @@ impl Assessment<'_> {
         }
         for instance in state.instances_on(node.id).filter(|one| waiting_replacement(state, one).is_some()) {
             add(Obstacle::LostRun, &format!("{} must not run twice", state.instance_name(instance)));
+        }
+        for instance in state.instances_on(node.id).filter(|one| has_stopped_container(state, one)) {
+            let reason = format!(
+                "the stopped container of {} would lose its files; run skein compose rm, or add \
+                 {MOVABLE_LABEL}=true to its deploy.labels",
+                state.instance_name(instance)
+            );
+            add(Obstacle::StoppedContainer, &reason);
         }
         found.retain(|one| self.is_blocked_by(one.obstacle));
         found

@@ -49,6 +49,8 @@ pub enum Obstacle {
     MachineData,
     /// Data whose replica continues with another copy.
     StaleData,
+    /// A project's container would continue with its files at the next start.
+    StoppedContainer,
     LastImage,
     /// The machine may have data or a master that the cluster has no record of.
     Unverified,
@@ -89,6 +91,8 @@ impl Obstacle {
             Self::Master
             | Self::StaleData =>       [Allow, Allow,   Block, Block,   Allow,   Allow,   Block, Block, Allow],
             Self::MachineData =>       [Allow, Allow,   Block, Block,   Allow,   Allow,   Block, Block, Block],
+            // It keeps its machine as long as it would if it ran: see `Singleton`.
+            Self::StoppedContainer =>  [Allow, Allow,   Block, Allow,   Allow,   Allow,   Allow, Allow, Allow],
             // A drain copies images to other nodes.
             Self::LastImage =>         [Allow, Allow,   Allow, Allow,   Allow,   Allow,   Block, Block, Block],
             // A machine that is listed again is unverified again.

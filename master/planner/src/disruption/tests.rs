@@ -8,14 +8,17 @@ use skein_common::{
     node::{Availability, maintenance::MachineStatus},
     service::{
         AutoscalePolicy, DataPolicy, DisruptionBudget, Mount, MountKind, MountOptions, PortPublishing,
-        RestartCondition, ServiceMode, ServiceSpec, UpdateOrder,
+        ProjectMembership, RestartCondition, STACK_LABEL, ServiceMode, ServiceSpec, UpdateOrder,
     },
 };
 use skein_master_state::{
     CommandKind, FeatureLevel,
     command::{PoolChange, PoolControl, PoolStep},
     maintenance::MaintenanceCommand,
-    workloads::images::{ImageCommand, ImageSpec},
+    workloads::{
+        images::{ImageCommand, ImageSpec},
+        lifecycle::{StackAction, StackCommand},
+    },
 };
 
 use super::*;
@@ -118,6 +121,17 @@ fn stop(cluster: &mut Cluster) {
     cluster.settle();
 }
 
+fn project(mut spec: ServiceSpec) -> Cluster {
+    spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    spec.container.change_options(|options| options.project = Some(ProjectMembership::default()));
+    pooled(ServiceSpec { name: "shop_web".to_owned(), ..spec }, 1).0
+}
+
+fn stop_project(cluster: &mut Cluster) {
+    cluster.accept(CommandKind::ControlStack(StackCommand::new("shop", StackAction::Stop).into()));
+    cluster.settle();
+}
+
 fn leave_data_behind(cluster: &mut Cluster) {
     cluster.add_node(node("spare"));
     cluster.set_availability(cluster.node("n1"), Availability::Drained);
@@ -185,6 +199,7 @@ fn every_purpose_meets_every_obstacle() {
         Master =>            ("--BB--BB-", after(empty(), add_master)),
         MachineData =>       ("--BB--BBB", after(with_data(), stop)),
         StaleData =>         ("--BB--BB-", after(with_data(), leave_data_behind)),
+        StoppedContainer =>  ("--B------", after(project(replicated("web", 1)), stop_project)),
         LastImage =>         ("------BBB", after(empty(), push_image)),
         Unverified =>        ("--BB--B-B", after(empty(), Cluster::finish_restore)),
         Occupied =>          ("------B--", running(|spec| *spec = movable("true"))),
@@ -208,6 +223,20 @@ fn each_kind_of_evidence_allows_a_move() {
         |spec| *spec = movable("true"),
     ];
     assert_eq!(evidence.map(|one| blockers(&running(one), Purpose::ScaleDown)).concat(), []);
+}
+
+#[test]
+fn a_stopped_container_keeps_its_machine_until_it_is_removed_unless_it_is_interchangeable() {
+    for (spec, expected) in [(replicated("web", 1), 1), (replicated("web", 2), 0), (movable("true"), 0)] {
+        let mut cluster = after(project(spec), stop_project);
+        cluster.pass(std::time::Duration::from_hours(8 * 24));
+        cluster.settle();
+        assert_eq!(blockers(&cluster, Purpose::ScaleDown).len(), expected);
+        let id = cluster.state.service_by_name("shop_web").unwrap().id;
+        cluster.accept(CommandKind::DeleteService { id, expected: None });
+        cluster.settle();
+        assert_eq!(blockers(&cluster, Purpose::ScaleDown), []);
+    }
 }
 
 #[test]
