@@ -10,7 +10,7 @@
 mod attach_gate;
 pub mod checkpoint;
 mod checkpoint_writes;
-mod disk_guard;
+pub(crate) mod disk_guard;
 mod engine_watch;
 mod executor;
 mod handle;

@@ -25,7 +25,7 @@ use super::{
     staging, survey,
     volumes::list_all,
 };
-use crate::runtime::VolumeView;
+use crate::{runtime::VolumeView, worker::disk_guard};
 
 pub(super) async fn back_up(
     node: &VolumeTaskContext,
@@ -40,7 +40,7 @@ pub(super) async fn back_up(
         Replica { service, slot, node: node.name.clone(), cluster: node.owner()?.cluster.to_string(), stack };
     let volumes = match consistency {
         Some(Consistency::Dump(_)) => Vec::new(),
-        _ => folders(node, &volumes).await?,
+        _ => source_directories(node, &volumes).await?,
     };
     check_origins(node, &name, &origins).await?;
     let saved: Vec<_> = volumes.iter().map(|volume| volume.name.clone()).collect();
@@ -209,12 +209,17 @@ async fn save_output(
     Ok(backups)
 }
 
-pub(super) async fn folders(
+pub(super) async fn source_directories(
     node: &VolumeTaskContext,
     names: &[String],
 ) -> Result<Vec<VolumeDirectory>, String> {
     if names.is_empty() {
         return Err("the service has no volumes to back up: specify volumes or a `dump` command".to_owned());
+    }
+    for name in names {
+        if let Some((home, data_dir)) = node.home(name).zip(node.data_dir.as_deref()) {
+            disk_guard::check_path(data_dir, Path::new(&home.path)).await?;
+        }
     }
     let known = node.runtime.volumes(node.owner()?).await.map_err(|error| error.to_string())?;
     let find = |name: &String| {

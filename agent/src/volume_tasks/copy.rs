@@ -63,7 +63,7 @@ pub(super) async fn save(
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<Vec<Backup>, String> {
     check_use(node, &task).await?;
-    let volumes = backup::folders(node, std::slice::from_ref(&task.volume)).await?;
+    let volumes = backup::source_directories(node, std::slice::from_ref(&task.volume)).await?;
     let work = RepositoryOperation::SaveCopy { node: node.name.clone(), volumes };
     let (mut input, mut output) = process::start(&node.program, repository, work).await?;
     backup::wait_until_copied(&mut output, progress).await?;
@@ -86,10 +86,10 @@ pub(super) async fn restore(
     recover_once(node).await?;
     let (new, undo) = create(node, volume).await?;
     let written = async {
-        let folder = VolumeDirectory { name: source, folder: new.unfinished.join(CONTENT) };
+        let directory = VolumeDirectory { name: source, folder: new.unfinished.join(CONTENT) };
         let work = RepositoryOperation::Restore {
             backup: backup_id,
-            volumes: vec![folder],
+            volumes: vec![directory],
             options: RestoreOptions::default(),
         };
         let (_input, mut output) = process::start(&node.program, repository, work).await?;
@@ -126,8 +126,8 @@ pub(super) async fn create(node: &VolumeTaskContext, name: String) -> Result<(Ne
     let content = created.map_err(|error| cannot_create(&name, &error))?;
     let new = NewVolume::new(name, content);
     let undo = OnDrop::new(&node.tracker, discard(Arc::clone(&node.runtime), new.clone()));
-    let folder = new.unfinished.clone();
-    match blocking(move || fs::create_dir(folder)).await {
+    let directory = new.unfinished.clone();
+    match blocking(move || fs::create_dir(directory)).await {
         Ok(()) => Ok((new, undo)),
         Err(error) => {
             if error.kind() == ErrorKind::AlreadyExists {

@@ -72,6 +72,16 @@ pub(super) async fn check(
     })
 }
 
+/// Fails while the disk that held this path is not mounted, so that a backup does not save the directory below it.
+pub(crate) async fn check_path(data_dir: &Path, path: &Path) -> Result<(), String> {
+    if !cfg!(target_os = "linux") {
+        return Ok(());
+    }
+    let (all, records) = ([Storage::HostPath(path.to_owned())], data_dir.join(DIRECTORY));
+    let checked = task::spawn_blocking(move || check_all(&all, &records, Path::new(MOUNTS))).await;
+    checked.unwrap_or_else(|panicked| Err(panicked.to_string()))
+}
+
 /// With shared propagation, the container itself may mount the path, as rclone does, and would wait for itself.
 fn guarded_path(mount: &Mount) -> Option<&Path> {
     if mount.kind != MountKind::Bind || is_system_path(&mount.source) {

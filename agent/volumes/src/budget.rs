@@ -1,6 +1,7 @@
 //! Keeps the repository in the cluster small enough that the next backups fit.
 //!
-//! Invariant: the latest backup of each replica stays, as does the latest one in which each volume had data.
+//! Invariant: the latest backup of each replica stays, as does the latest one in which each volume had data. The last
+//! one before a loss is deleted only if nothing else makes room for the next backups.
 
 use rustic_core::{
     LimitOption, PruneOptions, RusticResult,
@@ -73,10 +74,9 @@ fn surplus(all: &[SnapshotFile], policy: &RetentionPolicy, space: Space) -> Rust
     let weight = |history: &[(SnapshotId, u64)]| history.iter().map(|(_, freed)| freed).sum::<u64>();
     let essential = space.used.saturating_sub(histories.iter().map(|history| weight(history)).sum());
     // History gets half of the remaining space, or less if the next backups would not fit at the current growth.
-    let target = essential
-        .midpoint(space.limit)
-        .min((space.limit / 5 * 4).saturating_sub(growth))
-        .max(space.limit / 2);
+    let ceiling = (space.limit / 5 * 4).saturating_sub(growth);
+    let share = if policy.ignores_losses { ceiling } else { essential.midpoint(space.limit) };
+    let target = share.min(ceiling).max(space.limit / 2);
     let (mut used, mut selected) = (space.used, Vec::new());
     while used > target
         && let Some(largest) = histories.iter_mut().max_by_key(|history| weight(history))
@@ -85,6 +85,9 @@ fn surplus(all: &[SnapshotFile], policy: &RetentionPolicy, space: Space) -> Rust
     {
         used = used.saturating_sub(freed);
         selected.push(id);
+    }
+    if selected.is_empty() && !policy.ignores_losses {
+        return surplus(all, &RetentionPolicy { ignores_losses: true, ..policy.clone() }, space);
     }
     Ok(selected)
 }

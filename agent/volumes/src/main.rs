@@ -10,6 +10,7 @@ mod bucket;
 mod budget;
 mod cluster;
 mod completeness;
+mod content_summary;
 mod directory;
 mod explain;
 mod file_metadata;
@@ -89,7 +90,7 @@ fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Ba
             snapshots::list(&repository, service.as_deref(), slot).map_err(|error| access.explain(&error))
         }
         RepositoryOperation::Prune { service, keep, scope, protected } => {
-            prune::prune(&access, &RetentionPolicy { service, keep, scope, protected })
+            prune::prune(&access, &RetentionPolicy { service, keep, scope, protected, ignores_losses: false })
         }
         RepositoryOperation::Forget { service, scope } => prune::forget(&access, &service, scope),
         RepositoryOperation::Verify { scope, sample_bytes } => verify::verify(&access, &scope, sample_bytes),

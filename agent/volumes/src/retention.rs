@@ -1,7 +1,7 @@
 //! Decides which snapshots have expired.
 //!
 //! Invariant: pure. A backup is never deleted in favor of one that is incomplete, empty, dated in the future, or owned
-//! by another cluster or stack.
+//! by another cluster or stack. Nor does the last one before a loss of data expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,10 @@ use rustic_core::{
 };
 use skein_volumes_protocol::{BackupRetentionRules, BackupScope, Replica};
 
-use crate::snapshots::{COPY, describe, paths_with_data};
+use crate::{
+    content_summary::ContentSummary,
+    snapshots::{COPY, describe, paths_with_data},
+};
 
 /// The maximum duration of a copy, in seconds. Older copies were left behind by a master that stopped.
 const COPIED_WITHIN: i64 = 48 * 3600;
@@ -24,6 +27,8 @@ pub(crate) struct RetentionPolicy {
     pub(crate) keep: BackupRetentionRules,
     pub(crate) scope: BackupScope,
     pub(crate) protected: Vec<String>,
+    /// Whether even the last backup before a loss expires, because new backups need its space.
+    pub(crate) ignores_losses: bool,
 }
 
 impl RetentionPolicy {
@@ -48,6 +53,9 @@ impl RetentionPolicy {
                 let judged = rules(self.keep).apply(candidates.clone(), now)?;
                 kept.extend(judged.into_iter().filter(|one| one.keep).map(|one| one.snapshot.id));
                 kept.extend(latest_with_data(candidates));
+                if !self.ignores_losses {
+                    kept.extend(before_losses(candidates));
+                }
             }
             expired.extend(all.iter().map(|one| one.id).filter(|id| !kept.contains(id)));
         }
@@ -85,6 +93,35 @@ fn latest_with_data(latest_first: &[SnapshotFile]) -> impl Iterator<Item = Snaps
         }
     }
     latest.into_values()
+}
+
+/// Returns the last backups of data that a volume seems to have lost. An emptied directory rarely stays empty, because
+/// applications initialize their files.
+fn before_losses(latest_first: &[SnapshotFile]) -> BTreeSet<SnapshotId> {
+    let mut histories = BTreeMap::<_, Vec<_>>::new();
+    for snapshot in latest_first {
+        for path in paths_with_data(snapshot) {
+            let content = ContentSummary::read(snapshot, path);
+            histories.entry(path).or_default().extend(content.map(|content| (snapshot, content)));
+        }
+    }
+    let mut kept = BTreeSet::new();
+    for ((_, current), earlier) in histories.values().filter_map(|history| history.split_first()) {
+        // None of its files is left, and the new ones have not outgrown them.
+        let replaced = earlier.iter().find(|(snapshot, content)| {
+            snapshot.time.timestamp().as_millisecond() < current.oldest && content.bytes >= current.bytes
+        });
+        kept.extend(replaced.map(|(snapshot, _)| snapshot.id));
+        // Each of these has over twice the size of the next, so together they are less than twice the largest.
+        let mut bytes = current.bytes;
+        for (snapshot, content) in earlier {
+            if content.bytes > bytes.saturating_mul(2) {
+                bytes = content.bytes;
+                kept.insert(snapshot.id);
+            }
+        }
+    }
+    kept
 }
 
 /// Returns the copy with this id, and copies that are too old to still be in progress.
@@ -130,7 +167,7 @@ mod tests {
             service: "shop_db".to_owned(),
             keep: BackupRetentionRules { last: 1, ..BackupRetentionRules::default() },
             scope: BackupScope { cluster: "own".to_owned(), untagged_since: 0 },
-            protected: Vec::new(),
+            ..RetentionPolicy::default()
         }
     }
 
@@ -260,6 +297,32 @@ mod tests {
         assert_eq!(expired(|latest| latest.summary = Some(Default::default()), false), [1], "0 bytes");
         assert_eq!(expired(|latest| latest.paths = "/logs".parse().unwrap(), false), [1]);
         assert_eq!(expired(|latest| latest.time = now().tomorrow().unwrap(), false), [1]);
+    }
+
+    #[test]
+    fn the_last_backup_before_a_loss_stays() {
+        // Each hourly backup has a size, and the first backup that contained its oldest file.
+        for (case, history, expected) in [
+            ("ordinary changes", [(90, 0), (99, 0), (70, 0), (60, 0)], vec![3]),
+            ("a few files are left", [(99, 0), (90, 0), (5, 0), (6, 0)], vec![1, 3]),
+            ("the rest shrinks too", [(99, 0), (90, 0), (9, 0), (1, 0)], vec![1, 2, 3]),
+            ("empty, then a stray file", [(99, 0), (90, 0), (0, 2), (1, 3)], vec![1, 3]),
+            ("initialized again", [(45, 0), (45, 0), (40, 2), (41, 2)], vec![1, 3]),
+            ("the new data has outgrown it", [(45, 0), (45, 0), (40, 2), (46, 2)], vec![3]),
+            ("the disk is back", [(90, 0), (90, 0), (1, 2), (90, 0)], vec![3]),
+            ("every write replaces the only file", [(43, 0), (42, 1), (41, 2), (40, 3)], vec![2, 3]),
+        ] {
+            let mut all = Vec::new();
+            for (hour, (bytes, since)) in (0..).zip(history) {
+                let mut backup = owned(hour, "own", "shop");
+                let oldest = owned(since, "own", "shop").time.timestamp().as_millisecond() - 1;
+                ContentSummary { bytes, oldest }.write(&mut backup, "data");
+                all.push(backup);
+                let expired = keep_one().expired(&all, |_| false, &now()).unwrap();
+                all.retain(|one| !expired.contains(&one.id));
+            }
+            assert_eq!(numbers(all.iter().map(|one| one.id).collect()), expected, "{case}");
+        }
     }
 
     #[test]

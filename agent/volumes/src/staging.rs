@@ -23,13 +23,12 @@ use rustic_core::{
     jiff::Timestamp,
     repofile::{BlobType, Node, SnapshotFile},
 };
-use skein_project_files::VOLUME_RECORD;
 use skein_volumes_protocol::{PAUSE_LIMIT, STAGING_REMEDY};
 
 use crate::{
+    content_summary::ContentCounter,
     file_metadata::is_current,
     problems::BackupErrors,
-    snapshots,
     staging_file::{FileSlice, StagingFile, disk_usage},
     volume_source::{ErrorRecordingReader, VolumeSource, open_regular},
 };
@@ -165,7 +164,12 @@ impl StagingCopy {
             Some(path) => Err(format!(
                 "{path:?} changed while Skein's containers were paused: stop the other writer, or {STAGING_REMEDY}"
             )),
-            None => Ok(StagedVolumes { entries, read_in_place, problems: problems.clone() }),
+            None => Ok(StagedVolumes {
+                entries,
+                content: self.source.content,
+                read_in_place,
+                problems: problems.clone(),
+            }),
         }
     }
 }
@@ -189,6 +193,7 @@ fn first_changed(files: &[(PathBuf, Node)]) -> Option<&PathBuf> {
 /// The volumes as they were during the pause.
 pub(crate) struct StagedVolumes {
     entries: Vec<ReadSourceEntry<StagedFile>>,
+    content: ContentCounter,
     /// Files that neither the last backup nor the copy has: they did not fit, or their directory was renamed.
     read_in_place: Arc<Mutex<Vec<(PathBuf, Node)>>>,
     problems: BackupErrors,
@@ -212,11 +217,7 @@ impl ReadSource for StagedVolumes {
             self.problems.note(reason.clone());
             return Err(RusticError::new(ErrorKind::Other, reason));
         }
-        for volume in self.entries.chunk_by(|_, next| next.path.parent() != Some(Path::new("/"))) {
-            if volume.iter().all(|entry| entry.node.meta.size == 0 || entry.path.ends_with(VOLUME_RECORD)) {
-                snapshots::mark_empty(snapshot, &volume[0].node.name().to_string_lossy());
-            }
-        }
+        self.content.write(snapshot);
         Ok(())
     }
 }
@@ -262,12 +263,12 @@ mod tests {
     /// Prepares a copy of a volume that has one file.
     fn prepare(previous: Option<Timestamp>, current: Timestamp) -> (TempDir, PathBuf, StagingCopy) {
         let directory = tempfile::tempdir().unwrap();
-        let (folder, file) = (directory.path().to_owned(), directory.path().join("file"));
+        let (path, file) = (directory.path().to_owned(), directory.path().join("file"));
         fs::write(&file, "old").unwrap();
-        let volume = VolumeDirectory { name: "data".to_owned(), folder: folder.clone() };
+        let volume = VolumeDirectory { name: "data".to_owned(), folder: path.clone() };
         let source =
             VolumeSource::new(vec![volume], &[], BackupErrors::default(), Default::default()).unwrap();
-        (directory, file, StagingCopy::prepare(source, &[folder], BackupTimes { previous, current }).unwrap())
+        (directory, file, StagingCopy::prepare(source, &[path], BackupTimes { previous, current }).unwrap())
     }
 
     fn read(staged: &StagedVolumes) -> Option<String> {

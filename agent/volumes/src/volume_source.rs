@@ -26,13 +26,16 @@ use rustix::{
 use skein_project_files::{SINGLE_FILE, VOLUME_RECORD};
 use skein_volumes_protocol::VolumeDirectory;
 
-use crate::{file_metadata, problems::BackupErrors, progress::ProgressReporter, snapshots};
+use crate::{
+    content_summary::ContentCounter, file_metadata, problems::BackupErrors, progress::ProgressReporter,
+};
 
 pub(crate) struct VolumeSource {
     volumes: Vec<VolumeDirectory>,
     excludes: Gitignore,
     problems: BackupErrors,
     progress: ProgressReporter,
+    pub(crate) content: ContentCounter,
 }
 
 impl VolumeSource {
@@ -47,23 +50,19 @@ impl VolumeSource {
         for pattern in excludes {
             patterns.add_line(None, pattern).map_err(invalid)?;
         }
-        Ok(Self { volumes, excludes: patterns.build().map_err(invalid)?, problems, progress })
+        let excludes = patterns.build().map_err(invalid)?;
+        Ok(Self { volumes, excludes, problems, progress, content: ContentCounter::default() })
     }
 
-    fn walk(&self, volumes: &[VolumeDirectory]) -> Walk {
-        let volumes = volumes.iter().map(|volume| (OsString::from(&volume.name), volume.folder.clone()));
+    fn walk(&self) -> Walk {
+        let volumes = self.volumes.iter().map(|volume| (OsString::from(&volume.name), volume.folder.clone()));
         let root = Level { path: "/".into(), names: volumes.collect::<Vec<_>>().into_iter() };
         Walk { open: vec![root], excludes: self.excludes.clone() }
     }
 
     /// The local path and the metadata of each regular file.
     pub(crate) fn files(&self) -> impl Iterator<Item = (PathBuf, fs::Metadata)> {
-        self.walk(&self.volumes).files()
-    }
-
-    fn file_sizes(&self, volumes: &[VolumeDirectory]) -> impl Iterator<Item = u64> {
-        let files = self.walk(volumes).files();
-        files.filter(|(path, _)| !path.ends_with(VOLUME_RECORD)).map(|(_, found)| found.len())
+        self.walk().files()
     }
 }
 
@@ -72,26 +71,21 @@ impl ReadSource for VolumeSource {
     type Iter = Entries;
 
     fn size(&self) -> RusticResult<Option<u64>> {
-        Ok(Some(self.file_sizes(&self.volumes).sum()))
+        let files = self.files().filter(|(path, _)| !path.ends_with(VOLUME_RECORD));
+        Ok(Some(files.map(|(_, found)| found.len()).sum()))
     }
 
     fn entries(&self) -> Entries {
         Entries {
-            walk: self.walk(&self.volumes),
+            walk: self.walk(),
+            content: self.content.clone(),
             problems: self.problems.clone(),
             progress: self.progress.clone(),
         }
     }
 
     fn before_save(&self, snapshot: &mut SnapshotFile, _: Vec<(BlobType, BlobId)>) -> RusticResult<()> {
-        // With a single volume and no record, the snapshot's size shows whether it is empty.
-        for volume in
-            self.volumes.iter().filter(|one| self.volumes.len() > 1 || record_of(&one.folder).is_some())
-        {
-            if self.file_sizes(std::slice::from_ref(volume)).all(|size| size == 0) {
-                snapshots::mark_empty(snapshot, &volume.name);
-            }
-        }
+        self.content.write(snapshot);
         Ok(())
     }
 }
@@ -171,12 +165,12 @@ fn record_of(content: &Path) -> Option<PathBuf> {
     Some(content.with_file_name(VOLUME_RECORD)).filter(|record| record.is_file())
 }
 
-fn names(folder: &Path, is_volume: bool) -> io::Result<Vec<(OsString, PathBuf)>> {
-    let entries = fs::read_dir(folder)?.map(|entry| entry.map(|entry| (entry.file_name(), entry.path())));
+fn names(directory: &Path, is_volume: bool) -> io::Result<Vec<(OsString, PathBuf)>> {
+    let entries = fs::read_dir(directory)?.map(|entry| entry.map(|entry| (entry.file_name(), entry.path())));
     let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
     // A volume that was just restored still has the record of its backup.
     if is_volume && entries.iter().all(|(name, _)| name != VOLUME_RECORD) {
-        entries.extend(record_of(folder).map(|record| (VOLUME_RECORD.into(), record)));
+        entries.extend(record_of(directory).map(|record| (VOLUME_RECORD.into(), record)));
     }
     entries.sort_unstable_by(|(a, _), (b, _)| a.as_encoded_bytes().cmp(b.as_encoded_bytes()));
     Ok(entries)
@@ -184,6 +178,7 @@ fn names(folder: &Path, is_volume: bool) -> io::Result<Vec<(OsString, PathBuf)>>
 
 pub(crate) struct Entries {
     walk: Walk,
+    content: ContentCounter,
     problems: BackupErrors,
     progress: ProgressReporter,
 }
@@ -199,6 +194,7 @@ impl Entries {
         let node = file_metadata::describe(&path, name, found, &self.problems);
         let node = node.inspect_err(|error| self.problems.unreadable(&path, error)).ok()?;
         self.progress.add_file();
+        self.content.add(&saved_as, found);
         let file = VolumeFile { path, problems: self.problems.clone() };
         Some(ReadSourceEntry { path: saved_as, node, open: Some(file) })
     }

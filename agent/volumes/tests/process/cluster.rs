@@ -73,7 +73,7 @@ impl ClusterFixture {
         let served = holder.clone();
         thread::spawn(move || listener.incoming().for_each(|process| served.lock().serve(&process.unwrap())));
         let relay = Some(RelayAccess { socket, token: [0; 16] });
-        let config = RepositoryConfig { relay, ..in_folder(Path::new("cluster"), "secret") };
+        let config = RepositoryConfig { relay, ..in_directory(Path::new("cluster"), "secret") };
         Self { site: RepositoryFixture::new(), config, holder }
     }
 
@@ -140,4 +140,16 @@ fn a_prune_can_be_interrupted_after_any_change() {
         assert_eq!(cluster.prune(1, 100 * MIB), all[..1]);
         assert_eq!((cluster.verify().len(), cluster.mebibytes()), (1, 1));
     }
+}
+
+#[test]
+fn the_last_backup_before_a_loss_stays_until_new_backups_need_its_space() {
+    let cluster = ClusterFixture::new();
+    let real = cluster.save(2).remove(0);
+    fs::write(cluster.site.path("data/table"), "initialized again").unwrap();
+    let [_, latest] = [(); 2].map(|()| cluster.run(cluster.site.back_up()).remove(0));
+    for limit in [100 * MIB, 3 * MIB / 2] {
+        assert_eq!(cluster.prune(1, limit), [latest.clone(), real.clone()]);
+    }
+    assert_eq!(cluster.prune(1, MIB), [latest]);
 }

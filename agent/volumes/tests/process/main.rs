@@ -104,19 +104,19 @@ impl VolumesChildProcess {
 
 /// A repository and a volume.
 struct RepositoryFixture {
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl RepositoryFixture {
     fn new() -> Self {
-        let site = Self { folder: tempfile::tempdir().unwrap() };
+        let site = Self { directory: tempfile::tempdir().unwrap() };
         fs::create_dir(site.repository()).unwrap();
         fs::create_dir(site.path("data")).unwrap();
         site
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn repository(&self) -> PathBuf {
@@ -124,7 +124,7 @@ impl RepositoryFixture {
     }
 
     fn start(&self, work: RepositoryOperation) -> VolumesChildProcess {
-        VolumesChildProcess::start(in_folder(&self.repository(), "secret"), work)
+        VolumesChildProcess::start(in_directory(&self.repository(), "secret"), work)
     }
 
     fn run(&self, work: RepositoryOperation) -> Result<Vec<Backup>, String> {
@@ -139,14 +139,14 @@ impl RepositoryFixture {
         }
     }
 
-    fn volume(&self, folder: &str) -> VolumeDirectory {
-        VolumeDirectory { name: "shop_data".to_owned(), folder: self.path(folder) }
+    fn volume(&self, directory: &str) -> VolumeDirectory {
+        VolumeDirectory { name: "shop_data".to_owned(), folder: self.path(directory) }
     }
 
-    fn restore(&self, backup: &Backup, folder: &str) -> Result<Vec<Backup>, String> {
+    fn restore(&self, backup: &Backup, directory: &str) -> Result<Vec<Backup>, String> {
         self.run(RepositoryOperation::Restore {
             backup: backup.id.clone(),
-            volumes: vec![self.volume(folder)],
+            volumes: vec![self.volume(directory)],
             options: Default::default(),
         })
     }
@@ -165,9 +165,9 @@ impl RepositoryFixture {
     }
 }
 
-fn in_folder(folder: &Path, password: &str) -> RepositoryConfig {
+fn in_directory(directory: &Path, password: &str) -> RepositoryConfig {
     RepositoryConfig {
-        location: folder.to_str().unwrap().to_owned(),
+        location: directory.to_str().unwrap().to_owned(),
         password: password.to_owned(),
         s3: None,
         relay: None,
@@ -183,9 +183,9 @@ fn replica() -> Replica {
 }
 
 /// Describes everything that a restore must preserve, by path.
-fn contents(folder: &Path) -> BTreeMap<PathBuf, String> {
+fn contents(directory: &Path) -> BTreeMap<PathBuf, String> {
     let mut found = BTreeMap::new();
-    let mut open = vec![folder.to_owned()];
+    let mut open = vec![directory.to_owned()];
     while let Some(path) = open.pop() {
         let seen = fs::symlink_metadata(&path).unwrap();
         let detail = if seen.is_dir() {
@@ -202,7 +202,7 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, String> {
         };
         let owner = (seen.uid(), seen.gid());
         let time = (seen.mtime(), seen.mtime_nsec());
-        let name = path.strip_prefix(folder).unwrap().to_owned();
+        let name = path.strip_prefix(directory).unwrap().to_owned();
         found.insert(name, format!("{:o} {owner:?} {time:?} {detail}", seen.mode()));
     }
     found
@@ -220,33 +220,33 @@ fn noise(size: usize) -> Vec<u8> {
     (0..size).map(|_| next()).collect()
 }
 
-fn fill(folder: &Path) {
-    let write = |name: &str, bytes: &[u8]| fs::write(folder.join(name), bytes).unwrap();
+fn fill(directory: &Path) {
+    let write = |name: &str, bytes: &[u8]| fs::write(directory.join(name), bytes).unwrap();
     write("large", &noise(3 * MIB));
     write("empty", b"");
     write("script", b"#!/bin/sh\n");
-    fs::set_permissions(folder.join("script"), fs::Permissions::from_mode(0o4750)).unwrap();
-    fs::write(folder.join(OsStr::from_bytes(b"no \xff text")), b"x").unwrap();
-    fs::create_dir_all(folder.join("a/b/c")).unwrap();
-    fs::set_permissions(folder.join("a/b"), fs::Permissions::from_mode(0o2770)).unwrap();
+    fs::set_permissions(directory.join("script"), fs::Permissions::from_mode(0o4750)).unwrap();
+    fs::write(directory.join(OsStr::from_bytes(b"no \xff text")), b"x").unwrap();
+    fs::create_dir_all(directory.join("a/b/c")).unwrap();
+    fs::set_permissions(directory.join("a/b"), fs::Permissions::from_mode(0o2770)).unwrap();
     write("a.txt", b"sorts between a and a/b");
     write("a/b/inner", b"inner");
-    fs::hard_link(folder.join("a/b/inner"), folder.join("z")).unwrap();
-    symlink("a/b/inner", folder.join("link")).unwrap();
-    symlink("/nowhere", folder.join("a/broken")).unwrap();
+    fs::hard_link(directory.join("a/b/inner"), directory.join("z")).unwrap();
+    symlink("a/b/inner", directory.join("link")).unwrap();
+    symlink("/nowhere", directory.join("a/broken")).unwrap();
     rustix::fs::mknodat(
         rustix::fs::CWD,
-        folder.join("pipe"),
+        directory.join("pipe"),
         rustix::fs::FileType::Fifo,
         rustix::fs::Mode::RUSR,
         0,
     )
     .unwrap();
-    let sparse = File::create(folder.join("sparse")).unwrap();
+    let sparse = File::create(directory.join("sparse")).unwrap();
     sparse.write_all_at(b"begin", 0).unwrap();
     sparse.write_all_at(b"end", 64 * MIB as u64).unwrap();
     // The mode of the volume's root matters: a database refuses to start unless the directory is private to it.
-    fs::set_permissions(folder, fs::Permissions::from_mode(0o700)).unwrap();
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o700)).unwrap();
 }
 
 #[test]
@@ -331,11 +331,11 @@ fn canceled_backup_is_not_saved() {
 fn errors_name_the_cause_and_the_next_step() {
     let site = RepositoryFixture::new();
     let list = || RepositoryOperation::List { service: None, slot: None };
-    assert_eq!(site.run(list()), Ok(Vec::new()), "an empty folder has no backups");
+    assert_eq!(site.run(list()), Ok(Vec::new()), "an empty directory has no backups");
     site.run(site.back_up()).unwrap();
     let repository = site.repository();
     let fail = |location: &Path, password| {
-        VolumesChildProcess::start(in_folder(location, password), list()).finish().0.unwrap_err()
+        VolumesChildProcess::start(in_directory(location, password), list()).finish().0.unwrap_err()
     };
     assert_eq!(
         fail(&repository, "other"),
