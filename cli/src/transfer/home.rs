@@ -6,7 +6,7 @@ mod import;
 mod notices;
 mod plan;
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path};
 
 use skein_common::{
     placement::ProjectHome,
@@ -141,7 +141,14 @@ pub fn sent_versions(stack: &Stack) -> impl Iterator<Item = (String, String)> {
 /// The checkouts of CI systems and release directories are deleted after a while.
 fn is_temporary(app: &App, stack: &Stack) -> bool {
     stack.home.is_behind_link
+        || is_in_scratch_space(&stack.home.directory)
         || app.environment.get("CI").is_some_and(|value| !matches!(value.as_str(), "" | "0" | "false"))
+}
+
+/// Whether the directory is below one that is sticky and writable for all users, as `/tmp` is.
+fn is_in_scratch_space(directory: &Path) -> bool {
+    const SCRATCH: u32 = 0o1002;
+    directory.ancestors().any(|one| one.metadata().is_ok_and(|found| found.mode() & SCRATCH == SCRATCH))
 }
 
 async fn locate(app: &App, stack: &Stack, temporary: bool) -> Result<LocateProjectResponse, Failure> {

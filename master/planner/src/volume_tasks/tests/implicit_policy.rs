@@ -221,3 +221,11 @@ fn projects_that_share_a_host_path_stay_together() {
     assert_eq!(backups.map(|backup| leader.restore_elsewhere(&backup).len()), [1, 0]);
     assert_eq!(leader.runs_on(ids[0]).unwrap(), leader.runs_on(ids[1]).unwrap());
 }
+
+#[test]
+fn the_name_of_a_host_path_does_not_exclude_it() {
+    let mut leader = Leader::new();
+    leader.set_schedule("@hourly");
+    let db = leader.deploy(in_project("db", &["/tmp/a", "/var/tmp/b"]));
+    assert_eq!(leader.backup_of(db).volumes, ["shop_host.tmp.a", "shop_host.var.tmp.b"]);
+}

@@ -20,8 +20,6 @@ use crate::{
 const IMPLICIT_KEEP: BackupKeep = BackupKeep { last: 6, daily: 7, weekly: 0, monthly: 0 };
 /// Follows the stack in the name of a host path.
 const HOST_INFIX: &str = "_host.";
-/// The agent's unit has `PrivateTmp=`. Data there is reported as unprotected.
-const HIDDEN_FROM_AGENTS: [&str; 2] = ["/tmp", "/var/tmp"];
 /// With a prefix, the name must be a valid file name.
 const MAX_NAME_BYTES: usize = 230;
 
@@ -127,7 +125,6 @@ impl VolumeIndex<'_> {
             mount.kind == MountKind::Bind
                 && !mount.source.contains("{{")
                 && !spec.omits_from_backups(&mount.target)
-                && !HIDDEN_FROM_AGENTS.iter().any(|tree| Path::new(&mount.source).starts_with(tree))
         });
         let all: BTreeSet<_> = binds.map(|mount| Path::new(&mount.source)).collect();
         let outermost = all.iter().filter(|path| !path.ancestors().skip(1).any(|above| all.contains(above)));
