@@ -5,6 +5,7 @@
 
 mod extends;
 mod include;
+pub(crate) mod label_files;
 pub(crate) mod local_files;
 mod merge;
 pub(crate) mod profiles;

@@ -31,6 +31,8 @@ pub enum KeySupport {
     Sets(&'static str, ContainerField),
     /// Has a reader of its own.
     Read,
+    /// Has no effect in Docker on Linux either, so there is nothing to warn about.
+    Inert,
     Ignored(&'static str),
     Refused(&'static str),
 }
@@ -58,7 +60,7 @@ pub enum ContainerField {
 pub type KeyTable = &'static [(&'static str, KeySupport)];
 
 use ContainerField::{Flag, Integer, Pairs, Text, Texts, Words};
-use KeySupport::{Ignored, Read, Refused, Sets};
+use KeySupport::{Ignored, Inert, Read, Refused, Sets};
 
 const AS_STACK: &str = "ignored, as in docker stack deploy";
 /// The warning about a key that only projects support.
@@ -88,7 +90,7 @@ pub const TOP: KeyTable = &[
 
 pub const SERVICE: KeyTable = &[
     ("annotations", Ignored("ignored: use labels")),
-    ("attach", Ignored(AS_STACK)),
+    ("attach", Read),
     (
         "blkio_config",
         Refused("not supported: keep disk-intensive services on separate nodes with x-skein.anti_affinity"),
@@ -135,8 +137,8 @@ pub const SERVICE: KeyTable = &[
     ("image", Sets("image", Text(|spec| &mut spec.image))),
     ("init", Sets("init", Flag(|spec| &mut spec.init))),
     ("ipc", Read),
-    ("isolation", Ignored("ignored: it applies only to Windows")),
-    ("label_file", Refused("not supported: list the labels under labels instead")),
+    ("isolation", Inert),
+    ("label_file", Read),
     ("labels", Sets("labels", Pairs(|spec| &mut spec.labels))),
     ("links", Read),
     ("logging", Read),
@@ -400,10 +402,10 @@ pub const PROBE: KeyTable = &[
 pub const PROBE_HTTP: KeyTable = &[("headers", Read), ("path", Read), ("port", Read)];
 pub const PROBE_GRPC: KeyTable = &[("port", Read), ("service", Read)];
 pub const PORT: KeyTable = &[
-    ("app_protocol", Ignored(AS_STACK)),
+    ("app_protocol", Inert),
     ("host_ip", Read),
     ("mode", Read),
-    ("name", Ignored(AS_STACK)),
+    ("name", Inert),
     ("protocol", Read),
     ("published", Read),
     ("target", Read),
@@ -414,7 +416,7 @@ pub const MOUNT: KeyTable = &[
         "cluster",
         Refused("not supported: use type: volume, and set the storage driver under the top-level volumes"),
     ),
-    ("consistency", Ignored("ignored: it has no effect on Linux")),
+    ("consistency", Inert),
     ("image", Refused("not supported: copy the files into the service's image")),
     ("read_only", Read),
     ("source", Read),
@@ -497,7 +499,7 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
         let at = entry.key_at;
         let path = path_of_key(path, &entry.key);
         match support(keys, &entry.key) {
-            Some(Read | Sets(..)) => {}
+            Some(Read | Sets(..) | Inert) => {}
             Some(_) if is_without_effect(&entry.value) => {}
             Some(Ignored(reason)) => report.warn(at, &path, reason),
             Some(Refused(reason)) => report.error(at, &path, reason),

@@ -109,6 +109,11 @@ pub fn target_stack(input: &ComposeInput<'_>) -> Option<String> {
 }
 
 impl Stack {
+    /// Whether `up` shows the service's logs by default.
+    pub fn attaches(&self, key: &str) -> bool {
+        self.document.get("services").and_then(|all| all.get(key)?.flag("attach")) != Some(false)
+    }
+
     /// Leaves only these services, and their dependencies if `with_dependencies`. The others count as inactive.
     pub fn select(&mut self, keys: &[String], with_dependencies: bool) {
         let mut wanted: BTreeSet<_> = keys.iter().cloned().collect();

@@ -298,18 +298,9 @@ fn healthcheck(field: &Field<'_>, is_project: bool, report: &mut DiagnosticRepor
         timeout: duration(&section, "timeout", report).unwrap_or_default(),
         retries: retries.and_then(|retries| u32::try_from(retries).ok()).unwrap_or_default(),
         start_period: duration(&section, "start_period", report).unwrap_or_default(),
-        start_interval: start_interval(&section, report),
+        start_interval: duration(&section, "start_interval", report).unwrap_or_default(),
         test: test?,
     })
-}
-
-fn start_interval(section: &Section<'_>, report: &mut DiagnosticReport) -> Duration {
-    let Some(field) = section.get("start_interval") else { return Duration::ZERO };
-    field.warn(
-        report,
-        "Docker before version 25 ignores this and uses interval; an x-skein startup probe works with any version",
-    );
-    field.duration(report).unwrap_or_default()
 }
 
 fn health_test(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<HealthTest> {

@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     budget::{self, Budget},
-    document::{local_files, profiles},
+    document::{label_files, local_files, profiles},
     input::variable_values::VariableResolver,
     service::{
         build_secrets::BuildSecrets,
@@ -152,6 +152,7 @@ pub(crate) fn read_as(
         variables.is_project |= document.get(project_paths::EXPORTED).is_some();
         let named = project.map(|options| options.services.as_slice()).unwrap_or_default();
         let inactive = profiles::select(&mut document, named, &variables, &mut report);
+        label_files::inline(&mut document, &file_context(input, &variables), &mut report);
         let scripts = if variables.is_project {
             local_files::keep_scripts_executable(&mut document, &file_context(input, &variables))
         } else {

@@ -123,7 +123,9 @@ impl MergeScope {
             (Self::Service, "extra_hosts") => (MergeRule::Pairs(':'), Self::Other),
             (Self::Service, "labels" | "annotations" | "sysctls")
             | (Self::Deploy | Self::Definition, "labels") => (MergeRule::Labels, Self::Other),
-            (Self::Service, "env_file" | "dns" | "dns_search") => (MergeRule::Names, Self::Other),
+            (Self::Service, "env_file" | "label_file" | "dns" | "dns_search") => {
+                (MergeRule::Names, Self::Other)
+            }
             (Self::Service, "devices") => (MergeRule::Devices, Self::Other),
             (Self::Service, "build") => (MergeRule::Build, Self::Build),
             (Self::Service, "tmpfs") => (MergeRule::Tmpfs, Self::Other),

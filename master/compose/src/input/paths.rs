@@ -30,7 +30,7 @@ pub fn rebase(root: &mut YamlNode, base: &Path) {
         root.objects_mut(section).for_each(|entry| rebase_value(&mut entry.value, "file", base));
     }
     for service in root.objects_mut("services").map(|entry| &mut entry.value) {
-        for (key, inner) in [("env_file", "path"), ("build", "context")] {
+        for (key, inner) in [("env_file", "path"), ("label_file", "path"), ("build", "context")] {
             service.items_mut(key).iter_mut().for_each(|item| rebase_value(item, inner, base));
         }
         if let Some(build) = service.get_mut("build") {

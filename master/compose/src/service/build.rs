@@ -11,7 +11,7 @@ use crate::{
     field::{Field, Section},
     keys::{
         self,
-        KeySupport::{Ignored, Read},
+        KeySupport::{Ignored, Inert, Read},
         KeyTable,
     },
 };
@@ -29,7 +29,7 @@ pub const KEYS: KeyTable = &[
     ("dockerfile_inline", Read),
     ("entitlements", Ignored(OWN_BUILD)),
     ("extra_hosts", Read),
-    ("isolation", Ignored("ignored: it applies only to Windows")),
+    ("isolation", Inert),
     ("labels", Read),
     ("network", Read),
     ("no_cache", Read),

@@ -91,7 +91,7 @@ pub fn read(
 }
 
 /// As in `docker compose`: an `env_file` has the syntax of `.env`, and an empty value stays empty.
-fn of_project(
+pub fn of_project(
     env_files: &[Field<'_>],
     pairs: &[(String, Option<String>, Field<'_>)],
     files: &FileContext<'_>,

@@ -198,14 +198,12 @@ fn short(
             "rw" => mount.read_only = false,
             "nocopy" => mount.options.no_copy = true,
             kind if PROPAGATIONS.contains(&kind) => mount.options.propagation = kind.to_owned(),
-            "z" | "Z" | "cached" | "delegated" if files.variables.is_project && !source.starts_with('/') => {}
+            "z" | "Z" if files.variables.is_project && !source.starts_with('/') => {}
             "z" | "Z" => item.warn(
                 report,
                 format!("the option {word} is ignored: on nodes with SELinux, label a bind mount's source with chcon -R -t container_file_t"),
             ),
-            other if HARMLESS_OPTIONS.contains(&other) => {
-                item.warn(report, format!("the option {other} is ignored"));
-            }
+            other if HARMLESS_OPTIONS.contains(&other) => {}
             other => item.error(
                 report,
                 format!("the option {other} is not supported: use ro, rw, nocopy or a propagation mode"),

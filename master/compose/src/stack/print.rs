@@ -106,7 +106,7 @@ fn of_service(path: &[&str]) -> SchemaType {
             ContainerField::Integer(_) => SchemaType::Number,
             _ => SchemaType::Text,
         },
-        ["privileged"]
+        ["attach" | "privileged"]
         | ["healthcheck", "disable"]
         | ["build", "no_cache" | "pull" | "privileged"]
         | ["pre_start" | "post_start" | "pre_stop", "[]", "per_replica" | "privileged"]

@@ -543,3 +543,25 @@ fn preparation_adds_volume_affinities_only_for_masters_without_data_groups() {
         assert_eq!(spec(&stack, "app").placement.affinities.len(), affinities, "level {level}");
     }
 }
+
+#[test]
+fn labels_override_a_label_file_which_an_export_does_not_need() {
+    let stack = project("services: { a: { <<: *a, label_file: app.env, labels: [C=own] } }");
+    let labels = &spec(&stack, "a").container.labels;
+    assert_eq!([&labels["A"], &labels["C"]], ["tulip", "own"]);
+    assert!(stack.export().contains("tulip") && !stack.export().contains("app.env"));
+    assert!(
+        try_project("services: { a: { <<: *a, label_file: [lost] } }")
+            .unwrap_err()
+            .contains("/srv/shop/lost")
+    );
+}
+
+#[test]
+fn harmless_keys_cause_no_warning() {
+    let stack = project(
+        "services: { a: { <<: *a, attach: true, isolation: default, volumes: ['/a:/a:cached'],
+  ports: [{ target: 80, published: 80, name: web, app_protocol: http }], healthcheck: { start_interval: 1s } } }",
+    );
+    assert_eq!(lines(&stack.warnings), "");
+}

@@ -99,6 +99,9 @@ fn tables() -> String {
         for (name, fate) in keys {
             let (table, reason) = match fate {
                 KeySupport::Read | KeySupport::Sets(..) => continue,
+                KeySupport::Inert => {
+                    (&mut ignored, "no effect in Docker on Linux either, so there is no warning")
+                }
                 KeySupport::Ignored(reason) => {
                     (&mut ignored, reason.trim_start_matches("ignored").trim_start_matches([':', ',', ' ']))
                 }

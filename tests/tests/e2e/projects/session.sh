@@ -86,3 +86,7 @@ show app 'echo $RELEASE $(ls /cache)'
 RELEASE=2 quietly up -d -V --force-recreate
 show app 'echo $RELEASE $(ls /cache)'
 quietly down
+
+echo 'services: { a: { image: "box:1", command: echo said-a }, b: { extends: a, command: echo said-b, attach: false } }' >docker-compose.yml
+compose up | grep -o 'said-.'
+quietly down

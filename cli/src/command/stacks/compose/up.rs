@@ -157,10 +157,10 @@ impl UpArgs {
         }
     }
 
-    fn shows_logs_of(&self, key: &String) -> bool {
+    fn shows_logs_of(&self, stack: &Stack, key: &String) -> bool {
         let AttachedArgs { attach, attach_dependencies, no_attach, .. } = &self.attached;
         let is_listed = if attach.is_empty() {
-            *attach_dependencies || self.deploy.is_named(key)
+            stack.attaches(key) && (*attach_dependencies || self.deploy.is_named(key))
         } else {
             attach.contains(key)
         };
@@ -220,7 +220,7 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
         timestamps: args.timestamps,
         ..LogOptions::default()
     };
-    let shown: Vec<_> = keys.iter().filter(|key| args.shows_logs_of(key)).cloned().collect();
+    let shown: Vec<_> = keys.iter().filter(|key| args.shows_logs_of(&stack, key)).cloned().collect();
     let is_everything = args.deploy.names.is_empty() && shown == keys;
     let earlier = earlier.into_iter().map(|instance| instance.id).collect();
     let attended = async {
