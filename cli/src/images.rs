@@ -8,6 +8,7 @@ pub mod docker;
 pub mod local;
 mod platform;
 pub mod push;
+mod service_contexts;
 mod upload_pace;
 
 use std::collections::BTreeMap;

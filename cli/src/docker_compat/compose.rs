@@ -11,12 +11,6 @@ const REJECTED: &[Rejected] = &[
     ("bridge", &[], LOCAL, "docker compose bridge"),
     ("publish", &[], LOCAL, "docker compose publish"),
     (
-        "push",
-        &[],
-        "skein compose build sends images to the cluster",
-        "for a registry, run docker compose push",
-    ),
-    (
         "commit",
         &[],
         "containers run on the nodes",
@@ -32,7 +26,7 @@ const REJECTED: &[Rejected] = &[
     ("build", &["--check", "--print"], LOCAL, "docker compose build"),
     (
         "build",
-        &["--push", "--provenance", "--sbom"],
+        &["--provenance", "--sbom"],
         "images go to the cluster, without attestations",
         "for a registry, run docker compose build",
     ),

@@ -9,17 +9,17 @@ use skein_common::image::with_tag;
 use skein_compose::{ImageBuild, Stack, StackService, stack::image_pins};
 use tokio::sync::Mutex;
 
-use super::{build_order::BuildFootprint, docker, platform, push};
+use super::{build_order::BuildFootprint, docker, platform, push, service_contexts::with_bases};
 use crate::{app::App, failure::Failure};
 
 const CONCURRENT_BUILDS: usize = 4;
 
 struct BuildJob<'a> {
     image: &'a str,
-    build: &'a ImageBuild,
+    build: ImageBuild,
     platform: String,
     footprint: BuildFootprint,
-    /// The positions of the services that run the result.
+    /// The positions of the services that run the result. Without any, it is only a base, and is not pushed.
     services: Vec<usize>,
 }
 
@@ -37,32 +37,35 @@ pub async fn build(
     for (position, service) in stack.services.iter().enumerate().filter(|(_, service)| is_due(service)) {
         let StackService { build: Some(build), spec, .. } = service else { continue };
         let failed = |reason: &str| format!("cannot build {}: {reason}", spec.name);
-        if !build.errors.is_empty() {
-            return Err(Failure::Usage(failed(&build.errors.join("; "))));
-        }
         let image = &spec.container.image;
+        let builds =
+            with_bases(stack, image, build, &[]).map_err(|reason| Failure::Usage(failed(&reason)))?;
         if dry_run {
             app.terminal.print_line(&format!("{image} would be built, which may update {}", spec.name))?;
-            continue;
-        }
-        // Services may build one name in different ways. Each then runs its own result.
-        let earlier = jobs.iter_mut().rfind(|job| with_tag(job.image) == with_tag(image));
-        if let Some(same) = earlier.filter(|job| job.build == build) {
-            same.services.push(position);
             continue;
         }
         if platforms.is_empty() {
             platforms = platform::of_nodes(app).await?;
         }
-        let platform = platform::choose(&platforms, &build.platforms)
-            .map_err(|reason| Failure::Failed(failed(&reason)))?;
-        let footprint = BuildFootprint::of(image, build);
-        jobs.push(BuildJob { image, build, platform, footprint, services: vec![position] });
+        let mut last = 0;
+        for (image, build) in builds {
+            // Services may build one name in different ways. Each then runs its own result.
+            let earlier = jobs.iter().rposition(|job| with_tag(job.image) == with_tag(image));
+            last = earlier.filter(|job| jobs[*job].build == build).unwrap_or(jobs.len());
+            if last == jobs.len() {
+                let platform = platform::choose(&platforms, &build.platforms)
+                    .map_err(|reason| Failure::Failed(failed(&reason)))?;
+                let footprint = BuildFootprint::of(image, &build);
+                jobs.push(BuildJob { image, build, platform, footprint, services: Vec::new() });
+            }
+        }
+        jobs[last].services.push(position);
     }
     let references = Box::pin(run(app, stack, &jobs)).await?;
     let results = jobs.into_iter().map(|job| (with_tag(job.image), job.services)).zip(references);
     let mut built = BTreeMap::new();
     for ((name, services), reference) in Vec::from_iter(results) {
+        let Some(reference) = reference else { continue };
         for position in services {
             image_pins::pin(&mut stack.services[position].spec, &reference);
         }
@@ -79,8 +82,8 @@ fn limit(app: &App) -> usize {
     chosen.map_or(CONCURRENT_BUILDS, |limit| usize::try_from(limit).unwrap_or(usize::MAX).max(1))
 }
 
-/// Returns the reference of each image.
-async fn run(app: &App, stack: &Stack, jobs: &[BuildJob<'_>]) -> Result<Vec<String>, Failure> {
+/// Returns the reference of each image that was pushed.
+async fn run(app: &App, stack: &Stack, jobs: &[BuildJob<'_>]) -> Result<Vec<Option<String>>, Failure> {
     let (limit, push_turn) = (limit(app), &Mutex::new(()));
     let uses_buildkit = jobs.len() > 1 && docker::uses_buildkit().await;
     let is_independent =
@@ -90,12 +93,16 @@ async fn run(app: &App, stack: &Stack, jobs: &[BuildJob<'_>]) -> Result<Vec<Stri
         |own| limit == 1 || (0..jobs.len()).all(|other| other == own || !is_independent(own, other));
     let start = |position: usize| async move {
         let BuildJob { image, build, platform, services, .. } = &jobs[position];
-        let label = (!is_alone(position)).then(|| stack.services[services[0]].key.as_str());
+        let label = (!is_alone(position))
+            .then(|| services.first().map_or(*image, |first| stack.services[*first].key.as_str()));
         app.terminal.note(&format!("building {image} for {platform}"));
         docker::build(app, image, build, platform, &stack.build_secrets, label).await?;
+        if services.is_empty() {
+            return Ok((position, None));
+        }
         let _turn = push_turn.lock().await;
         let reference = Box::pin(push::push_if_changed(app, &stack.name, image)).await?;
-        Ok::<_, Failure>((position, reference))
+        Ok::<_, Failure>((position, Some(reference)))
     };
     let (mut started, mut running, mut done) = (BTreeSet::new(), FuturesUnordered::new(), BTreeMap::new());
     loop {

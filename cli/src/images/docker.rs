@@ -145,6 +145,16 @@ pub async fn remove(app: &App, image: &str) -> io::Result<()> {
     run(command.args(["image", "rm", "--", image]).stdout(Stdio::null()), &app.terminal, "").await
 }
 
+/// Pushes a local image to its registry.
+///
+/// # Errors
+/// When Docker lacks the image, or the registry rejects it.
+pub async fn push(app: &App, image: &str) -> io::Result<()> {
+    let mut command = Command::new("docker");
+    command.arg("push").args(app.terminal.quiet.then_some("--quiet"));
+    run(command.args(["--", image]).stdout(io::stderr()), &app.terminal, "").await
+}
+
 /// Creates an unnamed file, which disappears however this process exits.
 ///
 /// # Errors

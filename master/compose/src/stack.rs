@@ -37,6 +37,7 @@ use crate::{
     document::{label_files, local_files, profiles},
     input::variable_values::VariableResolver,
     service::{
+        build::ImageBuild,
         build_secrets::BuildSecrets,
         configs_and_secrets::{ConfigsAndSecrets, StackFile, secret_name},
         depends_on, environment, networks,
@@ -59,6 +60,8 @@ pub struct Stack {
     /// Secrets that the stack defines, ordered by name.
     pub secrets: Vec<StackFile>,
     pub build_secrets: BuildSecrets,
+    /// The image and the build of each service by its key, even if it is inactive, for `service:` contexts.
+    pub base_builds: BTreeMap<String, (String, ImageBuild)>,
     /// The names in the file of the services whose profiles are not active.
     pub inactive: BTreeSet<String>,
     /// The names in the cluster of the configs and secrets that are external or withheld.
@@ -117,6 +120,13 @@ impl Stack {
         }
     }
 
+    fn builds(&self) -> BTreeMap<String, (String, ImageBuild)> {
+        let entry = |one: &StackService| {
+            Some((one.key.clone(), (one.spec.container.image.clone(), one.build.clone()?)))
+        };
+        self.services.iter().filter_map(entry).collect()
+    }
+
     /// Returns the merged files with variables replaced.
     pub fn document(&self) -> serde_json::Value {
         print::document(&self.document, &self.services)
@@ -164,6 +174,7 @@ pub(crate) fn read_as(
     variables.report(&mut report);
     let stack = stack.filter(|_| report.errors() == 0).and_then(|mut stack| {
         stack.find_rival_builds();
+        stack.base_builds = stack.builds();
         if stack.is_project {
             let whole = project.filter(|_| !stack.inactive.is_empty()).and_then(|options| {
                 let services = options.services.iter().chain(&stack.inactive).cloned().collect();
@@ -174,6 +185,7 @@ pub(crate) fn read_as(
                 whole.as_ref().unwrap_or(&stack).services.iter().map(|one| one.spec.clone()).collect();
             data_groups::label(&mut stack.services, &all, budget);
             relations::add_inactive_links(&mut stack.services, &all, budget);
+            stack.base_builds.extend(whole.iter().flat_map(Stack::builds));
             stack.home = whole.as_ref().unwrap_or(&stack).declarations(input.folder);
             stack.inactive_paths = whole.map(|whole| whole.paths).unwrap_or_default();
             stack.inactive_paths.retain(|path| stack.paths.iter().all(|own| own.name != path.name));
@@ -264,18 +276,13 @@ fn read_into(
         secrets,
         build_secrets,
         external,
-        scripts: Vec::new(),
         paths,
-        inactive_paths: Vec::new(),
-        home: HomeDeclarations::default(),
         volumes: own_volumes,
         external_volumes: if variables.is_project { volumes::node_names(&volumes, true) } else { Vec::new() },
         is_project: variables.is_project,
         document,
         inactive: inactive.keys().cloned().collect(),
-        warnings: Vec::new(),
-        from_dotenv: BTreeSet::new(),
-        files: Vec::new(),
+        ..Stack::default()
     })
 }
 

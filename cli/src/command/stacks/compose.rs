@@ -97,6 +97,7 @@ pub enum ComposeCommand {
     Cp(containers::CpArgs),
     Build(build::BuildArgs),
     Pull(pull::PullArgs),
+    Push(build::RegistryPushArgs),
     Ps(ps::PsArgs),
     Logs(logs::LogsArgs),
     Top(containers::TopArgs),
@@ -135,6 +136,7 @@ impl ComposeCommand {
             | Self::Scale(_)
             | Self::Rollback(_)
             | Self::Build(_)
+            | Self::Push(_)
             | Self::Ps(_)
             | Self::Logs(_)
             | Self::Top(_)
@@ -209,6 +211,9 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Build(args) => Box::pin(build::run(app, &project().await?, &args, dry_run)).await,
         ComposeCommand::Pull(args) => {
             pull::pull(app, &project().await?.read(app, &args.names, args.include_deps)?, &args).await
+        }
+        ComposeCommand::Push(args) => {
+            build::push(app, &Project::find(app, &selection)?, &args, dry_run).await
         }
         ComposeCommand::Ps(args) => ps::run(app, &project().await?, &args).await,
         ComposeCommand::Logs(args) => Box::pin(logs::run(app, &project().await?, args)).await,

@@ -172,16 +172,14 @@ fn pair_options(
 ) -> Vec<String> {
     let mut options = Vec::new();
     for (key, option) in PAIR_OPTIONS {
-        for (name, value, field) in section.get(key).and_then(|field| field.pairs(report)).unwrap_or_default()
-        {
+        for (name, value, _) in section.get(key).and_then(|field| field.pairs(report)).unwrap_or_default() {
             let argument = match (key, value) {
                 ("args", None) => match files.variables.lookup_and_record(&name) {
                     Some(value) => format!("{name}={value}"),
                     None => continue,
                 },
                 ("additional_contexts", Some(value)) if value.starts_with("service:") => {
-                    field.error(report, "service: is not supported: use docker-image://IMAGE");
-                    continue;
+                    format!("{name}={value}")
                 }
                 ("additional_contexts" | "ssh", Some(path)) => format!("{name}={}", location(&path, files)),
                 ("extra_hosts", Some(address)) => format!("{name}:{address}"),

@@ -7,6 +7,22 @@ use serde_json::json;
 
 use super::Shop;
 
+impl Shop {
+    /// Installs a `docker` that records builds and pushes in the file `calls`, and fails for names with `broken`.
+    fn record_docker(&self) -> Result<()> {
+        let docker = self.directory.path().join("docker");
+        fs::write(
+            &docker,
+            "#!/bin/sh\ncase $* in *--help) ;; build*|push*) echo $* >>calls;; esac\ncase $* in *broken*) exit 1;; esac",
+        )?;
+        Ok(fs::set_permissions(docker, fs::Permissions::from_mode(0o755))?)
+    }
+
+    fn read(&self, file: &str) -> Result<String> {
+        Ok(fs::read_to_string(self.directory.path().join(file))?)
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ps_shows_container_names_that_other_commands_accept() -> Result<()> {
     let shop = Shop::up("db: { image: 'a:1', container_name: main }, web: { image: 'a:1' }").await?;
@@ -78,5 +94,35 @@ async fn an_external_network_is_taken_from_docker_unless_it_has_containers() -> 
         assert_eq!(errors.contains("network proxy created"), is_created, "{errors}");
         shop.succeeds("compose down").await?;
     }
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn push_sends_only_named_builds_to_their_registries() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.record_docker()?;
+    shop.write("db: { image: 'a:1' }, own: { build: . }, web: { image: web, build: { tags: [broken] } }")?;
+    shop.succeeds("compose --dry-run push").await?;
+    shop.succeeds("compose push --ignore-push-failures").await?;
+    assert_eq!(shop.read("calls")?, "push -- broken\npush -- web\n");
+    shop.fails("compose push", "cannot push broken").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_service_that_is_a_build_context_is_built_first() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    shop.record_docker()?;
+    let web = "web: { image: broken, build: { additional_contexts: { from: 'service:base' } } }";
+    shop.write(&format!("{web}, base: {{ build: ., profiles: [tools] }}"))?;
+    shop.fails("compose build --pull web", "cannot build broken").await?;
+    let calls = shop.read("calls")?;
+    let (first, second) = calls.split_once('\n').unwrap_or_default();
+    assert!(first.contains("--tag=shop-base") && first.contains("--pull"), "{calls}");
+    assert!(second.contains("=from=docker-image://shop-base") && !second.contains("--pull"), "{calls}");
+    shop.write(&format!("{web}, base: {{ build: {{ additional_contexts: ['a=service:web'] }} }}"))?;
+    shop.fails("compose build web", "cycle: base -> web -> base").await?;
+    shop.write(web)?;
+    shop.fails("compose build", "base is not a service with a build section").await?;
     shop.cluster.stop().await
 }

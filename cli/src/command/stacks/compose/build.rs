@@ -1,6 +1,15 @@
-//! `skein compose build`.
+//! `skein compose build` and `push`.
 
-use crate::{app::App, failure::Failure, images, project::Project};
+use std::collections::BTreeSet;
+
+use skein_compose::Stack;
+
+use crate::{
+    app::App,
+    failure::Failure,
+    images::{self, docker},
+    project::Project,
+};
 
 /// Build images, and send them to the cluster
 #[derive(Debug, clap::Args)]
@@ -18,6 +27,9 @@ pub struct BuildArgs {
     /// Pull newer versions of the base images
     #[arg(long)]
     pull: bool,
+    /// Also push the images to their registries
+    #[arg(long)]
+    push: bool,
     /// Also build the images of the dependencies
     #[arg(long)]
     with_dependencies: bool,
@@ -34,14 +46,77 @@ pub struct BuildArgs {
     progress: Option<String>,
 }
 
+/// Push built images from the local Docker to their registries
+///
+/// This applies to services with both build and image. A deployment does not need it.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  skein compose push web")]
+pub struct RegistryPushArgs {
+    /// Services [default: all]
+    #[arg(value_name = "SERVICE")]
+    names: Vec<String>,
+    /// Continue if an image cannot be pushed
+    #[arg(long)]
+    ignore_push_failures: bool,
+    /// Also push the images of the dependencies
+    #[arg(long)]
+    include_deps: bool,
+}
+
 pub async fn run(app: &App, project: &Project, args: &BuildArgs, dry_run: bool) -> Result<(), Failure> {
     let mut stack = project.read(app, &args.names, args.with_dependencies)?;
-    for build in stack.services.iter_mut().filter_map(|service| service.build.as_mut()) {
+    let names = registry_names(&stack);
+    let bases = stack.base_builds.values_mut().map(|(_, build)| build);
+    for build in stack.services.iter_mut().filter_map(|service| service.build.as_mut()).chain(bases) {
         build.options.extend(args.build_arg.iter().map(|pair| format!("--build-arg={pair}")));
         build.options.extend(args.builder.iter().map(|name| format!("--builder={name}")));
         build.options.extend(args.ssh.iter().map(|key| format!("--ssh={key}")));
         build.options.extend(args.no_cache.then(|| "--no-cache".to_owned()));
         build.options.extend(args.pull.then(|| "--pull".to_owned()));
     }
-    images::build(app, &mut stack, |_| true, dry_run).await
+    images::build(app, &mut stack, |_| true, dry_run).await?;
+    if args.push { push_all(app, &names, false, dry_run).await } else { Ok(()) }
+}
+
+pub async fn push(
+    app: &App,
+    project: &Project,
+    args: &RegistryPushArgs,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    let names = registry_names(&project.read(app, &args.names, args.include_deps)?);
+    push_all(app, &names, args.ignore_push_failures, dry_run).await
+}
+
+fn registry_names(stack: &Stack) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for service in &stack.services {
+        let Some(build) = service.build.as_ref().filter(|build| !build.is_unnamed) else { continue };
+        names.insert(service.spec.container.image.clone());
+        names.extend(build.options.iter().filter_map(|one| one.strip_prefix("--tag=")).map(str::to_owned));
+    }
+    names
+}
+
+async fn push_all(
+    app: &App,
+    names: &BTreeSet<String>,
+    ignores_failures: bool,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    if names.is_empty() {
+        app.terminal.note("nothing to push: no selected service has both build and image");
+    }
+    for name in names {
+        if dry_run {
+            app.report(&format!("would push {name}\n"))?;
+        } else if let Err(error) = docker::push(app, name).await {
+            let problem = format!("cannot push {name}: {error}");
+            if !ignores_failures {
+                return Err(Failure::Failed(problem));
+            }
+            app.terminal.print_stderr(&format!("warning: {problem}"));
+        }
+    }
+    Ok(())
 }
