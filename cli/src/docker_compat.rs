@@ -4,6 +4,8 @@
 
 mod compose;
 
+use std::ffi::OsString;
+
 use crate::terminal::Terminal;
 
 /// A Docker command, the Skein command to use instead, and, unless that command makes it clear, why Skein does not have
@@ -94,6 +96,15 @@ pub fn check_build_masters(masters: &[String]) -> Result<(), String> {
     };
     let Some(size) = masters.iter().find(is_size) else { return Ok(()) };
     Err(format!("-m {size} is not supported: {}", compose::hint(&["build", "--memory"]).unwrap_or_default()))
+}
+
+/// Renames the `-o FILE` of `docker compose config`, which parses as the global `-o FORMAT`.
+pub fn with_output_file(arguments: &[OsString]) -> impl Iterator<Item = OsString> {
+    arguments.iter().map(|word| match word.to_str() {
+        Some("-o" | "--output") => "--output-file".into(),
+        Some(text) if text.starts_with("--output=") => text.replacen('=', "-file=", 1).into(),
+        _ => word.clone(),
+    })
 }
 
 /// Returns a hint for a command line that is valid for Docker but not for Skein.

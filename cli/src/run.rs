@@ -143,11 +143,20 @@ async fn ctrl_c() {
 }
 
 fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    use ComposeCommand::{Down, Restart, Stop, Up};
-    let stops_containers = |cli: &Cli| matches!(&cli.command, Some(Command::Compose(args)) if matches!(args.command, Some(Stop(_) | Restart(_) | Down(_) | Up(_))));
+    use ComposeCommand::{Config, Down, Restart, Stop, Up};
+    let stops_containers =
+        |cli: &Cli| matches!(compose_command(cli), Some(Stop(_) | Restart(_) | Down(_) | Up(_)));
     let rewritten =
         stop_timeout::with_short_flag(arguments).and_then(|words| Cli::try_parse_from(words).ok());
-    rewritten.filter(stops_containers).map_or_else(|| Cli::try_parse_from(arguments), Ok)
+    let parsed = rewritten.filter(stops_containers).map_or_else(|| Cli::try_parse_from(arguments), Ok);
+    parsed.or_else(|error| {
+        let renamed = Cli::try_parse_from(docker_compat::with_output_file(arguments)).ok();
+        renamed.filter(|cli| matches!(compose_command(cli), Some(Config(_)))).ok_or(error)
+    })
+}
+
+const fn compose_command(cli: &Cli) -> Option<&ComposeCommand> {
+    if let Some(Command::Compose(args)) = &cli.command { args.command.as_ref() } else { None }
 }
 
 /// Explains a command line that cannot be parsed. For a Docker command it suggests the Skein equivalent instead of a

@@ -36,7 +36,6 @@ const REJECTED: &[Rejected] = &[
         "BuildKit has no limit for one build",
         "limit a builder, and select it with --builder",
     ),
-    ("config", &["-o", "--output"], "--output selects a format in skein", "skein compose config > FILE"),
     (
         "config",
         &["--resolve-image-digests", "--lock-image-digests"],
@@ -60,28 +59,10 @@ const REJECTED: &[Rejected] = &[
     ),
     ("cp", &["--all"], "a run is a separate service", "skein cp PATH RUN:PATH"),
     (
-        "cp",
-        &["-a", "--archive", "-L", "--follow-link"],
-        "tar preserves owners and follows links",
-        "skein compose exec -T SERVICE tar -ch PATH | tar -x",
-    ),
-    (
         "exec",
         &["--privileged"],
         "a command has the privileges of its container",
         "skein compose run --cap-add NAME SERVICE",
-    ),
-    (
-        "run",
-        &["--env-from-file"],
-        "only the Compose file lists env files",
-        "add the file to env_file, or use -e",
-    ),
-    (
-        "run",
-        &["--remove-orphans"],
-        "run never changes a running service",
-        "skein compose up -d --remove-orphans",
     ),
     (
         "run",

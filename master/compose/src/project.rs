@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use crate::input::ProjectOptions;
 use crate::{
     ComposeInput, Diagnostic, Stack,
-    budget::Budget,
+    budget::{self, Budget},
     diagnostic::DiagnosticReport,
     document,
-    input::variable_values::VariableResolver,
+    input::{dotenv, variable_values::VariableResolver},
     names,
     stack::{self, stack_name},
     yaml::{YamlNode, YamlValue},
@@ -23,6 +23,23 @@ const MAX_STACK_NAME: usize = 40;
 /// The variables of the process, and those of `.env` or its replacements.
 pub fn variables(input: &ComposeInput<'_>, options: &ProjectOptions) -> BTreeMap<String, String> {
     VariableResolver::of_project(input, &options.env_files, &mut DiagnosticReport::default()).all()
+}
+
+/// Parses a file with the syntax of `.env`, whose values may refer to the `known` variables.
+///
+/// # Errors
+/// When a line is invalid, or the values are too large.
+pub fn parse_variables(
+    text: &str,
+    known: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, String> {
+    let budget = Budget::default();
+    let parsed = dotenv::parse_dotenv(text, &|name| known.get(name), &budget);
+    match parsed.bad_lines.first() {
+        _ if budget.is_exhausted() => Err(budget::exceeded()),
+        Some(bad) => Err(format!("line {}: {}", bad.line, bad.message)),
+        None => Ok(parsed.variables),
+    }
 }
 
 /// The profiles of all services.

@@ -22,6 +22,9 @@ use tokio::{
 use super::container_stream::ContainerStream;
 use crate::{app::App, failure::Failure};
 
+/// The longest chain of symbolic links that Linux follows.
+const MAX_LINKS: usize = 40;
+
 /// Copy files or directories between a container and this machine
 ///
 /// Follows the same rules as docker cp. If the destination is an existing directory, the source is copied into it. A
@@ -41,6 +44,18 @@ pub struct CpArgs {
     /// Destination, in the same format as SOURCE
     #[arg(value_name = "DESTINATION")]
     pub destination: String,
+    #[command(flatten)]
+    pub options: CopyOptions,
+}
+
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct CopyOptions {
+    /// Keep the numeric owners of the files that are copied into a container
+    #[arg(long, short)]
+    archive: bool,
+    /// If SOURCE is a symbolic link in a container, copy its target
+    #[arg(long, short = 'L')]
+    follow_link: bool,
 }
 
 /// One side of a copy.
@@ -76,11 +91,19 @@ pub async fn run(app: &App, args: CpArgs) -> Result<(), Failure> {
             Err(Failure::Usage(format!("a path is missing after the colon, as in {target}:/srv")))
         }
         (CopyLocation::Container { target, path }, to) => {
-            let source = CopySource::new(path)?;
-            let to = match to {
+            let mut source = CopySource::new(path)?;
+            let mut to = match to {
                 CopyLocation::Local(to) => Some(app.folder.join(to)),
                 CopyLocation::Standard | CopyLocation::Container { .. } => None,
             };
+            if args.options.follow_link {
+                // The copy has the name of the link.
+                if let Some(directory) = to.as_mut().filter(|to| to.is_dir() && !source.is_content) {
+                    directory.extend(Path::new(&source.path).file_name());
+                    source.is_content = true;
+                }
+                source.path = Box::pin(follow_links(app, target, source.path)).await?;
+            }
             let copied = download(app, target, source, to.clone()).await?;
             if to.is_some() {
                 app.terminal.note(&copied_to(copied, &args.destination));
@@ -92,7 +115,7 @@ pub async fn run(app: &App, args: CpArgs) -> Result<(), Failure> {
                 CopyLocation::Local(from) => Some(from),
                 CopyLocation::Standard | CopyLocation::Container { .. } => None,
             };
-            let (copied, instance) = upload(app, from, target, path).await?;
+            let (copied, instance) = upload(app, from, target, path, args.options.archive).await?;
             app.terminal.note(&copied_to(copied, &format!("{instance}:{path}")));
             Ok(())
         }
@@ -127,6 +150,22 @@ impl CopySource {
     }
 }
 
+/// Returns the path at the end of a chain of links. It reads only the first entry of each archive.
+async fn follow_links(app: &App, target: &str, mut path: String) -> Result<String, Failure> {
+    for _ in 0..MAX_LINKS {
+        let stream = ContainerStream::open(app, target, ConnectTo::ReadPath(path.clone())).await?;
+        let (reader, writer) = io::pipe()?;
+        let link = in_thread(|| archive::link_target(reader));
+        match stream.copy_both_ways(empty(), pipe::Sender::from_owned_fd(writer.into())?).await {
+            Ok(()) | Err(Failure::Output(_)) => {}
+            Err(failure) => return Err(failure),
+        }
+        let Some(link) = link.await.map_err(|error| failed(path.as_ref(), &error))? else { return Ok(path) };
+        path = Path::new(&path).with_file_name(link).display().to_string();
+    }
+    Err(Failure::Failed(format!("{path}: too many levels of symbolic links")))
+}
+
 /// Copies to `to`, or to standard output as an archive. Returns the size of the files.
 async fn download(app: &App, target: &str, source: CopySource, to: Option<PathBuf>) -> Result<u64, Failure> {
     let stream = ContainerStream::open(app, target, ConnectTo::ReadPath(source.path)).await?;
@@ -144,7 +183,13 @@ async fn download(app: &App, target: &str, source: CopySource, to: Option<PathBu
 }
 
 /// Copies `from`, or the archive on standard input. Returns the size of the files, and the instance that has them.
-async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Result<(u64, String), Failure> {
+async fn upload(
+    app: &App,
+    from: Option<&str>,
+    target: &str,
+    path: &str,
+    keeps_owners: bool,
+) -> Result<(u64, String), Failure> {
     let source = from.map(CopySource::new).transpose()?;
     let source = match source {
         Some(source) => {
@@ -170,7 +215,7 @@ async fn upload(app: &App, from: Option<&str>, target: &str, path: &str) -> Resu
     };
     let (reader, writer) = io::pipe()?;
     let packed = in_thread(move || match source {
-        Some((from, ..)) => archive::pack(writer, &from, &name),
+        Some((from, ..)) => archive::pack(writer, &from, &name, keeps_owners),
         None => io::copy(&mut io::stdin(), &mut { writer }),
     });
     let carried = stream.copy_both_ways(pipe::Receiver::from_owned_fd(reader.into())?, sink()).await;
@@ -216,9 +261,9 @@ fn failed(path: &Path, error: &io::Error) -> Failure {
 }
 
 /// Runs blocking file I/O on a separate thread.
-fn in_thread(
-    work: impl FnOnce() -> io::Result<u64> + Send + 'static,
-) -> impl Future<Output = io::Result<u64>> {
+fn in_thread<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> impl Future<Output = io::Result<T>> {
     let (sender, result) = oneshot::channel();
     thread::spawn(move || sender.send(work()));
     async { result.await.unwrap_or_else(|_| Err(io::Error::other("copying failed"))) }

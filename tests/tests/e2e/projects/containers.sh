@@ -89,6 +89,12 @@ commands() {
     is_run 9
     docker exec "$(compose ps -q app)" true
     "${skein[@]}" exec "$(compose ps -q app)" true
+    echo mine >owned && chown 12:34 owned
+    compose cp -a owned app:/
+    [ "$(docker exec forge stat -c %u:%g /owned)" = 12:34 ]
+    docker exec forge sh -c 'ln -s /owned /hop; ln -s ../hop /etc/live'
+    compose cp -L app:/etc/live .
+    [ "$(cat live)" = mine ]
     compose run -d --rm --name rescue worker
     eventually docker exec rescue true
     docker stop rescue

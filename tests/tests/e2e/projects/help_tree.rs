@@ -60,6 +60,7 @@ fn unhandled(docker: &Path, skein: &Path, command: &str) -> Result<Vec<String>> 
     let mut working = flags(own.split("Global options:").next().unwrap_or_default());
     working.extend([("-q", false), ("--quiet", false)]);
     working.extend(own.contains("also --timeout").then_some(("--timeout", true)));
+    working.extend([("-o", true), ("--output", true)].into_iter().filter(|_| own.contains("also --output")));
     ensure!(flags(&theirs).contains(&("--dry-run", false)), "cannot read the help of {command}: {theirs}");
     let mut found = Vec::new();
     for &(flag, has_value) in flags(&theirs).difference(&working) {

@@ -126,3 +126,32 @@ async fn a_service_that_is_a_build_context_is_built_first() -> Result<()> {
     shop.fails("compose build", "base is not a service with a build section").await?;
     shop.cluster.stop().await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn run_reads_variables_from_a_file_and_removes_only_orphans() -> Result<()> {
+    let shop = Shop::up(
+        "db: { image: 'a:1' }, old: { image: 'a:1' }, tool: { image: 'a:1' }, web: { image: 'a:1' }",
+    )
+    .await?;
+    shop.write("db: { image: 'a:1' }, tool: { image: 'a:1', profiles: [a] }, web: { image: 'a:1' }")?;
+    let line = "compose run -d --remove-orphans --env-from-file run.env -e A=flag web";
+    shop.fails(line, "cannot read run.env").await?;
+    fs::write(shop.directory.path().join("run.env"), "A=overridden\nB=\"$A and file\"")?;
+    let run = shop.succeeds(line).await?;
+    let spec = shop.succeeds(&format!("service inspect {} -o json", run.trim())).await?;
+    assert!(spec.contains("flag and file") && !spec.contains("overridden"), "{spec}");
+    assert_eq!(shop.succeeds("compose ps --services").await?, "db\ntool\nweb\n");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_output_of_config_is_a_file_unless_it_is_a_format() -> Result<()> {
+    let shop = Shop::up("db: { image: 'a:1' }").await?;
+    for (flag, file) in [("-o ", "a.yaml"), ("--output=", "b.yaml")] {
+        assert_eq!(shop.succeeds(&format!("compose config {flag}{file}")).await?, "");
+        assert_eq!(shop.read(file)?, shop.succeeds("compose config").await?);
+    }
+    assert!(shop.succeeds("compose config -o json").await?.starts_with('{'));
+    shop.fails("compose ps -o a.yaml", "invalid value").await?;
+    shop.cluster.stop().await
+}

@@ -1,7 +1,7 @@
 //! Packs local files into tar archives, and unpacks archives received from containers.
 //!
 //! Invariant: nothing is written outside the destination, regardless of the archive's contents. As with `docker cp`,
-//! files copied into a container are owned by root, and unpacked files are owned by the user.
+//! files copied into a container are owned by root by default, and unpacked files are owned by the user.
 
 use std::{
     fs::{self, File},
@@ -14,19 +14,21 @@ use tar::{Archive, Builder, Entry, EntryType, Header};
 
 /// Packs a file or directory under `name`, or only the directory's contents if `name` is empty. Returns the total file
 /// size.
-pub(super) fn pack(to: impl Write, from: &Path, name: &Path) -> io::Result<u64> {
+pub(super) fn pack(to: impl Write, from: &Path, name: &Path, keeps_owners: bool) -> io::Result<u64> {
     let mut archive = Builder::new(to);
-    let size = add(&mut archive, &fs::canonicalize(from)?, name)?;
+    let size = add(&mut archive, &fs::canonicalize(from)?, name, keeps_owners)?;
     archive.into_inner()?.flush()?;
     Ok(size)
 }
 
-fn add(archive: &mut Builder<impl Write>, from: &Path, name: &Path) -> io::Result<u64> {
+fn add(archive: &mut Builder<impl Write>, from: &Path, name: &Path, keeps_owners: bool) -> io::Result<u64> {
     let found = fs::symlink_metadata(from)?;
     let mut header = Header::new_gnu();
     header.set_metadata(&found);
-    header.set_uid(0);
-    header.set_gid(0);
+    if !keeps_owners {
+        header.set_uid(0);
+        header.set_gid(0);
+    }
     if found.is_symlink() {
         header.set_size(0);
         archive.append_link(&mut header, name, fs::read_link(from)?)?;
@@ -47,9 +49,16 @@ fn add(archive: &mut Builder<impl Write>, from: &Path, name: &Path) -> io::Resul
     let mut size = 0;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        size += add(archive, &entry.path(), &name.join(entry.file_name()))?;
+        size += add(archive, &entry.path(), &name.join(entry.file_name()), keeps_owners)?;
     }
     Ok(size)
+}
+
+/// Returns the target of the archive's first entry, if that is a link.
+pub(super) fn link_target(from: impl Read) -> io::Result<Option<PathBuf>> {
+    let mut archive = Archive::new(from);
+    let first = archive.entries()?.next().ok_or(io::ErrorKind::UnexpectedEof)??;
+    Ok(first.link_name()?.map(PathBuf::from))
 }
 
 /// Unpacks an archive whose first entry is the copied file or directory. Returns the total file size.
@@ -181,7 +190,7 @@ mod tests {
         fs::set_permissions(from.join("run"), fs::Permissions::from_mode(0o750)).unwrap();
         symlink("run", from.join("link")).unwrap();
         let mut packed = Vec::new();
-        assert_eq!(pack(&mut packed, &from, Path::new("site")).unwrap(), 7);
+        assert_eq!(pack(&mut packed, &from, Path::new("site"), false).unwrap(), 7);
 
         // Three cases: a new destination, an existing directory, and copying only the contents.
         for (is_content, expected) in [(false, to.clone()), (false, to.join("site")), (true, to.clone())] {
@@ -198,7 +207,7 @@ mod tests {
         let from = folder.path().join("a");
         fs::write(&from, "one").unwrap();
         let mut packed = Vec::new();
-        pack(&mut packed, &from, Path::new("hosts")).unwrap();
+        pack(&mut packed, &from, Path::new("hosts"), false).unwrap();
         let inner = folder.path().join("inner");
         fs::create_dir(&inner).unwrap();
         unpack(packed.as_slice(), &inner, false).unwrap();

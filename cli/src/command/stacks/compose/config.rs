@@ -1,5 +1,7 @@
 //! `skein compose config`, which does not need a cluster.
 
+use std::{fs, path::PathBuf};
+
 use skein_output::{self as output, OutputFormat};
 
 use crate::{app::App, failure::Failure, project::Project};
@@ -33,6 +35,9 @@ pub struct ConfigArgs {
     /// Format of the file
     #[arg(long, value_parser = ["yaml", "json"], default_value = "yaml")]
     format: String,
+    /// Write to this file; also --output FILE and -o FILE, unless FILE is the name of an output format
+    #[arg(long, value_name = "FILE")]
+    output_file: Option<PathBuf>,
 }
 
 pub fn run(app: &App, project: &Project, args: &ConfigArgs) -> Result<(), Failure> {
@@ -57,7 +62,12 @@ pub fn run(app: &App, project: &Project, args: &ConfigArgs) -> Result<(), Failur
         }
     };
     let text = output::text::escape_controls(&text);
-    Ok(app.terminal.print(if app.terminal.quiet { "" } else { &text })?)
+    match &args.output_file {
+        _ if app.terminal.quiet => Ok(()),
+        Some(file) => fs::write(app.folder.join(file), text.as_bytes())
+            .map_err(|error| Failure::Failed(format!("cannot write {}: {error}", file.display()))),
+        None => Ok(app.terminal.print(&text)?),
+    }
 }
 
 fn lines<'a>(names: impl IntoIterator<Item = &'a String>) -> String {

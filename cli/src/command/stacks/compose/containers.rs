@@ -78,6 +78,8 @@ pub struct CpArgs {
     /// Number of the replica [default: from the first, or to all]
     #[arg(long, value_name = "N")]
     index: Option<u32>,
+    #[command(flatten)]
+    options: cp::CopyOptions,
 }
 
 /// List the processes in the project's containers
@@ -208,7 +210,7 @@ pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failu
         ));
     }
     for destination in destinations {
-        cp::run(app, cp::CpArgs { source: source.clone(), destination }).await?;
+        cp::run(app, cp::CpArgs { source: source.clone(), destination, options: args.options }).await?;
     }
     Ok(())
 }

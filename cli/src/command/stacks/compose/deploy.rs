@@ -231,19 +231,19 @@ async fn preview_images(
     images::build(app, stack, is_due, true).await
 }
 
-pub fn report_orphans(app: &App, stack: &Stack, known: &[Service]) {
+/// The deployed services that the files lack.
+pub fn orphans(stack: &Stack, known: &[Service]) -> Vec<Service> {
     let mut listed = stack.kept_names();
     listed.extend(stack.services.iter().map(|service| service.spec.name.clone()));
-    let orphans = known
-        .iter()
-        .filter(|one| !is_run(one))
-        .map(name)
-        .filter(|name| !listed.iter().any(|one| one == name));
-    let orphans: Vec<_> = orphans.collect();
+    known.iter().filter(|one| !is_run(one) && listed.iter().all(|own| own != name(one))).cloned().collect()
+}
+
+pub fn report_orphans(app: &App, stack: &Stack, known: &[Service]) {
+    let orphans = orphans(stack, known);
     if !orphans.is_empty() {
         app.terminal.note(&format!(
             "{} is no longer in the files: add --remove-orphans to remove it",
-            orphans.join(", ")
+            Vec::from_iter(orphans.iter().map(name)).join(", ")
         ));
     }
 }

@@ -4,12 +4,15 @@
 
 mod overrides;
 
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use skein_common::service::{
     BalancePolicy, CONTAINER_NAME_LABEL, DependencyCondition, JobPolicy, OneOff, ServiceMode, ServiceSpec,
 };
-use skein_compose::{STACK_LABEL, Stack, StackService};
+use skein_compose::{STACK_LABEL, Stack, StackService, project::parse_variables};
 use skein_output::service::{name, state};
 use skein_proto::v1::{JobPhase, RunOneOffRequest, RunState, Service};
 
@@ -24,9 +27,13 @@ use crate::{
     app::App,
     command::{
         containers::run::{self, RunOptions},
-        stacks::apply::{self, DeploymentOptions, files, transaction::STALE_PLAN},
+        stacks::{
+            apply::{self, DeploymentOptions, files, transaction::STALE_PLAN},
+            stack::remove_services,
+        },
     },
     failure::Failure,
+    files::{MAX_TEXT_BYTES, read_text},
     images::{deployed_specs, spec_of},
     legacy::{capabilities, one_off::require_deployed_settings},
     project::Project,
@@ -56,6 +63,12 @@ pub struct OneOffArgs {
     /// Name the container NAME and the run PROJECT_SERVICE-run-NAME, and fail if that exists
     #[arg(long)]
     name: Option<String>,
+    /// Set the variables in this file, except those that -e or an earlier file sets
+    #[arg(long, value_name = "FILE")]
+    env_from_file: Vec<PathBuf>,
+    /// Remove services that are no longer in the files
+    #[arg(long)]
+    remove_orphans: bool,
     /// Do not start the dependencies
     #[arg(long)]
     no_deps: bool,
@@ -137,6 +150,10 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
         text.contains('=')
             || variables.get(text.as_str()).map(|value| *text = format!("{text}={value}")).is_some()
     });
+    for file in &args.env_from_file {
+        add_variables(&app.folder.join(file), &mut args.options.process.env)
+            .map_err(|reason| Failure::Usage(format!("cannot read {}: {reason}", file.display())))?;
+    }
     let request = RunOneOffRequest {
         entrypoint: args.options.entrypoint.as_deref().map(split).transpose()?.unwrap_or_default(),
         name: args.name.clone().unwrap_or_default(),
@@ -154,6 +171,16 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
         return Ok(app.terminal.print_line(name(&job))?);
     }
     Box::pin(run::follow(app, &job, &args.options)).await
+}
+
+/// Adds the file's variables that are not yet among the `NAME=VALUE` pairs.
+fn add_variables(file: &Path, pairs: &mut Vec<String>) -> Result<(), String> {
+    let known = pairs.iter().filter_map(|pair| pair.split_once('='));
+    let known = known.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let text = read_text(file, MAX_TEXT_BYTES).map_err(|error| error.to_string())?;
+    let new = parse_variables(&text, &known)?.into_iter().filter(|(name, _)| !known.contains_key(name));
+    pairs.extend(new.map(|(name, value)| format!("{name}={value}")));
+    Ok(())
 }
 
 /// Splits like the key `entrypoint`. One empty word removes the image's entrypoint.
@@ -252,6 +279,10 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
             result => break (part, options, result?),
         }
     };
+    // Only now, because a rejected deployment must remove nothing.
+    if args.remove_orphans {
+        Box::pin(remove_services(app, &deploy::orphans(&stack, &deployed), &options.wait)).await?;
+    }
     if let Some(started) = started {
         apply::wait(app, &part, &started, &options).await?;
     }
