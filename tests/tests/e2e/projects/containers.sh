@@ -97,8 +97,6 @@ commands() {
     [ "$(cat live)" = mine ]
     compose run -d --rm --name rescue worker
     eventually docker exec rescue true
-    docker stop rescue
-    eventually is_removed shop_worker-run-rescue
     compose scale app=2 2>&1 | grep -q 'has a container_name'
 
     docker kill shop-worker-1
@@ -111,7 +109,9 @@ commands() {
     compose up -d --force-recreate app
     eventually serves forge 127.0.0.1 1
     kill $follower && trap - EXIT
+    docker stop rescue
     compose down
+    is_removed shop_worker
 }
 
 guards() {

@@ -3,6 +3,7 @@
 //! Invariant: only `down --volumes` deletes data, and never that of a project's directory.
 
 mod args;
+mod commands;
 mod edited_files;
 mod selection;
 mod signals;
@@ -10,7 +11,7 @@ mod signals;
 use std::time::Duration;
 
 use skein_common::{image::with_tag, service::RestartCondition, signal::Signal};
-use skein_compose::{STACK_LABEL, Stack, StackService};
+use skein_compose::{Stack, StackService};
 use skein_output::{instance, service::name, text::printable};
 use skein_proto::{
     convert::duration_to_wire,
@@ -252,7 +253,7 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
             }
         }
     }
-    if Box::pin(spare_commands(app, project, args, &mut services)).await? {
+    if Box::pin(commands::spare(app, project, args, &mut services)).await? {
         if services.is_empty() {
             return Ok(());
         }
@@ -266,38 +267,6 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         }
     }
     Ok(())
-}
-
-/// As with Docker Compose, the commands of `run` may finish. They would be removed with their services, so those are only
-/// stopped, and taken out of `services`. Returns whether there are any.
-async fn spare_commands(
-    app: &App,
-    project: &Project,
-    args: &DownArgs,
-    services: &mut Vec<Service>,
-) -> Result<bool, Failure> {
-    let mut busy = Vec::new();
-    for run in app.api.services(&[(STACK_LABEL, &project.stack)]).await? {
-        let owner = services.iter().find(|owner| owner.id == run.owner_id);
-        let Some(owner) = owner.filter(|_| !run.deleting && is_active(&run)) else { continue };
-        let is_command = run.pre_start_run.is_none() && owner.schedule.is_none();
-        let is_running = run.status.as_ref().is_some_and(|status| status.running > 0);
-        app.terminal.print_stderr(&if is_command && is_running && !(args.remove_orphans || args.volumes) {
-            busy.push(run.owner_id.clone());
-            format!(
-                "warning: {} is only stopped, because {} is still running: repeat down later, or add --remove-orphans",
-                name(owner),
-                name(&run)
-            )
-        } else {
-            format!("warning: terminating {}, which is still running", name(&run))
-        });
-    }
-    if !busy.is_empty() {
-        stop(app, project, &args.names, args.timeout).await?;
-        services.retain(|one| !busy.contains(&one.id));
-    }
-    Ok(!busy.is_empty())
 }
 
 pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failure> {
