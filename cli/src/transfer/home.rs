@@ -23,6 +23,7 @@ use skein_proto::v1::{LocalFile, LocateProjectRequest, LocateProjectResponse, Se
 
 pub use self::notices::{tie_notice, warn_of_snapshots};
 use self::plan::{HomeFacts, PathUse};
+use super::local_node;
 use crate::{app::App, failure::Failure, images::spec_of};
 
 /// The flags of a deployment that concern its home.
@@ -209,6 +210,13 @@ impl SettledHome {
             copied: (!deployed.is_empty()).then(|| copies.map(|mount| mount.source.clone()).collect()),
             moves,
         };
+        // A machine that only shares its kernel with a node, such as a system container, has no agent to blame.
+        if facts.cluster.checkout.is_none()
+            && !facts.cluster.obstacle.is_empty()
+            && app.api.nodes().await.is_ok_and(|nodes| local_node::find(&nodes).is_none())
+        {
+            facts.cluster.obstacle.clear();
+        }
         if moves {
             import::use_previous_home(&mut facts, stack);
         }

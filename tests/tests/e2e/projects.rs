@@ -85,7 +85,8 @@ pub async fn project_files_move_and_never_replace_what_a_container_wrote() -> Re
     let inside = async |script: &str| cluster.skein(&["exec", "blog_web", "--", "sh", "-c", script]).await;
     let node =
         async || Ok::<_, anyhow::Error>(cluster.ready("blog_web", 1, LIMIT).await?.remove(0).node_name);
-    up("true").await?;
+    let said = up("true").await?;
+    ensure!(!said.contains("the agent cannot"), "{said}");
     let first = node().await?;
     let fetch = "curl --silent --fail --max-time 3 http://127.0.0.1:8080/a";
     wait::until("the port is open", LIMIT, async || {
