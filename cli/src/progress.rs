@@ -6,6 +6,7 @@ mod convergence;
 pub mod deployment;
 pub mod leaving;
 pub mod poll;
+pub mod replacements;
 
 use std::{collections::BTreeMap, time::Duration};
 

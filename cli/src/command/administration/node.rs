@@ -4,7 +4,7 @@ mod reboot;
 
 use std::{
     collections::{BTreeSet, HashMap},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use clap_complete::ArgValueCompleter;
@@ -16,7 +16,7 @@ use crate::{
     command::each,
     completion,
     failure::Failure,
-    progress::{self, WaitArgs, WaitGoal, leaving},
+    progress::{self, WaitArgs, WaitGoal, leaving, replacements},
     watch::live::{self, RefreshTrigger},
 };
 
@@ -206,22 +206,7 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
                 nodes => app.print_list(nodes),
             }
         }
-        NodeCommand::Drain(args) => {
-            let within = if args.force { Some(Duration::ZERO) } else { args.deadline };
-            for node in &args.nodes.nodes {
-                warn_of_data_left_behind(app, node).await;
-                if args.traffic {
-                    app.api.leave_traffic(node).await?;
-                }
-            }
-            if args.traffic && !args.force && !args.wait.detach {
-                for node in &args.nodes.nodes {
-                    leaving::wait(app, node, args.wait.wait_timeout).await?;
-                }
-            }
-            let drained = set(app, &args.nodes, Availability::Drained, within, "draining").await?;
-            progress::wait(app, drained, &args.wait).await
-        }
+        NodeCommand::Drain(args) => drain(app, &args).await,
         NodeCommand::Activate(args) => {
             set(app, &args.nodes, Availability::Active, None, "active").await.map(|_| ())
         }
@@ -245,6 +230,29 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
             Ok(())
         }
     }
+}
+
+async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
+    let within = if args.force { Some(Duration::ZERO) } else { args.deadline };
+    for node in &args.nodes.nodes {
+        warn_of_data_left_behind(app, node).await;
+        if args.traffic {
+            app.api.leave_traffic(node).await?;
+        }
+    }
+    if args.traffic && !args.force && !args.wait.detach {
+        for node in &args.nodes.nodes {
+            leaving::wait(app, node, args.wait.wait_timeout).await?;
+        }
+    }
+    let (mut moved, started) = (Vec::new(), Instant::now());
+    for node in args.nodes.nodes.iter().filter(|_| !args.force && !args.wait.detach) {
+        // The drain itself reports a node that cannot be read.
+        moved.extend(app.api.instances("", node).await.unwrap_or_default());
+    }
+    let drained = set(app, &args.nodes, Availability::Drained, within, "draining").await?;
+    progress::wait(app, drained, &args.wait).await?;
+    replacements::wait(app, moved, args.wait.wait_timeout.saturating_sub(started.elapsed())).await
 }
 
 /// `--force` is the confirmation, because the refusal without it names the data before any other obstacle.

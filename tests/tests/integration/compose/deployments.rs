@@ -4,6 +4,7 @@ use std::{process::Stdio, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use skein_agent_core::container::ContainerHealth;
 use skein_tests::{process, wait};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
@@ -189,5 +190,19 @@ async fn logs_are_selected_by_project_service_and_instance() -> Result<()> {
     assert_eq!(shop.succeeds("logs shop_web.2 --no-prefix").await?, "I am shop_web.2\n");
     shop.exits("logs shop_web.2 --no-prefix --timestamps", 0, &["Z I am shop_web.2\n"]).await?;
     shop.exits("logs shop_web.9", 1, &["shop_web.9"]).await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_waits_for_the_last_replacement() -> Result<()> {
+    let mut shop =
+        Shop::up("web: { image: 'a:1', deploy: { update_config: { order: stop-first } } }").await?;
+    shop.cluster.add_agent(&[]).await?;
+    shop.exits("node drain n1", 0, &[]).await?;
+    assert_eq!(shop.succeeds("compose ps --status running --format {{.Node}}").await?, "n2\n");
+    shop.succeeds("node activate n1").await?;
+    let health = ContainerHealth::Unhealthy { output: "migrating".to_owned() };
+    shop.cluster.engine("n1")?.set_faults(|faults| faults.health = Some(health));
+    shop.exits("node drain n2 --wait-timeout 15s", 0, &["warning: shop_web.1 is not ready"]).await?;
     shop.cluster.stop().await
 }
