@@ -154,6 +154,8 @@ impl NetworkController {
             self.is_stale = true;
             self.save_at.get_or_insert_with(|| Instant::now() + save_delay(self.saved.view.members.len()));
             self.journal = self.journal.take().and_then(|journal| journal.append(&changes).ok());
+            // They can be as large as the view, and the new plan can reuse their memory.
+            drop(changes);
             if self.journal.is_none() && !self.is_save_failing {
                 self.save();
             }

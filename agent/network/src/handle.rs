@@ -11,12 +11,13 @@ use skein_common::{
 };
 use tokio::{
     sync::{Notify, watch},
-    task, time,
+    time,
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     controller::NetworkController, host_ports::HostPorts, peers, plan::LocalFacts, probe::ContainerProbe,
+    step_thread::StepThread,
 };
 
 const REPAIR_EVERY: Duration = Duration::from_millis(500);
@@ -188,6 +189,7 @@ impl NetworkTask {
         stop: CancellationToken,
     ) {
         let Self { mut controller, shared } = self;
+        let thread = StepThread::start();
         // The first step adopts the checkpoint's state, so that an update can remove it.
         let (mut updates, mut received) = (Vec::new(), 0);
         loop {
@@ -195,12 +197,11 @@ impl NetworkTask {
                 host_ports: host_ports.borrow_and_update().clone(),
                 ..peers.borrow_and_update().clone()
             };
-            let span = tracing::Span::current();
-            let step = task::spawn_blocking(move || {
-                span.in_scope(|| controller.step(updates, facts));
+            let step = thread.run(move || {
+                controller.step(updates, facts);
                 controller
             });
-            let Ok(stepped) = step.await else { return };
+            let Some(stepped) = step.await else { return };
             controller = stepped;
             if !Arc::ptr_eq(&shared.view.borrow(), &controller.published) {
                 shared.view.send_replace(Arc::clone(&controller.published));
@@ -216,7 +217,7 @@ impl NetworkTask {
             shared.progress.send_if_modified(|known| peers::replace(known, progress));
             tokio::select! {
                 biased;
-                () = stop.cancelled() => return drop(task::spawn_blocking(move || controller.save()).await),
+                () = stop.cancelled() => return thread.run(move || controller.save()).await.unwrap_or_default(),
                 () = shared.arrived.notified() => {}
                 Ok(()) = host_ports.changed() => {}
                 Ok(()) = peers.changed() => {}

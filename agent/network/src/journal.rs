@@ -66,8 +66,8 @@ impl Journal {
 
     /// Consumes the journal if it fails, because later records would follow a gap.
     pub(crate) fn append(mut self, changes: &ViewChanges) -> io::Result<Self> {
-        let content = skein_msgpack::to_vec(&(self.checkpoint, changes)).map_err(io::Error::other)?;
-        let record = FORMAT.encode(&content);
+        let record =
+            FORMAT.encode(&skein_msgpack::to_vec(&(self.checkpoint, changes)).map_err(io::Error::other)?);
         let length = u32::try_from(record.len()).map_err(io::Error::other)?;
         self.file.write_all(&[&length.to_le_bytes()[..], &record].concat())?;
         Ok(self)

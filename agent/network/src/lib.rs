@@ -31,6 +31,7 @@ pub mod probe;
 mod probe_loop;
 mod routes;
 mod saved;
+mod step_thread;
 mod table;
 mod tcp_reset;
 mod tunnel;

@@ -6,7 +6,14 @@
 //!
 //! See `saved_keys` for where certificates are stored.
 
-use std::{collections::BTreeSet, fs, io, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, BufWriter, Write as _},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -18,7 +25,7 @@ use skein_common::{
     endpoint::{EndpointsUpdate, ServiceEndpoints},
     service::Route,
 };
-use skein_os::durable_file::{self, FileFormat};
+use skein_os::durable_file::FileFormat;
 use skein_proto::v1;
 use tokio::{
     sync::watch,
@@ -117,12 +124,17 @@ impl SavedEndpoints {
     }
 
     fn save(&self, remembered: &EndpointTable) -> io::Result<()> {
-        let wire = v1::EndpointsUpdate {
-            services: remembered.services().map(|service| service.as_ref().into()).collect(),
-            labels: Some(v1::NodeLabels { labels: remembered.labels().clone().into_iter().collect() }),
-            ..v1::EndpointsUpdate::default()
-        };
-        durable_file::replace(&self.folder, FILE, &FORMAT.encode(&wire.encode_to_vec()))?;
+        let labels = Some(v1::NodeLabels { labels: remembered.labels().clone().into_iter().collect() });
+        // Concatenated messages decode as one, so only one service is in memory at a time.
+        FORMAT.stream_private(&self.folder, FILE, |file| {
+            let mut file = BufWriter::new(file);
+            for service in remembered.services() {
+                let services = vec![service.as_ref().into()];
+                file.write_all(&v1::EndpointsUpdate { services, ..Default::default() }.encode_to_vec())?;
+            }
+            file.write_all(&v1::EndpointsUpdate { labels, ..Default::default() }.encode_to_vec())?;
+            file.flush()
+        })?;
         let configs = |is_included: fn(&ServiceEndpoints) -> bool| -> BTreeSet<ConfigId> {
             let routes = remembered.services().filter(|one| is_included(one)).flat_map(|one| &one.routes);
             routes.flat_map(Route::configs).filter_map(|config| config.id).collect()
