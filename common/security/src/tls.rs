@@ -76,6 +76,8 @@ impl ApiServer {
             .with_single_cert(chain.clone(), key.clone_key().into())?;
         let mut users = builder()?.with_no_client_auth().with_single_cert(chain, key.into())?;
         nodes.alpn_protocols = vec![H2.to_vec()];
+        // An agent starts each session with new settings, and only the master that issued a ticket would accept it.
+        nodes.send_tls13_tickets = 0;
         users.alpn_protocols = vec![H2.to_vec(), HTTP_1.to_vec()];
         Ok(Self { nodes: Arc::new(nodes), users: Arc::new(users) })
     }
@@ -382,6 +384,7 @@ mod tests {
             client.read_tls(&mut io::Cursor::new(&bytes)).unwrap();
             client.process_new_packets()?;
         }
+        assert!(server.server_name() != Some(NODES_NAME) || client.tls13_tickets_received() == 0);
         Ok(server.peer_certificates().and_then(|chain| key_digest(&chain[0])))
     }
 
