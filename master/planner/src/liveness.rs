@@ -238,8 +238,7 @@ impl FailureDetector {
         self.detect_mass_failure(state, now);
         let mut judgement =
             LivenessEvaluation { held: self.held.iter().copied().collect(), ..LivenessEvaluation::default() };
-        for (id, watched) in &self.nodes {
-            let Some(node) = state.node(*id) else { continue };
+        for ((id, watched), node) in self.nodes.iter().zip(state.nodes()) {
             let (liveness, reason) = match (self.conclude(node, *watched, now), self.rejections.get(id)) {
                 ((verdict, _), Some(rejection)) if verdict != Liveness::Ready => {
                     rejection.explain(node, verdict)
@@ -258,21 +257,24 @@ impl FailureDetector {
         judgement
     }
 
+    /// Afterward, `self.nodes` has the same nodes as the state, in the same order.
     fn sync_with_state(&mut self, state: &ClusterState, now: Duration) {
-        self.nodes.retain(|id, _| state.node(*id).is_some());
-        self.held.retain(|id| state.node(*id).is_some_and(|node| node.liveness != Liveness::Down));
-        let joined: Vec<_> = state.nodes().map(|n| n.id).filter(|id| !self.nodes.contains_key(id)).collect();
-        joined.into_iter().for_each(|id| self.record_heartbeat(id, now));
-        // A Hello counts as a heartbeat, even if the node's session failed or has not started.
-        let registered = self.nodes.iter().filter(|(id, watched)| {
-            let is_ready = state.node(**id).is_some_and(|node| node.liveness == Liveness::Ready);
-            is_ready && watched.believed != Liveness::Ready && watched.unknown_at <= now
-        });
-        let registered: Vec<_> = registered.map(|(id, _)| *id).collect();
-        registered.into_iter().for_each(|id| self.record_heartbeat(id, now));
-        for (id, watched) in &mut self.nodes {
-            watched.believed = state.node(*id).map_or(Liveness::Ready, |node| node.liveness);
+        if !self.nodes.keys().eq(state.nodes().map(|node| &node.id)) {
+            self.nodes.retain(|id, _| state.node(*id).is_some());
+            let joined: Vec<_> =
+                state.nodes().map(|n| n.id).filter(|id| !self.nodes.contains_key(id)).collect();
+            joined.into_iter().for_each(|id| self.record_heartbeat(id, now));
         }
+        self.held.retain(|id| state.node(*id).is_some_and(|node| node.liveness != Liveness::Down));
+        // A Hello counts as a heartbeat, even if the node's session failed or has not started.
+        let mut registered = Vec::new();
+        for (watched, node) in self.nodes.values_mut().zip(state.nodes()) {
+            let was_ready = mem::replace(&mut watched.believed, node.liveness) == Liveness::Ready;
+            if node.liveness == Liveness::Ready && !was_ready && watched.unknown_at <= now {
+                registered.push(node.id);
+            }
+        }
+        registered.into_iter().for_each(|id| self.record_heartbeat(id, now));
     }
 
     /// Ends the wait for overdue nodes whose machines are silent. A mass failure is not yet visible to the circuit

@@ -182,7 +182,7 @@ fn is_known_to_agent(instance: &Instance) -> bool {
 }
 
 fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instance) -> Option<Assignment> {
-    let spec = state.spec_of(instance)?;
+    let (spec, service) = (state.spec_of(instance)?, state.service(instance.service));
     let resized = state.resized_resources(instance);
     let desired = effective(instance, drains);
     let mut container =
@@ -190,7 +190,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
     if desired > DesiredState::Run && instance.occupies().is_some() {
         container.stop_grace = state.stop_timeout(instance).unwrap_or(container.stop_grace);
     }
-    if let Some(service) = state.service(instance.service) {
+    if let Some(service) = service {
         container.pull =
             pull_policy(&container, service.scheduled_for.is_some() && service.purpose.is_none());
         if let Some(node) =
@@ -203,8 +203,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         Slot::Number(number) => number,
         Slot::Node(_) => 0,
     };
-    let named =
-        state.service(instance.service).filter(|one| container.is_in_project() && one.has_container_name());
+    let named = service.filter(|one| container.is_in_project() && one.has_container_name());
     Some(Assignment {
         instance: instance.id,
         service: instance.service,
@@ -229,10 +228,8 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         is_named: spec.wants_address(),
         // A node that returns from a snapshot does not know that a job has finished. Backups follow the current spec,
         // even for an instance of an older generation.
-        fenced: spec.mode.is_job()
-            || state.service(instance.service).is_some_and(|service| service.spec.is_fenced()),
-        exclusive_sources: state
-            .service(instance.service)
+        fenced: spec.mode.is_job() || service.is_some_and(|service| service.spec.is_fenced()),
+        exclusive_sources: service
             .into_iter()
             .flat_map(|service| service.spec.exclusive_mounts())
             .flat_map(|mount| [&mount.source].into_iter().chain(mount.home_volume().map(|home| &home.path)))
@@ -240,11 +237,9 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             .collect(),
         awaited_ports: awaited_ports(state, instance, spec),
         route_ports: route_ports(state, instance, spec),
-        may_sleep: state
-            .service(instance.service)
-            .is_some_and(|service| crate::sleep::wakes_on_request(&service.spec)),
+        may_sleep: service.is_some_and(|service| crate::sleep::wakes_on_request(&service.spec)),
         anonymous_volumes: state.volumes().anonymous_volumes_of(instance),
-        priority: state.service(instance.service).map(|service| service.spec.placement.priority),
+        priority: service.map(|service| service.spec.placement.priority),
         devices: instance.devices.clone(),
         attempt: instance.observed.progress.attempt,
         known: known(instance),

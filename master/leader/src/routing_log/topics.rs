@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
+use imbl::{OrdMap, ordmap::DiffItem};
 use skein_common::{
     NodeId, ServiceId,
     routed::{NetworkKey, Shard, ShardSums},
@@ -73,7 +73,7 @@ pub(super) struct Topics<C: RoutingCodec> {
     /// None is empty.
     contents: OrdMap<Topic, TopicContent<C>>,
     /// Each group, under every element of its audience.
-    groups: OrdSet<(u64, Topic)>,
+    groups: OrdMap<u64, Arc<BTreeSet<Topic>>>,
 }
 
 /// The topics that one node has at one version.
@@ -147,8 +147,7 @@ impl<C: RoutingCodec> Topics<C> {
             let node = position.node;
             let local = self.residents.range((node, Ipv4Addr::UNSPECIFIED)..=(node, Ipv4Addr::BROADCAST));
             for name in BTreeSet::from_iter(local.flat_map(|(_, audience)| audience.iter().copied())) {
-                let groups = self.groups.range((name, Topic::Everything)..(name, Topic::Sources));
-                wanted.extend(groups.map(|(_, group)| group));
+                wanted.extend(self.groups.get(&name).into_iter().flat_map(|groups| groups.iter()));
             }
             wanted.extend(position.used.iter().filter_map(|service| self.sampled_from(*service)));
         }
@@ -162,7 +161,9 @@ impl<C: RoutingCodec> Topics<C> {
         }
         let content = self.contents.entry(topic.clone()).or_default();
         if content.entries.is_empty() {
-            self.groups.extend(topic.audience().iter().map(|name| (*name, topic.clone())));
+            for name in topic.audience() {
+                Arc::make_mut(self.groups.entry(*name).or_default()).insert(topic.clone());
+            }
         }
         content.changed_in = self.number;
         content.add_hash(entry.shard, entry.hash);
@@ -179,7 +180,11 @@ impl<C: RoutingCodec> Topics<C> {
         if content.entries.is_empty() {
             self.contents.remove(topic);
             for name in topic.audience() {
-                self.groups.remove(&(*name, topic.clone()));
+                let groups = Arc::make_mut(self.groups.entry(*name).or_default());
+                groups.remove(topic);
+                if groups.is_empty() {
+                    self.groups.remove(name);
+                }
             }
         }
     }

@@ -79,22 +79,26 @@ impl NetworkBook {
         }
         let mut services = changed_keys(&before.services, &state.services);
         let mut instances = changed_keys(&before.instances, &state.instances);
-        instances.extend(nodes.iter().flat_map(|node| state.instances_on(*node)).map(|instance| instance.id));
-        for (service, slot) in state.volumes().changed_backups(before.volumes()) {
-            instances.extend(state.instances_in(service, slot).map(|instance| instance.id));
-        }
-        // A host name can contain a label, which changes without a rollout.
-        let labels = |state: &ClusterState, id| state.service(id).map(|service| service.spec.labels.clone());
-        for id in services.iter().filter(|id| labels(before, **id) != labels(state, **id)) {
-            instances.extend(state.instances_of(*id).map(|instance| instance.id));
-        }
         if has_new_settings {
             services.extend(state.services.keys());
             instances.extend(state.instances.keys());
+        } else {
+            instances
+                .extend(nodes.iter().flat_map(|node| state.instances_on(*node)).map(|instance| instance.id));
+            for (service, slot) in state.volumes().changed_backups(before.volumes()) {
+                instances.extend(state.instances_in(service, slot).map(|instance| instance.id));
+            }
+            // A host name can contain a label, which changes without a rollout.
+            let labels =
+                |state: &ClusterState, id| state.service(id).map(|service| service.spec.labels.clone());
+            for id in services.iter().filter(|id| labels(before, **id) != labels(state, **id)) {
+                instances.extend(state.instances_of(*id).map(|instance| instance.id));
+            }
+            // Instances report the ports of their images.
+            let records =
+                instances.iter().filter_map(|id| state.instance(*id).or_else(|| before.instance(*id)));
+            services.extend(records.map(|instance| instance.service));
         }
-        // Instances report the ports of their images.
-        let records = instances.iter().filter_map(|id| state.instance(*id).or_else(|| before.instance(*id)));
-        services.extend(records.map(|instance| instance.service));
         self.write_members(before, &instances);
         services.into_iter().for_each(|service| self.write_service(service));
     }
