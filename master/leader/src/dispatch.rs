@@ -59,7 +59,6 @@ pub enum Trigger<'a> {
 pub struct DispatchPass<'a, C: RoutingCodec> {
     pub state: &'a ClusterState,
     pub books: &'a DispatchBooks<C>,
-    pub sessions: usize,
     /// Pauses and drains count from the end of the work that precedes them.
     pub clock: &'a dyn Fn() -> LeaderTime,
 }

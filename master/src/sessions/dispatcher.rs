@@ -89,12 +89,7 @@ impl DispatchDriver {
         let mut work = || {
             let SessionContext { store, dispatch, receivers, .. } = &*self.context;
             let clock = &|| LeaderTime { now: store.now(), elapsed: receivers.heard.now() };
-            let pass = DispatchPass {
-                state: &state,
-                books: &dispatch.books,
-                sessions: dispatch.registry.len(),
-                clock,
-            };
+            let pass = DispatchPass { state: &state, books: &dispatch.books, clock };
             for (node, news) in self.dispatcher.pass(trigger, &pass) {
                 dispatch.registry.notify(node, &news);
                 if news == SessionNews::Everything {

@@ -3,12 +3,12 @@
 //! Invariant: each change is a [`v1::RoutingChanges`] of its own. Concatenating such messages merges them, so nothing is
 //! encoded again for an update or for a node.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::OnceLock};
 
 use bytes::Bytes;
 use prost::Message as _;
 use skein_common::routed::{NetworkUpdate, Shard, ShardSums};
-use skein_master_leader::routing_log::{RoutingChange, RoutingCodec, RoutingKey, RoutingStep};
+use skein_master_leader::routing_log::{RoutingChange, RoutingCodec, RoutingKey, RoutingStep, TopicChanges};
 use skein_proto::{routing::PackedChanges, v1};
 use skein_security::crypto;
 use tokio::sync::{OnceCell, Semaphore};
@@ -21,10 +21,17 @@ static PACKING_THREADS: Semaphore = Semaphore::const_new(2);
 #[derive(Debug, Clone, Default)]
 pub struct WireRouting;
 
+#[derive(Debug, Default)]
+pub struct PackingCache {
+    packed: OnceLock<PackedChanges>,
+    /// Lets sessions wait for `packed` without a thread.
+    job: OnceCell<()>,
+}
+
 impl RoutingCodec for WireRouting {
     type Change = Bytes;
     type Packed = PackedChanges;
-    type Cache = OnceCell<PackedChanges>;
+    type Cache = PackingCache;
 
     fn encode(change: RoutingChange) -> Bytes {
         let (mut wire, mut network) = (v1::RoutingChanges::default(), NetworkUpdate::default());
@@ -65,20 +72,27 @@ pub(super) async fn parts(
     header: v1::EndpointsUpdate,
     step: RoutingStep<WireRouting>,
 ) -> Vec<v1::RoutingUpdate> {
-    let mut packed = Vec::new();
-    for changes in step.changes {
-        let shared = changes.clone();
-        let pack = || async move {
-            let _thread = PACKING_THREADS.acquire().await;
-            blocking::run(move || shared.pack()).await
-        };
-        packed.push(changes.cache.get_or_init(pack).await.clone());
+    for (index, changes) in step.changes.iter().enumerate() {
+        if changes.cache.packed.get().is_none() {
+            // One job packs all the rest, because each return to a busy runtime waits behind thousands of sessions.
+            let rest = step.changes[index..].to_vec();
+            let job = || async move {
+                let _thread = PACKING_THREADS.acquire().await;
+                blocking::run(move || rest.iter().for_each(|changes| drop(pack_once(changes)))).await;
+            };
+            changes.cache.job.get_or_init(job).await;
+        }
     }
+    let packed = step.changes.iter().map(|changes| pack_once(changes)).collect();
     let mut parts = PackedChanges::join_into_parts(packed, header, step.digest.into());
     if let Some(last) = parts.last_mut() {
         last.shard_sums = step.shard_sums.into_iter().map(|(shard, sum)| (shard.0.into(), sum)).collect();
     }
     parts
+}
+
+fn pack_once(changes: &TopicChanges<WireRouting>) -> PackedChanges {
+    changes.cache.packed.get_or_init(|| changes.pack()).clone()
 }
 
 pub(super) fn shard_sums(wire: &HashMap<u32, u64>) -> ShardSums {

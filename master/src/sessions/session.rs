@@ -13,6 +13,7 @@ use std::{
 
 use skein_common::{
     ClusterId, InstanceId, NodeId, Revision, SessionId,
+    cluster::NetworkMode,
     instance::{
         InstanceReport, ReportedStatus,
         assignment::{Assignment, AssignmentUpdate},
@@ -126,7 +127,9 @@ pub async fn serve(
     let (hello, position) = handshake::accept(&context, &mut inbound, node, source).await?;
     let process = AgentProcess { incarnation: hello.incarnation, source };
     let source = source.filter(|source| hello.description.address.parse() != Ok(*source));
+    // Isolated networks do not use it, so it can wait for the next version. Each one costs a message to every node.
     if source.is_some_and(|source| context.dispatch.books.network.lock().record_source(hello.node_id, source))
+        && context.store.snapshot().network_mode() != NetworkMode::Routed
     {
         context.dispatch.source_changed.notify_one();
     }

@@ -52,11 +52,13 @@ impl<C: RoutingCodec> RoutingPublisher<C> {
         let changed_nodes = mem::take(&mut self.changed_nodes);
         if network.is_some() || endpoints.is_some() {
             let version = self.log.append(network.unwrap_or_default(), endpoints, sent.number());
-            let bytes = if pass.sessions < SESSIONS_PER_PAUSE { 0 } else { version.last_step_bytes() };
+            // Nodes without a session count, so that updates leave a new leader time to open their sessions.
+            let sessions = pass.state.node_count();
+            let bytes = if sessions < SESSIONS_PER_PAUSE { 0 } else { version.last_step_bytes() };
             self.version = Some(version);
             self.sent_network = Some(self.network.clone());
             sent.record_confirmation(u64::MAX);
-            self.paused_until = (pass.clock)().elapsed + pause(pass.sessions, bytes);
+            self.paused_until = (pass.clock)().elapsed + pause(sessions, bytes);
             notices.push((None, SessionNews::Routing));
         } else {
             notices.extend(changed_nodes.into_iter().map(|node| (Some(node), SessionNews::Routing)));

@@ -15,10 +15,14 @@ use super::ClusterMetrics;
 
 /// Delay of the first recording after the start of leadership. Agents usually find the new leader within this time.
 const FIRST_AFTER: Duration = Duration::from_secs(2);
+/// A large cluster takes longer. An earlier recording would lack most nodes, and delay their sessions.
+const FIRST_AFTER_PER_NODE: Duration = Duration::from_millis(2);
 
 /// Runs until `stop`.
 pub async fn run(metrics: Arc<ClusterMetrics>, stop: CancellationToken) {
-    let mut ticks = interval_at(Instant::now() + FIRST_AFTER, RECORD_EVERY);
+    let nodes = u32::try_from(metrics.store.snapshot().node_count()).unwrap_or(u32::MAX);
+    let first = (FIRST_AFTER_PER_NODE * nodes).clamp(FIRST_AFTER, RECORD_EVERY);
+    let mut ticks = interval_at(Instant::now() + first, RECORD_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {

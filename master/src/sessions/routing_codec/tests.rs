@@ -14,7 +14,11 @@ use skein_common::{
     routed::{MemberState, NetworkView},
     service::{PortPublishing, STACK_LABEL, ServicePath, ServiceSpec},
 };
-use skein_master_leader::routing_log::{RoutingLog, RoutingPosition, RoutingVersion, SAMPLE_SIZE};
+use skein_master_leader::{
+    controller::LeaderTime,
+    dispatch::{DispatchBooks, DispatchPass, Dispatcher, Trigger},
+    routing_log::{RoutingLog, RoutingPosition, RoutingVersion, SAMPLE_SIZE},
+};
 use skein_master_planner::testing::{Cluster, Planning as _, in_networks, publishing, replicated};
 use skein_master_state::{
     ClusterState, CommandKind,
@@ -257,4 +261,28 @@ async fn an_agent_forgets_its_checksums_under_a_leader_that_sends_none() {
     let header = Some((&SentEndpoints::new(2).header(1, false, &BTreeMap::new())).into());
     agent.decoder.unpack(&v1::RoutingUpdate { header, ..Default::default() }).unwrap();
     assert!(agent.decoder.shard_sums.is_empty());
+}
+
+#[tokio::test]
+async fn one_job_packs_all_topics_of_an_update() {
+    let mut cluster = Cluster::routed(1);
+    (0..8).for_each(|number| _ = cluster.create(service(number, 1, None)));
+    cluster.settle();
+    let mut agent = Agent::new(cluster.node("n1"), true);
+    let step = Leader::default().publish(&cluster.state).step_from(&mut agent.position);
+    let topics = step.changes.clone();
+    parts(v1::EndpointsUpdate::default(), step).await;
+    assert_eq!((topics.len(), topics.iter().filter(|one| one.cache.job.initialized()).count()), (5, 1));
+}
+
+#[test]
+fn a_new_leader_paces_its_versions_before_the_nodes_have_reconnected() {
+    let (cluster, books) = (Cluster::routed(25), DispatchBooks::<WireRouting>::default());
+    let clock = &|| LeaderTime { now: cluster.now, elapsed: Duration::ZERO };
+    let (pass, mut dispatcher) =
+        (DispatchPass { state: &cluster.state, books: &books, clock }, Dispatcher::default());
+    dispatcher.pass(Trigger::NewTerm(None), &pass);
+    books.network.lock().record_source(cluster.node("n1"), [198, 18, 0, 9].into());
+    assert_eq!(dispatcher.pass(Trigger::Routing, &pass), []);
+    assert_eq!(dispatcher.next_pass().unwrap().0, Duration::from_millis(10));
 }

@@ -49,9 +49,8 @@ impl SimCluster {
     ) -> Option<()> {
         let (time, now) = (self.leader_time(master), self.now);
         let leader = self.leader(master, term)?;
-        let (state, books, sessions) = (&leader.state, &leader.books, leader.sessions.len());
-        let notices =
-            leader.dispatcher.pass(trigger, &DispatchPass { state, books, sessions, clock: &|| time });
+        let (state, books) = (&leader.state, &leader.books);
+        let notices = leader.dispatcher.pass(trigger, &DispatchPass { state, books, clock: &|| time });
         let next = leader
             .dispatcher
             .next_pass()
