@@ -61,6 +61,21 @@ impl DeploymentJudge {
     }
 }
 
+/// The services that made a deployment fail. A withdrawn success stores its service only in the reason.
+#[must_use]
+pub fn failures(result: &DeploymentResult) -> Vec<ServiceFailure> {
+    let is_withdrawn = result.outcome == DeploymentOutcome::Failed && result.failures.is_empty();
+    let Some((service, message)) = result.reason.split_once(": ").filter(|_| is_withdrawn) else {
+        return result.failures.clone();
+    };
+    vec![ServiceFailure {
+        service: service.to_owned(),
+        cause: "InstancesFailed".to_owned(),
+        message: message.to_owned(),
+        ..ServiceFailure::default()
+    }]
+}
+
 fn verdict(
     state: &ClusterState,
     deployment: &Deployment,

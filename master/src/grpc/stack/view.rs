@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{ServiceId, Timestamp};
 use skein_compose::stack::{image_pins::pinned_name, stored_file};
-use skein_master_planner::deployments::{ProgressState, ServiceProgress, progress};
+use skein_master_planner::deployments::{ProgressState, ServiceProgress, failures, progress};
 use skein_master_state::{
     ClusterState,
     workloads::deployments::{
@@ -36,12 +36,12 @@ pub(super) fn deployment(deployment: &Deployment) -> v1::Deployment {
         is_secret: file.is_secret,
         version: file.version.unwrap_or_default(),
     });
-    let failures = result.failures.iter().map(|failure| v1::DeploymentFailure {
-        service: failure.service.clone(),
-        reason: failure.cause.clone(),
-        message: failure.message.clone(),
-        instance: failure.log_source.clone(),
-        log: failure.log.clone(),
+    let failures = failures(result).into_iter().map(|failure| v1::DeploymentFailure {
+        service: failure.service,
+        reason: failure.cause,
+        message: failure.message,
+        instance: failure.log_source,
+        log: failure.log,
     });
     let is_project = deployment.services.iter().any(|one| one.spec.is_in_project());
     v1::Deployment {

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::service::{ServiceSpec, rollout::RolloutPhase};
-use skein_master_planner::deployments::rollback;
+use skein_master_planner::deployments::{failures, rollback};
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, Rejection,
     command::{Actor, Precondition, RequestKey},
@@ -192,7 +192,7 @@ impl SimCluster {
                 .or((!service.spec.depends_on.is_empty()).then_some(Excuse::Dependency))
         };
         let causes: Option<Vec<_>> =
-            deployment.result.failures.iter().map(|one| cause_of(&one.service)).collect();
+            failures(&deployment.result).iter().map(|one| cause_of(&one.service)).collect();
         causes?.into_iter().filter(|cause| *cause != Excuse::Dependency).min()
     }
 }
