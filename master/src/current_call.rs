@@ -44,6 +44,9 @@ pub struct CallOrigin {
     /// A master makes the call on its own behalf, for example to join.
     #[serde(default)]
     pub is_master: bool,
+    /// No quorum has confirmed the token, so the call's commands must carry it.
+    #[serde(skip)]
+    pub is_unconfirmed: bool,
 }
 
 /// What a handler reports to the audit log.
@@ -140,7 +143,8 @@ pub fn record(change: impl FnOnce(&mut CallDetails)) {
 
 #[must_use]
 pub fn origin() -> CallOrigin {
-    CALL.try_with(|call| call.origin).unwrap_or(CallOrigin { address: None, token: None, is_master: true })
+    CALL.try_with(|call| call.origin)
+        .unwrap_or_else(|_| CallOrigin { is_master: true, ..CallOrigin::default() })
 }
 
 /// Marks a call as forwarded on behalf of the current caller.

@@ -77,7 +77,7 @@ impl CommandMeter {
     /// There are few actors: users, agents, and the leader's controllers by name.
     pub fn count(&self, actor: &Actor, accepted: bool) {
         let name = match actor {
-            Actor::User | Actor::Person(_) | Actor::Deployer { .. } => "user",
+            Actor::User | Actor::Person(_) | Actor::Deployer { .. } | Actor::TokenHolder { .. } => "user",
             Actor::Agent(_) => "agent",
             Actor::Controller(name) => name,
         };

@@ -189,6 +189,7 @@ pub(crate) struct StoreInner {
     may_campaign: AtomicBool,
     pub log: LogReader,
     syncs: Arc<Meter>,
+    quorum_reads: Meter,
     opened_at: Timestamp,
     pub version: MasterVersion,
     upgrade_delay: Duration,
@@ -331,6 +332,7 @@ impl Store {
             may_campaign: AtomicBool::new(false),
             log: reader,
             syncs,
+            quorum_reads: Meter::default(),
             opened_at: clock::now(),
             version: options.version,
             upgrade_delay: options.upgrade_delay,
@@ -440,6 +442,12 @@ impl Store {
     #[must_use]
     pub fn syncs(&self) -> catalogue::DurationSummary {
         self.0.syncs.read()
+    }
+
+    /// The linearizable reads that a quorum has confirmed for this master.
+    #[must_use]
+    pub fn quorum_reads(&self) -> catalogue::DurationSummary {
+        self.0.quorum_reads.read()
     }
 
     /// Counts the commands that this master applied, by actor and by whether they were accepted.

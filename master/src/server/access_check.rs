@@ -3,8 +3,8 @@
 //! Invariant: every API call passes through here. The identity comes from the connection (a node key, another master,
 //! or this master's local socket) or from a token. An identity that a client merely claims is ignored; only other
 //! masters may forward a call on behalf of someone else. When a token is revoked or a node is removed, its open streams
-//! are closed. This master's state may lag, so the leader confirms a token before it can change anything, and a read
-//! is checked again once it has its result.
+//! are closed. This master's state may lag, so a token changes something only if a quorum has confirmed it, or if it
+//! is still valid when its command is applied. A read is checked again once it has its result.
 //!
 //! See `skein_master_state::authorization` for which objects a command may change.
 
@@ -14,7 +14,7 @@ use std::{future::pending, path::PathBuf, sync::Arc, time::Duration};
 
 use skein_common::access::{Caller, Digest, Role, User};
 use skein_master_consensus::store::{LEADER_TIMEOUT, Store};
-use skein_master_state::access::AccessState;
+use skein_master_state::{Capability, access::AccessState};
 use skein_proto::{Method, v1::Access};
 use skein_security::{TokenPurpose, TokenText};
 use tokio::{
@@ -60,6 +60,14 @@ const LEADERLESS: [&str; 4] = [
     "/skein.v1.BackupService/ListBackups",
     "/skein.v1.BackupService/SaveBackup",
 ];
+/// Frequent calls whose only effects are commands, which the receiving master proposes.
+const ONLY_COMMANDS: [&str; 5] = [
+    "/skein.v1.ServiceService/ApplyService",
+    "/skein.v1.ServiceService/CreateService",
+    "/skein.v1.ServiceService/DeleteService",
+    "/skein.v1.ServiceService/ScaleService",
+    "/skein.v1.ServiceService/UpdateService",
+];
 /// A reflection stream buffers several file descriptors, so it counts as this many anonymous calls.
 const REFLECTION_WEIGHT: usize = 16;
 /// Maximum concurrent linearizable lookups of unknown tokens and keys. Further ones are rejected immediately.
@@ -87,6 +95,8 @@ pub(super) struct AccessCheck {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Credentials {
     Token(Digest),
+    /// A token that the state machine checks when it applies the call's commands.
+    UnconfirmedToken(Digest),
     Key(Digest),
 }
 
@@ -194,7 +204,8 @@ impl AccessCheck {
                 Ok(identified) => identified,
                 Err(error) => return deny(origin, error),
             };
-        if let Some(Credentials::Token(token)) = credentials {
+        origin.is_unconfirmed = matches!(credentials, Some(Credentials::UnconfirmedToken(_)));
+        if let Some(Credentials::Token(token) | Credentials::UnconfirmedToken(token)) = credentials {
             origin.token = Some(token);
         } else if peer.as_ref().is_some_and(|peer| peer.kind == PeerKind::Master) {
             origin = forward_to_leader::origin(request.headers()).unwrap_or(origin);
@@ -226,7 +237,10 @@ impl AccessCheck {
                 self.until_revoked(credentials, call.caller.clone(), response)
             }
             // The handler may have caught up with the leader, or waited for a long time.
-            Some((credentials, method)) if method.access == Access::Viewer && method.path != END_SESSION => {
+            Some((credentials, method))
+                if origin.is_unconfirmed
+                    || (method.access == Access::Viewer && method.path != END_SESSION) =>
+            {
                 lost_access(&self.store, credentials, &call.caller)
                     .map_or(response, |error| Status::from(CallError::from(error)).into_http())
             }
@@ -297,6 +311,9 @@ impl AccessCheck {
         }
         let Some(text) = token(headers)? else { return Ok((Caller::Unknown, None)) };
         let token = TokenText::digest_of(text);
+        if let Some(user) = self.unconfirmed_writer(token, path) {
+            return Ok((Caller::User(user), Some(Credentials::UnconfirmedToken(token))));
+        }
         let user = self.user_of(text, Method::at(path)).await?;
         if Method::at(path).is_some_and(|method| method.requires_tls() && method.access != Access::Public) {
             let state = self.store.snapshot();
@@ -310,6 +327,18 @@ impl AccessCheck {
             }
         }
         Ok((Caller::User(user), Some(Credentials::Token(token))))
+    }
+
+    /// The user of a token that can be checked with the call's commands, which saves a round trip to a quorum. A
+    /// follower needs that round trip to catch up, and a deployer's permissions depend on the latest state.
+    fn unconfirmed_writer(&self, token: Digest, path: &str) -> Option<Arc<User>> {
+        let state = self.store.snapshot();
+        let user = state.access().user_of(token, self.store.now())?;
+        let can_defer = ONLY_COMMANDS.contains(&path)
+            && user.role >= Role::Operator
+            && state.supports(Capability::TokensInCommands)
+            && self.store.leadership().borrow().is_self;
+        can_defer.then(|| user.clone())
     }
 
     /// The user of a token. A local state that lags may lack a new token, or still have a revoked one.
@@ -372,10 +401,12 @@ impl AccessCheck {
 fn lost_access(store: &Store, credentials: Credentials, caller: &Caller) -> Option<AccessError> {
     let state = store.snapshot();
     match (credentials, caller) {
-        (Credentials::Token(token), Caller::User(user)) => match state.access().user_of(token, store.now()) {
-            Some(now) => (now != user).then_some(AccessError::PermissionsChanged),
-            None => Some(AccessError::Revoked),
-        },
+        (Credentials::Token(token) | Credentials::UnconfirmedToken(token), Caller::User(user)) => {
+            match state.access().user_of(token, store.now()) {
+                Some(now) => (now != user).then_some(AccessError::PermissionsChanged),
+                None => Some(AccessError::Revoked),
+            }
+        }
         // The node may have renewed its key in the meantime.
         (Credentials::Key(_), Caller::Node(node)) if state.access().node_keys.contains_key(node) => None,
         _ => Some(AccessError::Revoked),

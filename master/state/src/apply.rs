@@ -263,7 +263,9 @@ impl ApplyContext<'_> {
             (false, _) => instance.observed.message.clone(),
         };
         let author = match self.actor {
-            Actor::User | Actor::Person(_) | Actor::Deployer { .. } => TransitionAuthor::User,
+            Actor::User | Actor::Person(_) | Actor::Deployer { .. } | Actor::TokenHolder { .. } => {
+                TransitionAuthor::User
+            }
             Actor::Agent(_) => TransitionAuthor::Agent,
             Actor::Controller(name) if name == Actor::OBSERVER => TransitionAuthor::Agent,
             Actor::Controller(_) => TransitionAuthor::Masters,
@@ -369,6 +371,7 @@ impl ApplyContext<'_> {
         match self.actor {
             Actor::User => "user".to_owned(),
             Actor::Person(name) | Actor::Deployer { name, .. } => name.clone(),
+            Actor::TokenHolder { user, .. } => user.name.clone(),
             Actor::Agent(node) => format!("node {}", self.state.node_name(*node)),
             Actor::Controller(name) => name.clone(),
         }

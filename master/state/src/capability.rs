@@ -171,6 +171,8 @@ capabilities! {
     SIXTH {
         /// The cluster's schedule backs up services without a policy, including the host paths of projects.
         ImplicitBackups,
+        /// A command can carry its caller's token, which is checked when the command is applied.
+        TokensInCommands,
     }
 }
 

@@ -25,6 +25,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use skein_common::{
     ClusterId, ConfigId, FieldViolation, InstanceId, NodeId, PoolId, Revision, ServiceId, SilenceId,
     Timestamp,
+    access::{Digest, User},
     alert::{AlertConfig, Silence},
     cluster::{ClusterConfig, RebalanceGoal},
     config::ConfigSpec,
@@ -102,6 +103,12 @@ pub enum Actor {
     Deployer {
         name: String,
         authorized_at: Revision,
+    },
+    /// An operator or admin whose token no quorum has confirmed. The command applies only if the token is still valid,
+    /// and its user unchanged.
+    TokenHolder {
+        user: Arc<User>,
+        token: Digest,
     },
     Agent(NodeId),
     /// A controller of the leader, with its name.
@@ -346,7 +353,7 @@ impl Actor {
 
     #[must_use]
     pub const fn is_user(&self) -> bool {
-        matches!(self, Self::User | Self::Person(_) | Self::Deployer { .. })
+        matches!(self, Self::User | Self::Person(_) | Self::Deployer { .. } | Self::TokenHolder { .. })
     }
 }
 

@@ -27,8 +27,8 @@ use crate::{
 };
 
 const CLIENTS: [usize; 3] = [1, 16, 256];
-/// The lowest expected ratio to etcd's rate for each of these: the usual result, less its variation between runs.
-const TARGETS: [f64; 3] = [1.0, 1.6, 1.85];
+/// The lowest expected ratio to etcd's rate for each of these.
+const TARGETS: [f64; 3] = [1.0, 1.7, 2.0];
 const MANY_SERVICES: usize = 1_500;
 const VALUE_BYTES: usize = 256;
 /// Parts of a round. The speed of a shared machine changes within seconds, so the sides take short turns.

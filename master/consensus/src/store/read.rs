@@ -48,7 +48,8 @@ impl Store {
     pub fn linearize(&self) -> BoxFuture<'_, Result<Revision, ReadError>> {
         Box::pin(async move {
             let inner = &*self.0;
-            let deadline = Instant::now() + LEADER_TIMEOUT;
+            let began = Instant::now();
+            let deadline = began + LEADER_TIMEOUT;
             let mut delay = TRY_AGAIN;
             let index = loop {
                 let asked = tokio::time::timeout_at(deadline, inner.read_index()).await;
@@ -61,6 +62,7 @@ impl Store {
                 }
                 inner.wait_before_retry(&mut delay, deadline).await;
             };
+            inner.quorum_reads.record(began.elapsed());
             match tokio::time::timeout(APPLY_TIMEOUT, inner.applied(Revision(index))).await {
                 Ok(Some(revision)) => Ok(revision),
                 Ok(None) | Err(_) => {

@@ -412,7 +412,12 @@ async fn authorize(store: &Store, kind: &CommandKind) -> Result<Actor, CallError
 /// The actor that represents a caller in the log and in events.
 pub fn actor(caller: &Caller) -> Actor {
     match caller {
-        Caller::User(user) => Actor::Person(user.name.clone()),
+        Caller::User(user) => match current_call::origin() {
+            current_call::CallOrigin { token: Some(token), is_unconfirmed: true, .. } => {
+                Actor::TokenHolder { user: user.clone(), token }
+            }
+            _ => Actor::Person(user.name.clone()),
+        },
         Caller::Root => Actor::Person("root".to_owned()),
         Caller::Node(node) => Actor::Agent(*node),
         Caller::Anybody | Caller::Unknown => Actor::User,

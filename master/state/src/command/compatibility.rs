@@ -114,6 +114,7 @@ fn level_of_credentials(kind: &CommandKind) -> FeatureLevel {
 
 const fn level_of_actor(actor: &Actor) -> FeatureLevel {
     match actor {
+        Actor::TokenHolder { .. } => FeatureLevel::SIXTH,
         Actor::Deployer { .. } => FeatureLevel::THIRD,
         Actor::Person(_) => FeatureLevel::SECOND,
         Actor::User | Actor::Agent(_) | Actor::Controller(_) => FeatureLevel::FIRST,

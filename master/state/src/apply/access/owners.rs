@@ -74,10 +74,18 @@ pub(crate) fn set(
 
 /// Rejects a deployer's command if its service or the owner of one of its names changed after it was authorized. The
 /// proposer then authorizes it again. The rules themselves are not evaluated here, so they can differ between versions.
+///
+/// Also rejects a command whose token was revoked, or whose user has changed.
 pub(crate) fn check_authorization_is_current(
     state: &ClusterState,
     command: &Command,
 ) -> Result<(), Rejection> {
+    if let Actor::TokenHolder { user, token } = &command.actor
+        && state.access().user_of(*token, command.at) != Some(user)
+    {
+        let message = "the token was revoked, or its user's permissions have changed";
+        return Err(precondition(Precondition::StaleAuthorization, message));
+    }
     let Actor::Deployer { authorized_at, .. } = command.actor else { return Ok(()) };
     let is_later = |revision: Revision| revision > authorized_at;
     let was_taken = |spec: &Arc<ServiceSpec>| {

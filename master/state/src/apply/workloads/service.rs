@@ -374,7 +374,7 @@ pub(in crate::apply) fn check_republished(
 ) -> Result<(), Rejection> {
     let may_differ = step.state.supports(Capability::ProxyFromChanges)
         && !service.pruned
-        && (matches!(step.actor, Actor::User | Actor::Person(_))
+        && (matches!(step.actor, Actor::User | Actor::Person(_) | Actor::TokenHolder { .. })
             || service.spec.balance.proxy_from == spec.balance.proxy_from);
     check_ports(step.state, service.id, spec)?;
     routes::check(step.state, service.id, spec, if may_differ { &service.spec.routes } else { &[] })
