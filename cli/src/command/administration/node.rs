@@ -104,7 +104,7 @@ pub struct DrainArgs {
 
 /// Make drained or paused nodes schedulable again
 ///
-/// Instances do not move back automatically; use skein rebalance to move them.
+/// Replicas that share a node spread out again. Use skein rebalance to move other instances.
 #[derive(Debug, clap::Args)]
 #[command(visible_alias = "uncordon", after_help = "Example:\n  skein node activate n2")]
 pub struct ActivateArgs {

@@ -21,9 +21,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Move instances to even out the load across nodes
 ///
 /// The cluster redistributes each service across the nodes according to its placement rules and evens out the load. It
-/// moves a few instances at a time and starts each new instance before stopping the old one. Instances with host-mode
-/// ports, and single replicas with the stop-first update order, are stopped first. Instances with local volumes stay
-/// with their data. Moves with little benefit are skipped (see scheduling.rebalance in skein cluster config).
+/// moves a few instances at a time and starts each new instance before stopping the old one. Instances with data, and
+/// those that may not run twice, stay where they are. Moves with little benefit are skipped (see scheduling.rebalance in
+/// skein cluster config).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

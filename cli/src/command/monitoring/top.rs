@@ -60,7 +60,7 @@ pub struct NodesArgs {
 /// Show the resource usage and request metrics of services
 ///
 /// REQ/S includes rejected and queued requests. P95 is the 95th percentile latency. ERRORS is the share of requests
-/// that failed, excluding client errors. In tcp mode, connections are counted instead of requests.
+/// that failed, excluding client errors. For protocols other than HTTP, connections count as requests.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein top services --watch\n  skein top services -o wide")]
 pub struct ServicesArgs {

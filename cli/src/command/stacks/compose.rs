@@ -35,8 +35,9 @@ use crate::{
 
 /// Deploy and manage a Docker Compose project
 ///
-/// Files, variables and commands mean what they mean to `docker compose`. The files and directories that services
-/// mount are sent to the cluster. The project becomes a stack of the same name.
+/// Files, variables and commands mean what they mean to `docker compose`. On a node, services use the project's
+/// directory in place. From other machines, the files that they mount are sent to the cluster. The project becomes
+/// a stack of the same name.
 #[derive(Debug, clap::Args)]
 #[command(
     args_override_self = true,
