@@ -1,6 +1,6 @@
 //! Tokens on a master whose state lags.
 
-use skein_master_state::testing::replicated;
+use skein_master_planner::testing::replicated;
 use skein_proto::v1::{
     self, access_service_client::AccessServiceClient, backup_service_client::BackupServiceClient,
     join_service_client::JoinServiceClient, service_service_client::ServiceServiceClient,
