@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use crate::input::ProjectOptions;
 use crate::{
-    ComposeInput, Diagnostic, Stack,
+    ComposeInput, Diagnostic, Stack, StackFile,
     budget::{self, Budget},
     diagnostic::DiagnosticReport,
     document,
@@ -147,6 +147,13 @@ impl Stack {
         }
         let mounts = || self.services.iter().flat_map(|service| &service.spec.container.mounts);
         self.paths.retain(|path| mounts().any(|mount| mount.source == path.name));
+    }
+
+    /// Takes secrets out of the deployment, which then neither updates nor prunes them.
+    pub fn withhold_secrets(&mut self, is_withheld: impl Fn(&str) -> bool) -> Vec<StackFile> {
+        let taken: Vec<_> = self.secrets.extract_if(.., |secret| is_withheld(&secret.spec.name)).collect();
+        self.external.extend(taken.iter().map(|secret| secret.spec.name.clone()));
+        taken
     }
 
     /// Leaves out the secrets that no selected service uses, because a new version would replace their users' containers.

@@ -141,6 +141,13 @@ async fn run_reads_variables_from_a_file_and_removes_only_orphans() -> Result<()
     let spec = shop.succeeds(&format!("service inspect {} -o json", run.trim())).await?;
     assert!(spec.contains("flag and file") && !spec.contains("overridden"), "{spec}");
     assert_eq!(shop.succeeds("compose ps --services").await?, "db\ntool\nweb\n");
+    // A renamed dependency takes the place of the orphan in one deployment.
+    for key in ["db", "postgres"] {
+        shop.write(&format!(
+            "{key}: {{ image: 'a:1', ports: ['25432:5432'] }}, web: {{ image: 'a:1', depends_on: [{key}] }}"
+        ))?;
+        shop.succeeds(if key == "db" { "compose up -d" } else { line }).await?;
+    }
     shop.cluster.stop().await
 }
 

@@ -27,10 +27,7 @@ use crate::{
     app::App,
     command::{
         containers::run::{self, RunOptions},
-        stacks::{
-            apply::{self, DeploymentOptions, files, transaction::STALE_PLAN},
-            stack::remove_services,
-        },
+        stacks::apply::{self, DeploymentOptions, files, transaction::STALE_PLAN},
     },
     failure::Failure,
     files::{MAX_TEXT_BYTES, read_text},
@@ -238,6 +235,7 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     let mut settings = DeployArgs {
         build: args.build,
         pull: args.pull.clone(),
+        remove_orphans: args.remove_orphans && !deploy::orphans(&stack, &deployed).is_empty(),
         accept_storage_change: args.accept_storage_change,
         ..DeployArgs::default()
     };
@@ -279,10 +277,6 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
             result => break (part, options, result?),
         }
     };
-    // Only now, because a rejected deployment must remove nothing.
-    if args.remove_orphans {
-        Box::pin(remove_services(app, &deploy::orphans(&stack, &deployed), &options.wait)).await?;
-    }
     if let Some(started) = started {
         apply::wait(app, &part, &started, &options).await?;
     }
@@ -297,13 +291,13 @@ async fn send_files(
     run: &ServiceSpec,
     known: &[Service],
 ) -> Result<bool, Failure> {
-    let specs = || stack.services.iter().map(|service| &service.spec);
+    let mut separate = stack.clone();
+    let specs = || separate.services.iter().map(|service| &service.spec);
     let others: Vec<_> =
         known.iter().filter_map(spec_of).filter(|one| specs().all(|own| own.name != one.name)).collect();
     let is_separate =
-        |secret: &str| stack.services.is_empty() || others.iter().any(|one| one.uses_secret(secret));
-    let mut separate = stack.clone();
-    separate.secrets = stack.secrets.extract_if(.., |secret| is_separate(&secret.spec.name)).collect();
+        |secret: &str| separate.services.is_empty() || others.iter().any(|one| one.uses_secret(secret));
+    separate.secrets = stack.withhold_secrets(is_separate);
     separate.secrets.retain(|secret| specs().chain([run]).any(|spec| spec.uses_secret(&secret.spec.name)));
     separate.configs.retain(|config| {
         stack.services.is_empty() && run.container.configs.iter().any(|one| one.config == config.spec.name)
