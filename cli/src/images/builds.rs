@@ -9,7 +9,11 @@ use skein_common::image::with_tag;
 use skein_compose::{ImageBuild, Stack, StackService, stack::image_pins};
 use tokio::sync::Mutex;
 
-use super::{build_order::BuildFootprint, docker, platform, push, service_contexts::with_bases};
+use super::{
+    build_order::BuildFootprint,
+    docker, platform, push,
+    service_contexts::{check_builder, with_bases},
+};
 use crate::{app::App, failure::Failure};
 
 const CONCURRENT_BUILDS: usize = 4;
@@ -40,6 +44,11 @@ pub async fn build(
         let image = &spec.container.image;
         let builds =
             with_bases(stack, image, build, &[]).map_err(|reason| Failure::Usage(failed(&reason)))?;
+        if builds.len() > 1 {
+            Box::pin(check_builder(app, image, build))
+                .await
+                .map_err(|reason| Failure::Usage(failed(&reason)))?;
+        }
         if dry_run {
             app.terminal.print_line(&format!("{image} would be built, which may update {}", spec.name))?;
             continue;

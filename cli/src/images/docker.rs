@@ -56,6 +56,18 @@ pub(super) async fn uses_buildkit() -> bool {
     supports("build", "--progress").await
 }
 
+pub(super) async fn driver_of(builder: &str) -> Option<String> {
+    let output = Command::new("docker")
+        .args(["buildx", "inspect", "--", builder])
+        .kill_on_drop(true)
+        .output()
+        .await
+        .ok()?;
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .find_map(|line| Some(line.strip_prefix("Driver:")?.trim().to_owned()))
+}
+
 /// With a label, the output is shown line by line, so that it can be mixed with that of other builds.
 pub(super) async fn build(
     app: &App,

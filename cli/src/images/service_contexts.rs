@@ -2,6 +2,27 @@
 
 use skein_compose::{ImageBuild, Stack};
 
+use super::docker;
+use crate::app::App;
+
+/// Checks that a build can use the bases in the local Docker. It would otherwise take older ones from a registry.
+pub(super) async fn check_builder(app: &App, image: &str, build: &ImageBuild) -> Result<(), String> {
+    let chosen = build.options.iter().find_map(|option| option.strip_prefix("--builder="));
+    if let Some(builder) = chosen.or_else(|| app.environment.get("BUILDX_BUILDER").map(String::as_str))
+        && docker::driver_of(builder).await.is_some_and(|driver| driver != "docker")
+    {
+        return Err(format!(
+            "the builder {builder} cannot read local images, which a service: context needs\nnext: omit --builder, and unset BUILDX_BUILDER"
+        ));
+    }
+    if build.options.iter().any(|option| option == "--pull") {
+        app.terminal.print_stderr(&format!(
+            "warning: {image} has a service: context, so its other base images are not updated: use docker pull"
+        ));
+    }
+    Ok(())
+}
+
 /// Returns the builds that an image needs, in order and ending with its own. `dependents` wait for this one.
 pub(super) fn with_bases<'a>(
     stack: &'a Stack,

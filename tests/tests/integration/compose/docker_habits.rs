@@ -13,7 +13,7 @@ impl Shop {
         let docker = self.directory.path().join("docker");
         fs::write(
             &docker,
-            "#!/bin/sh\ncase $* in *--help) ;; build*|push*) echo $* >>calls;; esac\ncase $* in *broken*) exit 1;; esac",
+            "#!/bin/sh\ncase $* in *--help) ;; buildx*) echo Driver: remote;; build*|push*) echo $* >>calls;; esac\ncase $* in *broken*) exit 1;; esac",
         )?;
         Ok(fs::set_permissions(docker, fs::Permissions::from_mode(0o755))?)
     }
@@ -106,6 +106,8 @@ async fn push_sends_only_named_builds_to_their_registries() -> Result<()> {
     shop.succeeds("compose push --ignore-push-failures").await?;
     assert_eq!(shop.read("calls")?, "push -- broken\npush -- web\n");
     shop.fails("compose push", "cannot push broken").await?;
+    shop.write("web: { image: web, build: { platforms: [linux/amd64, linux/arm64] } }")?;
+    shop.fails("compose build --push", "several platforms").await?;
     shop.cluster.stop().await
 }
 
@@ -116,6 +118,7 @@ async fn a_service_that_is_a_build_context_is_built_first() -> Result<()> {
     let web = "web: { image: broken, build: { additional_contexts: { from: 'service:base' } } }";
     shop.write(&format!("{web}, base: {{ build: ., profiles: [tools] }}"))?;
     shop.fails("compose build --pull web", "cannot build broken").await?;
+    shop.fails("compose build --builder far web", "cannot read local images").await?;
     let calls = shop.read("calls")?;
     let (first, second) = calls.split_once('\n').unwrap_or_default();
     assert!(first.contains("--tag=shop-base") && first.contains("--pull"), "{calls}");

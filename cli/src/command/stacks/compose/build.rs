@@ -65,7 +65,7 @@ pub struct RegistryPushArgs {
 
 pub async fn run(app: &App, project: &Project, args: &BuildArgs, dry_run: bool) -> Result<(), Failure> {
     let mut stack = project.read(app, &args.names, args.with_dependencies)?;
-    let names = registry_names(&stack);
+    let names = args.push.then(|| registry_names(&stack)).transpose()?;
     let bases = stack.base_builds.values_mut().map(|(_, build)| build);
     for build in stack.services.iter_mut().filter_map(|service| service.build.as_mut()).chain(bases) {
         build.options.extend(args.build_arg.iter().map(|pair| format!("--build-arg={pair}")));
@@ -75,7 +75,7 @@ pub async fn run(app: &App, project: &Project, args: &BuildArgs, dry_run: bool) 
         build.options.extend(args.pull.then(|| "--pull".to_owned()));
     }
     images::build(app, &mut stack, |_| true, dry_run).await?;
-    if args.push { push_all(app, &names, false, dry_run).await } else { Ok(()) }
+    if let Some(names) = names { push_all(app, &names, false, dry_run).await } else { Ok(()) }
 }
 
 pub async fn push(
@@ -84,18 +84,24 @@ pub async fn push(
     args: &RegistryPushArgs,
     dry_run: bool,
 ) -> Result<(), Failure> {
-    let names = registry_names(&project.read(app, &args.names, args.include_deps)?);
+    let names = registry_names(&project.read(app, &args.names, args.include_deps)?)?;
     push_all(app, &names, args.ignore_push_failures, dry_run).await
 }
 
-fn registry_names(stack: &Stack) -> BTreeSet<String> {
+fn registry_names(stack: &Stack) -> Result<BTreeSet<String>, Failure> {
     let mut names = BTreeSet::new();
     for service in &stack.services {
         let Some(build) = service.build.as_ref().filter(|build| !build.is_unnamed) else { continue };
+        if build.platforms.len() > 1 {
+            return Err(Failure::Failed(format!(
+                "cannot push {0}, which lists several platforms: skein builds only that of the nodes\nnext: docker compose build --push {0}",
+                service.key
+            )));
+        }
         names.insert(service.spec.container.image.clone());
         names.extend(build.options.iter().filter_map(|one| one.strip_prefix("--tag=")).map(str::to_owned));
     }
-    names
+    Ok(names)
 }
 
 async fn push_all(
