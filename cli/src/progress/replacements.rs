@@ -1,14 +1,17 @@
 //! Waits until the replicas that a drain has moved are ready again.
 //!
-//! Invariant: a replica that does not recover causes only a warning, because its node is drained all the same.
+//! Invariant: a replica that fails or finds no node causes only a warning, because its node is drained all the same.
 
 use std::time::Duration;
 
 use skein_output::instance::{is_ready, is_wanted, state};
 use skein_proto::v1::{Instance, RunState};
 
-use super::{ProgressPrinter, found, poll::Poller};
-use crate::{app::App, failure::Failure};
+use super::{ProgressPrinter, found, not_converged, poll::Poller};
+use crate::{
+    app::App,
+    failure::{Failure, UnmetGoal, UnmetGoalReason},
+};
 
 const POLL_EVERY: Duration = Duration::from_millis(300);
 /// A replacement that has no node after this time is not waited for.
@@ -30,11 +33,19 @@ pub async fn wait(app: &App, mut moved: Vec<Instance>, limit: Duration) -> Resul
                 Some(_) => poller.elapsed() < PLACED_WITHIN,
             };
             printer.show(vec![format!("waiting for {name} to be ready")], true);
-            if !(is_on_its_way && poller.again().await) {
+            if !is_on_its_way {
                 app.terminal.print_stderr(&format!(
                     "warning: {name} is not ready: see skein explain instance {name}"
                 ));
                 break;
+            }
+            if !poller.again().await {
+                let (message, next) =
+                    (format!("{name} is not ready yet"), format!("skein explain instance {name}"));
+                return Err(not_converged(
+                    app,
+                    vec![UnmetGoal { name, obstacle: UnmetGoalReason::TimedOut, message, next }],
+                ));
             }
         }
     }

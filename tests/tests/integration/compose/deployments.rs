@@ -203,6 +203,6 @@ async fn a_drain_waits_for_the_last_replacement() -> Result<()> {
     shop.succeeds("node activate n1").await?;
     let health = ContainerHealth::Unhealthy { output: "migrating".to_owned() };
     shop.cluster.engine("n1")?.set_faults(|faults| faults.health = Some(health));
-    shop.exits("node drain n2 --wait-timeout 15s", 0, &["warning: shop_web.1 is not ready"]).await?;
+    shop.exits("node drain n2 --wait-timeout 4s", 2, &["timed out"]).await?;
     shop.cluster.stop().await
 }
