@@ -6,7 +6,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use skein_common::{
     NodeId,
@@ -63,6 +63,8 @@ pub struct CallDetails {
     /// Why the caller was not authorized.
     pub denied: String,
     pub dry_run: bool,
+    /// The state machine has accepted the call's command, and not merely repeated an earlier response.
+    pub was_applied: bool,
     /// The call only prepares a change that gets its own line, so it is logged only if it fails.
     pub is_preparatory: bool,
     /// The call changes a console session of its caller, which is all that a viewer can change.
@@ -80,6 +82,10 @@ impl CallContext {
     #[must_use]
     pub fn with_state(caller: Caller, origin: CallOrigin, state: Arc<ArcSwap<ClusterState>>) -> Arc<Self> {
         Arc::new(Self { caller, origin, state: Some(state), details: Mutex::default() })
+    }
+
+    pub fn details(&self) -> MutexGuard<'_, CallDetails> {
+        self.details.lock()
     }
 
     /// Call this once, after the handler has returned.

@@ -228,7 +228,12 @@ impl AccessCheck {
             Some(account) => handle_anonymous(account, request, services),
             None => services.handle_request(request),
         };
-        let Ok(response) = current_call::run_in_call_context(call.clone(), handled).await;
+        let Ok(mut response) = current_call::run_in_call_context(call.clone(), handled).await;
+        let unconfirmed = credentials.filter(|_| origin.is_unconfirmed && !call.details().was_applied);
+        if let Some(error) = unconfirmed.and_then(|token| lost_access(&self.store, token, &call.caller)) {
+            call.details().denied = error.to_string();
+            response = Status::from(CallError::from(error)).into_http();
+        }
         if let Some(entry) = entry {
             entry.finish(response.headers());
         }
@@ -237,10 +242,7 @@ impl AccessCheck {
                 self.until_revoked(credentials, call.caller.clone(), response)
             }
             // The handler may have caught up with the leader, or waited for a long time.
-            Some((credentials, method))
-                if origin.is_unconfirmed
-                    || (method.access == Access::Viewer && method.path != END_SESSION) =>
-            {
+            Some((credentials, method)) if method.access == Access::Viewer && method.path != END_SESSION => {
                 lost_access(&self.store, credentials, &call.caller)
                     .map_or(response, |error| Status::from(CallError::from(error)).into_http())
             }
@@ -330,14 +332,14 @@ impl AccessCheck {
     }
 
     /// The user of a token that can be checked with the call's commands, which saves a round trip to a quorum. A
-    /// follower needs that round trip to catch up, and a deployer's permissions depend on the latest state.
+    /// follower or a new leader needs that round trip to catch up, and a deployer's permissions depend on the latest state.
     fn unconfirmed_writer(&self, token: Digest, path: &str) -> Option<Arc<User>> {
         let state = self.store.snapshot();
         let user = state.access().user_of(token, self.store.now())?;
         let can_defer = ONLY_COMMANDS.contains(&path)
             && user.role >= Role::Operator
             && state.supports(Capability::TokensInCommands)
-            && self.store.leadership().borrow().is_self;
+            && self.leader.try_services().is_some();
         can_defer.then(|| user.clone())
     }
 

@@ -343,17 +343,20 @@ impl WriteOptions {
                     return Ok(original);
                 }
             };
+            let can_retry = attempt < MAX_AUTHORIZATIONS && matches!(actor, Actor::Deployer { .. });
             let committed = store.propose(self.command(store, actor, kind.clone())).await?;
             match committed.outcome {
                 Err(Rejection::FailedPrecondition {
                     precondition: Precondition::StaleAuthorization, ..
-                }) if attempt < MAX_AUTHORIZATIONS => attempt += 1,
+                }) if can_retry => attempt += 1,
                 _ => break committed,
             }
         };
         let outcome = committed.outcome?;
         wait_applied(store, committed.revision).await?;
-        Ok(self.written(outcome, store.as_left_by(committed.revision), committed.revision))
+        let written = self.written(outcome, store.as_left_by(committed.revision), committed.revision);
+        current_call::record(|details| details.was_applied = written.revision == committed.revision);
+        Ok(written)
     }
 
     fn written(&self, outcome: CommandOutcome, state: Arc<ClusterState>, revision: Revision) -> WriteResult {
