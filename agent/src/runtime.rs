@@ -479,6 +479,16 @@ pub trait ContainerRuntime: VolumeRuntime {
         Err(RuntimeError::Failed("the container engine cannot send signals".to_owned()))
     }
 
+    /// Pauses or resumes a container for a user. Only the engine remembers that.
+    async fn set_paused(&self, _id: &str, _is_paused: bool) -> Result<(), RuntimeError> {
+        Err(RuntimeError::Failed("the container engine cannot pause containers".to_owned()))
+    }
+
+    /// Whether the container is paused, and not for a backup.
+    async fn is_paused_by_user(&self, _id: &str) -> Result<bool, RuntimeError> {
+        Ok(false)
+    }
+
     /// Starts a container. It is not an error if the container is already running.
     async fn start(&self, id: &str) -> Result<(), RuntimeError>;
 

@@ -219,7 +219,7 @@ mod tests {
             ("swarm leave", "skein leave"),
             ("volume create data", "skein volume ls"),
             ("ps", "skein instance ls"),
-            ("compose -f a.yaml --ansi never pause web", "skein compose stop"),
+            ("compose -f a.yaml --ansi never publish web", "docker compose publish"),
         ] {
             assert!(Cli::try_parse_from(words(&format!("skein {typed}"))).is_err(), "{typed} needs no hint");
             let found = hint(&words(typed)).unwrap_or_default();

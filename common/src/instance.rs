@@ -192,13 +192,15 @@ pub enum InstanceCause {
     StoppedInDocker,
     /// A user has started the container of a stopped instance with `docker start`, and it is still running.
     StartedInDocker,
+    /// A user has paused the container.
+    Paused,
 }
 
 impl InstanceCause {
     /// Whether masters before version 0.6 cannot store it.
     #[must_use]
     pub const fn needs_sixth_level(self) -> bool {
-        matches!(self, Self::Stalled | Self::StoppedInDocker | Self::StartedInDocker)
+        matches!(self, Self::Stalled | Self::StoppedInDocker | Self::StartedInDocker | Self::Paused)
     }
 
     #[must_use]

@@ -11543,7 +11543,7 @@ pub struct ExecStart {
     pub check_access: bool,
     /// Connects stdin and stdout to a target instead of running a command. The exit code is 0. Older agents reject this
     /// with EXEC_REFUSED.
-    #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "exec_start::ConnectTo", tags = "9, 10, 11, 12, 13, 14, 15, 16")]
     pub connect_to: ::core::option::Option<exec_start::ConnectTo>,
 }
 /// Nested message and enum types in `ExecStart`.
@@ -11578,6 +11578,10 @@ pub mod exec_start {
         /// unset. Requires version 0.6.
         #[prost(string, tag = "15")]
         Signal(::prost::alloc::string::String),
+        /// Pauses all processes of the container if true, and resumes them if false. Leave command unset. Requires version
+        /// 0.6.
+        #[prost(bool, tag = "16")]
+        Paused(bool),
     }
 }
 /// The main process of a container.
@@ -11873,6 +11877,8 @@ pub enum InstanceCause {
     StoppedInDocker = 11,
     /// A user has started the container of a stopped instance with docker start, and it is still running.
     StartedInDocker = 12,
+    /// A user has paused the container.
+    Paused = 13,
 }
 impl InstanceCause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -11891,6 +11897,7 @@ impl InstanceCause {
             Self::Stalled => "INSTANCE_CAUSE_STALLED",
             Self::StoppedInDocker => "INSTANCE_CAUSE_STOPPED_IN_DOCKER",
             Self::StartedInDocker => "INSTANCE_CAUSE_STARTED_IN_DOCKER",
+            Self::Paused => "INSTANCE_CAUSE_PAUSED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -11906,6 +11913,7 @@ impl InstanceCause {
             "INSTANCE_CAUSE_STALLED" => Some(Self::Stalled),
             "INSTANCE_CAUSE_STOPPED_IN_DOCKER" => Some(Self::StoppedInDocker),
             "INSTANCE_CAUSE_STARTED_IN_DOCKER" => Some(Self::StartedInDocker),
+            "INSTANCE_CAUSE_PAUSED" => Some(Self::Paused),
             _ => None,
         }
     }

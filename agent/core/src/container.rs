@@ -47,6 +47,8 @@ pub enum ContainerHealth {
     },
     /// Its network interface is gone, or the container whose network it shares has exited.
     Detached,
+    /// A user has paused it, so no check applies.
+    Paused,
 }
 
 /// Why a step failed. The variant decides what the lifecycle does next.

@@ -514,6 +514,7 @@ fn reason_to_stop(
         })
     };
     match health {
+        ContainerHealth::Paused => return None,
         ContainerHealth::Detached => return interrupted(Interruption::Detached, String::new()),
         ContainerHealth::Unhealthy { output }
             if health::restart_at(record, assignment).is_some_and(|at| at <= situation.now) =>
@@ -549,7 +550,9 @@ pub(crate) fn probe(
     };
     let is_alive =
         matches!(record.phase(), InstancePhase::Running | InstancePhase::Ready) && record.ending.is_none();
-    if !is_alive || !container.status.is_running() {
+    let is_paused =
+        matches!(container.status, ContainerStatus::Running { health: ContainerHealth::Paused, .. });
+    if !is_alive || is_paused || !container.status.is_running() {
         return (Vec::new(), None);
     }
     let probes = situation.probes.unwrap_or(&assignment.container.probes);

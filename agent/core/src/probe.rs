@@ -85,6 +85,8 @@ struct ProbeTracker {
     /// When the last check started.
     begun_at: Option<Timestamp>,
     under_way: bool,
+    /// The container was paused during the running check, so its result means nothing.
+    is_void: bool,
     /// The probe has passed at least once.
     passed: bool,
     passes: u32,
@@ -113,6 +115,12 @@ impl ContainerProbeState {
         }
         if has_started {
             self.startup.verdict = Some(true);
+        }
+    }
+
+    pub(crate) fn void_running_checks(&mut self) {
+        for track in [&mut self.startup, &mut self.readiness, &mut self.liveness] {
+            track.is_void = track.under_way;
         }
     }
 
@@ -212,6 +220,9 @@ impl ProbeTracker {
         now: Timestamp,
     ) {
         self.under_way = false;
+        if std::mem::take(&mut self.is_void) {
+            return;
+        }
         match outcome {
             ProbeOutcome::Unknown => {}
             ProbeOutcome::Passed => {

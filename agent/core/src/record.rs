@@ -31,6 +31,9 @@ use crate::{
     progress::{self, TransitionCause},
 };
 
+/// The obstacle of a container that a user has paused.
+pub(crate) const PAUSED: &str = "paused: run docker unpause or skein compose unpause";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceRecord {
     progress: AttemptProgress,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::model::{TestNode, assignment, instance};
-use skein_agent_core::{AgentCheckpoint, NodeState, shutdown::DrainNews};
+use skein_agent_core::{AgentCheckpoint, ContainerHealth, ContainerStatus, NodeState, shutdown::DrainNews};
 use skein_common::{
     instance::{
-        DesiredState, InstancePhase, PortBinding, ReadinessCounter, ReportedRestarts,
+        DesiredState, InstanceCause, InstancePhase, PortBinding, ReadinessCounter, ReportedRestarts,
         assignment::{Assignment, ReportedFacts},
     },
     service::{Probe, ProbeKind, ProbeTest, Probes, Protocol, RestartPolicy},
@@ -376,4 +376,29 @@ fn the_listeners_of_a_running_container_are_reported() {
         world.settle();
         assert_eq!(world.observed(1).listened, Some(vec![9090]));
     }
+}
+
+#[test]
+fn a_paused_container_is_not_ready_and_no_probe_restarts_it() {
+    let set_health = |world: &mut TestNode, new: ContainerHealth| {
+        for container in world.engine.containers.values_mut() {
+            if let ContainerStatus::Running { health, .. } = &mut container.status {
+                *health = new.clone();
+            }
+        }
+        world.list();
+        world.settle();
+    };
+    let mut world = running(probed(&ALL, |_| {}), &[]);
+    world.failing = ALL.into();
+    for _ in 0..2 {
+        set_health(&mut world, ContainerHealth::Paused);
+        world.pass_time(seconds(600));
+        assert_eq!((is_ready(&world), world.observed(1).known_cause()), (false, InstanceCause::Paused));
+        world.restart_agent(true);
+    }
+    world.failing.clear();
+    set_health(&mut world, ContainerHealth::Unchecked);
+    assert_eq!((is_ready(&world), world.observed(1).message.as_str()), (true, ""));
+    assert_eq!(world.calls(), ["create 1", "start"]);
 }

@@ -289,6 +289,14 @@ impl ContainerRuntime for DockerRuntime {
         self.signal_container(id, signal).await
     }
 
+    async fn set_paused(&self, id: &str, is_paused: bool) -> Result<(), RuntimeError> {
+        self.paused.set_for_user(&self.connection, id, is_paused).await
+    }
+
+    async fn is_paused_by_user(&self, id: &str) -> Result<bool, RuntimeError> {
+        Ok(self.inspect_raw(id).await?.is_some_and(|found| self.paused.is_by_user(&found)))
+    }
+
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
         self.start_container(id).await
     }

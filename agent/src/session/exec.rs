@@ -136,6 +136,13 @@ async fn run(
     if let Some(ConnectTo::Signal(name)) = &start.connect_to {
         return signal(runtime, &container, name, messages).await;
     }
+    if let Some(ConnectTo::Paused(is_paused)) = start.connect_to {
+        return confirm(
+            runtime.set_paused(&container, is_paused).await.map(|()| v1::ExecStarted::default()),
+            messages,
+        )
+        .await;
+    }
     if let Some(to) = stream_target(&start) {
         let mut is_one_off = false;
         let attached = async { is_one_off = worker.attached(instance).await };
@@ -188,8 +195,18 @@ async fn signal(
     messages: &ExecOutbox,
 ) -> Result<Result<i32, String>, ExecAbandoned> {
     let Some(signal) = Signal::parse(name) else { return Ok(Err(format!("{name:?} is not a signal"))) };
-    let started = match runtime.signal(container, signal).await {
-        Ok(is_sent) => v1::ExecStarted { is_stop_signal: !is_sent, ..Default::default() },
+    let sent = runtime.signal(container, signal).await;
+    confirm(sent.map(|is_sent| v1::ExecStarted { is_stop_signal: !is_sent, ..Default::default() }), messages)
+        .await
+}
+
+/// Responds to a request that has no streams.
+async fn confirm(
+    result: Result<v1::ExecStarted, RuntimeError>,
+    messages: &ExecOutbox,
+) -> Result<Result<i32, String>, ExecAbandoned> {
+    let started = match result {
+        Ok(started) => started,
         Err(error) => return Ok(Err(error.to_string())),
     };
     messages.send(wrap_response(Said::Started(started))).await.map(|()| Ok(0)).map_err(|_| ExecAbandoned)
@@ -235,7 +252,7 @@ fn stream_target(start: &v1::ExecStart) -> Option<StreamTarget> {
         ConnectTo::ReadPath(path) => StreamTarget::ReadPath(path),
         ConnectTo::WritePath(path) => StreamTarget::WritePath(path),
         ConnectTo::MainProcess(_) => StreamTarget::MainProcess,
-        ConnectTo::Signal(_) => return None,
+        ConnectTo::Signal(_) | ConnectTo::Paused(_) => return None,
         ConnectTo::Processes(_) => StreamTarget::Processes,
         ConnectTo::Detached(detached) => StreamTarget::Detached(ExecCommand {
             command: detached.command,

@@ -112,7 +112,7 @@ async fn while_paused(
     copy: impl Future<Output = Result<(), String>>,
 ) -> Result<(), String> {
     let (mut writers, mut pauses) = (writers(node, volumes).await?, Vec::new());
-    writers.insert(container.to_owned());
+    writers.extend(without_paused(node, [container.to_owned()].into()).await?);
     // In sorted order, so that two backups cannot wait for each other.
     for writer in &writers {
         pauses.push(pause::pause(node, writer).await?);
@@ -167,10 +167,25 @@ async fn writers(node: &VolumeTaskContext, names: &[String]) -> Result<BTreeSet<
     let volumes = list_all(node).await?;
     let users =
         volumes.into_iter().filter(|volume| names.contains(&volume.name)).flat_map(|volume| volume.users);
-    Ok(users
+    let running = users
         .filter(|user| user.is_running && user.can_write && user.instance.is_some())
         .map(|user| user.id)
-        .collect())
+        .collect();
+    without_paused(node, running).await
+}
+
+/// A backup leaves a user's pause alone. If that has ended too early, [`check_writers`] fails.
+async fn without_paused(
+    node: &VolumeTaskContext,
+    containers: BTreeSet<String>,
+) -> Result<BTreeSet<String>, String> {
+    let mut active = BTreeSet::new();
+    for id in containers {
+        if !node.runtime.is_paused_by_user(&id).await.map_err(|error| error.to_string())? {
+            active.insert(id);
+        }
+    }
+    Ok(active)
 }
 
 /// Waits until all volumes have been read.

@@ -119,5 +119,8 @@ async fn a_freeze_delays_execs_fails_no_health_check_and_keeps_a_users_pause() {
     docker.pause_container(&id).await.expect("paused");
     runtime.freeze(&id).await.expect("frozen");
     runtime.thaw(&id);
+    runtime.pause(&id).await.expect_err("the user was first");
+    runtime.unpause(&id).await.expect("the backup has ended");
+    assert_eq!(sandbox.health(&id).await, Some(ContainerHealth::Paused));
     docker.unpause_container(&id).await.expect("it was still paused");
 }

@@ -5,7 +5,6 @@ type Rejected = (&'static str, &'static [&'static str], &'static str, &'static s
 
 const NO_WATCH: &str = "files reach the cluster only with a deployment";
 const LOCAL: &str = "this does not involve the cluster";
-const NO_PAUSE: &str = "a paused container would fail its health checks";
 
 const REJECTED: &[Rejected] = &[
     ("bridge", &[], LOCAL, "docker compose bridge"),
@@ -17,8 +16,6 @@ const REJECTED: &[Rejected] = &[
         "run docker commit on the node that skein compose ps shows",
     ),
     ("export", &[], "containers run on the nodes", "skein compose cp SERVICE:/ - > FILE.tar"),
-    ("pause", &[], NO_PAUSE, "skein compose stop"),
-    ("unpause", &[], NO_PAUSE, "skein compose start"),
     ("watch", &[], NO_WATCH, "run skein compose up -d --build after each edit"),
     ("up", &["-w", "--watch"], NO_WATCH, "run skein compose up -d --build after each edit"),
     ("attach", &["--detach-keys"], "the keys cannot be changed", "detach with Ctrl-P Ctrl-Q"),

@@ -27,6 +27,8 @@ pub enum EngineCause {
     RemovalInProgress,
     /// Docker rejects an exec, because it considers the container paused.
     Paused,
+    /// A pause was rejected, because the container is paused.
+    AlreadyPaused,
     /// Docker does not consider the container paused.
     NotPaused,
     /// Docker considers the container paused, but runc finds its cgroup thawed.
@@ -77,6 +79,7 @@ impl EngineCause {
             Self::NoSuchContainer => &["no such container"],
             Self::RemovalInProgress => &["already in progress"],
             Self::Paused => &["is paused, unpause"],
+            Self::AlreadyPaused => &["is already paused"],
             Self::NotPaused => &["is not paused"],
             Self::NotFrozen => &["container not paused"],
             Self::Frozen => &["cannot exec in a paused container"],

@@ -212,7 +212,7 @@ pub enum AgentCapability {
     WritableProjectFiles,
     /// It passes the addresses of clients to containers.
     ClientAddresses,
-    /// It sends signals to containers.
+    /// It sends signals to containers, and pauses them.
     Signals,
     /// Its volume tasks know the paths of projects. An earlier agent would use a volume of the same name.
     HomeVolumes,

@@ -24,7 +24,7 @@ mirror_enum!(InstancePhase <=> v1::Phase {
 mirror_enum!(DesiredState <=> v1::Desired { Run, Stop, Remove });
 mirror_enum!(InstanceCause <=> v1::InstanceCause {
     Other, OutOfMemory, NodeOutOfMemory, UnknownImage, MissingPath, NeverHealthy, Stalled, StoppedInDocker,
-    StartedInDocker,
+    StartedInDocker, Paused,
 });
 mirror!(ObservedVolume <=> v1::ObservedVolume { name, target, anonymous, origin, conflicts });
 mirror_checked!(ObservedProcess <=> v1::ObservedProcess { started_at, is_checked, is_last_resort });

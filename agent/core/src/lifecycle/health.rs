@@ -7,7 +7,11 @@ use skein_common::{
 };
 
 use super::{InstanceGoal, LifecycleInput, with_output};
-use crate::{ContainerHealth, progress::TransitionCause, record::InstanceRecord};
+use crate::{
+    ContainerHealth,
+    progress::TransitionCause,
+    record::{InstanceRecord, PAUSED},
+};
 
 /// Records the progress of a running container, and the problem that its checks report.
 pub(super) fn observe(
@@ -21,6 +25,9 @@ pub(super) fn observe(
     if *health == ContainerHealth::Healthy {
         record.probing.early.finish();
     }
+    if *health == ContainerHealth::Paused {
+        record.probing.void_running_checks();
+    }
     let is_unhealthy = matches!(health, ContainerHealth::Unhealthy { .. });
     record.unhealthy_since = is_unhealthy.then(|| record.unhealthy_since.unwrap_or(now));
     let early = record.probing.early.verdict();
@@ -30,6 +37,7 @@ pub(super) fn observe(
     let is_starting = own.is_some_and(|own| may_finish_starting(record, own));
     let is_left_running = own.is_some_and(|own| restart_at(record, own).is_none_or(|at| now < at));
     let failure = match health {
+        ContainerHealth::Paused => Some(PAUSED.to_owned()),
         ContainerHealth::Unhealthy { output } if is_left_running && !is_starting => {
             Some(with_output("unhealthy", output))
         }

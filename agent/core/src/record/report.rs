@@ -7,7 +7,7 @@ use skein_common::{
     instance::{InstanceCause, InstancePhase, MAX_LISTENED_PORTS, ObservedProcess, ObservedState},
 };
 
-use super::{AttemptTermination, InstanceRecord, user_actions::UserAction};
+use super::{AttemptTermination, InstanceRecord, PAUSED, user_actions::UserAction};
 use crate::memory_shortage::MemoryKill;
 
 impl InstanceRecord {
@@ -29,6 +29,7 @@ impl InstanceRecord {
             _ if let Some((text, cause)) = self.user_action.and_then(UserAction::report) => {
                 (text.to_owned(), Some(cause))
             }
+            (PAUSED, _) if runs => (PAUSED.to_owned(), Some(InstanceCause::Paused)),
             _ if warns => (warning.clone(), Some(warning_kind)),
             ("", "") => (String::new(), None),
             ("", cause) if runs => (format!("previous attempt: {cause}"), self.cause_kind),

@@ -29,7 +29,7 @@ use super::{
 };
 
 /// The event actions that change a container's state.
-const ACTIONS: [&str; 5] = ["start", "die", "oom", "destroy", "health_status"];
+const ACTIONS: [&str; 7] = ["start", "die", "oom", "destroy", "health_status", "pause", "unpause"];
 /// The initial reconnect backoff, which doubles up to `Limits::reconnect`.
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 /// How far back events are replayed after a reconnect, to cover the gap between the ping and the subscription.

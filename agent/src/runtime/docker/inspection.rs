@@ -95,6 +95,7 @@ impl DockerRuntime {
         let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
         let (stop_signal, routed_at) = (view::stop_signal(&container), network::routed_address(&container));
         let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
+        let is_paused = self.paused.is_by_user(&container);
         let name = container.name.clone().unwrap_or_default();
         let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
         history.complete(&mut view, started_at);
@@ -103,6 +104,9 @@ impl DockerRuntime {
         }
         self.check_sidecar(&mut view, network_owner).await?;
         self.check_interface(&mut view, routed_at).await?;
+        if is_paused && let ContainerStatus::Running { health, .. } = &mut view.status {
+            *health = ContainerHealth::Paused;
+        }
         let stop_grace = stop_grace.unwrap_or(DEFAULT_STOP_GRACE);
         self.fill_in_interruption(&mut view, started_at, stop_grace, stop_signal).await?;
         if let Some(watch) = &self.volume_watch {

@@ -5,8 +5,9 @@
 //! those that are starting. Health checks and `docker exec` can still collide with the pause; the agent then thaws the
 //! container's cgroup itself.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bollard::models::ContainerInspectResponse;
 use parking_lot::Mutex;
 use skein_common::cause::EngineCause;
 use tokio::{
@@ -23,6 +24,7 @@ use super::{
     usage::cgroup,
 };
 
+const FOR_BACKUP: &str = "the container is paused for a backup: retry when it has finished";
 const ATTEMPTS: usize = 3;
 const POLL: Duration = Duration::from_millis(20);
 /// A paused container that cannot be inspected within this time has a frozen exec.
@@ -30,16 +32,17 @@ const INSPECTED_WITHIN: Duration = Duration::from_secs(5);
 /// Time within which Docker corrects an outdated paused state.
 const CORRECTED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Containers that this agent has paused or is about to pause. Clones share them.
+/// Containers that this agent has paused or is about to pause for a backup. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PausedContainerIds {
-    ids: Arc<Mutex<BTreeSet<String>>>,
+    /// `false` = a user has paused it first, so the backup must not resume it.
+    ids: Arc<Mutex<BTreeMap<String, bool>>>,
     pub(super) frozen: FrozenContainers,
 }
 
 impl PausedContainerIds {
     pub(super) fn contains(&self, container: &str) -> bool {
-        self.ids.lock().contains(container)
+        self.ids.lock().contains_key(container)
     }
 
     /// Creates an exec unless the container is paused. Any later pause finds the exec in the engine, and waits for it.
@@ -56,9 +59,30 @@ impl PausedContainerIds {
                 return created;
             }
         }
-        Err(RuntimeError::Failed(
-            "the container is paused for a backup: retry when it has finished".to_owned(),
-        ))
+        Err(RuntimeError::Failed(FOR_BACKUP.to_owned()))
+    }
+
+    /// The kernel has the last word, because Docker's state can be outdated just after a backup.
+    pub(super) fn is_by_user(&self, container: &ContainerInspectResponse) -> bool {
+        let id = container.id.as_deref().unwrap_or_default();
+        container.state.as_ref().is_some_and(|state| state.paused == Some(true))
+            && self.ids.lock().get(id) != Some(&true)
+            && cgroup::is_frozen(id).unwrap_or(true)
+    }
+
+    pub(super) async fn set_for_user(
+        &self,
+        connection: &EngineConnection,
+        container: &str,
+        is_paused: bool,
+    ) -> Result<(), RuntimeError> {
+        if self.contains(container) {
+            Err(RuntimeError::Failed(FOR_BACKUP.to_owned()))
+        } else if is_paused {
+            self.pause_between_execs(connection, container).await
+        } else {
+            resume(connection, container).await.map_err(|error| error.on_change(container))
+        }
     }
 
     /// The caller must call [`Self::unpause`], even after an error.
@@ -67,7 +91,19 @@ impl PausedContainerIds {
         connection: &EngineConnection,
         container: &str,
     ) -> Result<(), RuntimeError> {
-        self.ids.lock().insert(container.to_owned());
+        self.ids.lock().insert(container.to_owned(), true);
+        let result = self.pause_between_execs(connection, container).await;
+        if result.as_ref().is_err_and(|error| EngineCause::AlreadyPaused.matches(&error.to_string())) {
+            self.ids.lock().insert(container.to_owned(), false);
+        }
+        result
+    }
+
+    async fn pause_between_execs(
+        &self,
+        connection: &EngineConnection,
+        container: &str,
+    ) -> Result<(), RuntimeError> {
         let failed = |error: CallError| error.on_change(container);
         for _ in 0..ATTEMPTS {
             self.frozen.wait_for_thaw(container).await;
@@ -97,7 +133,9 @@ impl PausedContainerIds {
         connection: &EngineConnection,
         container: &str,
     ) -> Result<(), RuntimeError> {
-        resume(connection, container).await.map_err(|error| error.on_change(container))?;
+        if self.ids.lock().get(container) != Some(&false) {
+            resume(connection, container).await.map_err(|error| error.on_change(container))?;
+        }
         self.ids.lock().remove(container);
         Ok(())
     }

@@ -24,7 +24,7 @@ use std::slice;
 
 use clap::Args as _;
 
-use self::up::UpArgs;
+use self::{lifecycle::pause, up::UpArgs};
 use super::stack::history;
 use crate::{
     app::App,
@@ -91,6 +91,12 @@ pub enum ComposeCommand {
     Stop(lifecycle::StopArgs),
     Start(lifecycle::StartArgs),
     Kill(lifecycle::KillArgs),
+    /// Suspend all processes of the containers
+    #[command(after_help = "Example:\n  skein compose pause db")]
+    Pause(pause::PauseArgs),
+    /// Resume paused containers
+    #[command(after_help = "Example:\n  skein compose unpause db")]
+    Unpause(pause::PauseArgs),
     Rm(lifecycle::RmArgs),
     Run(Box<one_off::OneOffArgs>),
     Exec(containers::ExecArgs),
@@ -124,6 +130,8 @@ impl ComposeCommand {
             Self::Stop(args) => ("stop", &args.names),
             Self::Start(args) => ("start", &args.names),
             Self::Kill(args) => ("kill", &args.names),
+            Self::Pause(args) => ("pause", &args.names),
+            Self::Unpause(args) => ("unpause", &args.names),
             Self::Rm(args) if args.stop => ("remove", &args.names),
             Self::Rm(args) => ("remove what has stopped of", &args.names),
             Self::Run(args) => ("run a new container of", args.keys()),
@@ -204,6 +212,8 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         }
         ComposeCommand::Start(args) => Box::pin(lifecycle::start(app, &project().await?, &args)).await,
         ComposeCommand::Kill(args) => Box::pin(lifecycle::kill(app, &project().await?, &args)).await,
+        ComposeCommand::Pause(args) => Box::pin(pause::set(app, &project().await?, &args, true)).await,
+        ComposeCommand::Unpause(args) => Box::pin(pause::set(app, &project().await?, &args, false)).await,
         ComposeCommand::Rm(args) => Box::pin(lifecycle::rm(app, &project().await?, &args)).await,
         ComposeCommand::Run(args) => Box::pin(one_off::run(app, project().await?, *args)).await,
         ComposeCommand::Exec(args) => Box::pin(containers::exec(app, &project().await?, args)).await,

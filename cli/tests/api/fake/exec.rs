@@ -56,7 +56,10 @@ impl FakeMasterServer {
                 return Err(status(Code::FailedPrecondition, "EXEC_REFUSED", "port 1: connection refused"));
             }
             ConnectTo::Port(_) | ConnectTo::MainProcess(_) | ConnectTo::WritePath(_) => Vec::new(),
-            ConnectTo::Processes(_) | ConnectTo::Detached(_) | ConnectTo::Signal(_) => {
+            ConnectTo::Processes(_)
+            | ConnectTo::Detached(_)
+            | ConnectTo::Signal(_)
+            | ConnectTo::Paused(_) => {
                 return Err(Status::invalid_argument("start.command is required"));
             }
             ConnectTo::ReadPath(path) => {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_common::{
     NodeId,
     instance::Instance,
+    instance::InstanceCause,
     service::{BackupMethod, ServiceSpec},
 };
 use skein_master_state::{
@@ -72,6 +73,14 @@ impl VolumePlanner {
                 .fail(task, "no replica is stopped during a recovery: run skein recovery finish first");
         }
         let replicas = self.replicas_of(task);
+        let mut instances = replicas.iter().flat_map(|(id, slot)| self.state.instances_in(*id, *slot));
+        if let Some(one) =
+            instances.find(|one| one.is_live() && one.observed.reported_cause == Some(InstanceCause::Paused))
+        {
+            let name = self.state.instance_name(one);
+            return self
+                .fail(task, &format!("{name} is paused, and a stop would resume it: unpause it first"));
+        }
         let unstoppable = replicas.iter().find_map(|(id, slot)| {
             let (service, known) = (self.state.service(*id)?, self.state.volumes().backups_of(*id, *slot));
             (service.spec.mode.is_job() || known.lacks_data() || known.hold().is_some())

@@ -379,6 +379,9 @@ async fn start_command(
         Some(ConnectTo::Processes(_) | ConnectTo::Detached(_)) => {
             Some((AgentCapability::ProcessControl, "list or detach processes: upgrade it to 0.5"))
         }
+        Some(ConnectTo::Paused(_)) => {
+            Some((AgentCapability::Signals, "pause or unpause containers: upgrade it to 0.6"))
+        }
         Some(ConnectTo::Signal(_)) => Some((AgentCapability::Signals, "send signals: upgrade it to 0.6")),
         _ => None,
     };

@@ -83,6 +83,8 @@ pub(crate) fn of_exec(details: &mut CallDetails, start: &v1::ExecStart) {
         Some(ConnectTo::ReadPath(path)) => details.action = format!("read {path}"),
         Some(ConnectTo::WritePath(path)) => details.action = format!("write {path}"),
         Some(ConnectTo::MainProcess(_)) => details.action = "attach".to_owned(),
+        Some(ConnectTo::Paused(true)) => details.action = "pause".to_owned(),
+        Some(ConnectTo::Paused(false)) => details.action = "unpause".to_owned(),
         Some(ConnectTo::Signal(_)) => details.action = "send a signal".to_owned(),
         Some(ConnectTo::Processes(_)) => details.action = "list processes".to_owned(),
         Some(ConnectTo::Detached(detached)) => details.command.clone_from(&detached.command),

@@ -128,9 +128,7 @@ fn not_running(key: &str, index: Option<u32>) -> Failure {
 async fn running_in(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>, Failure> {
     let mut found = Vec::new();
     for service in project.existing(app, keys).await? {
-        found.extend(
-            ps::containers(app, &service).await?.into_iter().filter(|one| ps::state(one) == "running"),
-        );
+        found.extend(ps::containers(app, &service).await?.into_iter().filter(ps::is_up));
     }
     Ok(found)
 }
@@ -160,7 +158,7 @@ pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(
 
 fn has_container(one: &Instance) -> bool {
     match ps::state(one) {
-        "running" | "restarting" => true,
+        "running" | "paused" | "restarting" => true,
         "exited" => one.observed.as_ref().is_some_and(|own| !own.container_id.is_empty() || own.attempt > 1),
         _ => false,
     }

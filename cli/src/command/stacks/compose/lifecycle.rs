@@ -5,6 +5,7 @@
 mod args;
 mod commands;
 mod edited_files;
+pub mod pause;
 mod selection;
 mod signals;
 
@@ -98,6 +99,7 @@ pub async fn start(app: &App, project: &Project, args: &StartArgs) -> Result<(),
             project.stack
         )));
     }
+    pause::reject_start(project, &pause::find(app, &services).await?)?;
     transfer::copied_files(app, &mut stack).await?;
     let edited = Box::pin(edited_files::find(app, &stack)).await;
     let started = request_start(app, &stack, &services).await?;

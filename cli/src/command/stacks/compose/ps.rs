@@ -121,16 +121,21 @@ pub async fn containers(app: &App, service: &Service) -> Result<Vec<Instance>, F
 }
 
 pub fn state(one: &Instance) -> &'static str {
+    let cause = one.observed.as_ref().map(Observed::known_cause);
     match phase(one) {
         _ if has_terminated(one) => "exited",
         _ if one.lost || instance::state(one) == RunState::Unknown => "unknown",
+        _ if cause == Some(InstanceCause::Paused) => "paused",
         phase if phase >= Phase::Running => "running",
-        _ if one.observed.as_ref().is_some_and(|own| own.known_cause() == InstanceCause::StoppedInDocker) => {
-            "exited"
-        }
+        _ if cause == Some(InstanceCause::StoppedInDocker) => "exited",
         _ if one.observed.as_ref().is_some_and(|observed| observed.attempt > 1) => "restarting",
         _ => "created",
     }
+}
+
+/// Whether the container has processes.
+pub fn is_up(one: &Instance) -> bool {
+    matches!(state(one), "running" | "paused")
 }
 
 /// A container without a check is never healthy. Only the agent knows whether the image has one.
@@ -201,13 +206,14 @@ fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value
     let started_at = observed.process.and_then(|process| process.started_at).or(observed.at);
     let (state, health, since) =
         (state(one), health(one, spec.as_ref()), text::age(started_at.as_ref(), text::now()));
-    let code = if state == "running" { Some(0) } else { observed.exit_code };
+    let code = if is_up(one) { Some(0) } else { observed.exit_code };
     let shown_code = code.map(|code| format!(" ({code})")).unwrap_or_default();
     let status = match (state, health) {
         ("running", _) if phase(one) > Phase::Ready => format!("Up {since} (stopping)"),
         ("running", "") => format!("Up {since}"),
         ("running", "starting") => format!("Up {since} (health: starting)"),
         ("running", _) => format!("Up {since} ({health})"),
+        ("paused", _) => format!("Up {since} (Paused)"),
         ("exited", _) => format!("Exited{shown_code}"),
         ("restarting", _) => format!("Restarting{shown_code}"),
         ("created", _) => "Created".to_owned(),
@@ -219,7 +225,7 @@ fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value
         )
     });
     let status = if uses_snapshot { format!("{status} (snapshot)") } else { status };
-    let ports = spec.as_ref().filter(|_| state == "running").map(published_ports).unwrap_or_default();
+    let ports = spec.as_ref().filter(|_| is_up(one)).map(published_ports).unwrap_or_default();
     let (listed, publishers): (Vec<_>, Vec<_>) = ports.iter().map(|PublishedPort { address, published, target, protocol }| (
         format!("{address}:{published}->{target}/{protocol}"),
         json!({ "URL": address, "TargetPort": target, "PublishedPort": published, "Protocol": protocol }),

@@ -52,9 +52,7 @@ async fn rows(app: &App, project: &Project, args: &StatsArgs) -> Result<Vec<Valu
     let mut rows = Vec::new();
     for service in project.existing(app, &args.names).await? {
         let samples = app.api.instance_usage(&service.id).await?;
-        for one in
-            ps::containers(app, &service).await?.iter().filter(|one| args.all || ps::state(one) == "running")
-        {
+        for one in ps::containers(app, &service).await?.iter().filter(|one| args.all || ps::is_up(one)) {
             let usage = samples.iter().find(|sample| sample.instance_id == one.id);
             rows.push(json!({
                 "ID": one.observed.as_ref().map(|own| &own.container_id),

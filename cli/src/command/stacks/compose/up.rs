@@ -22,7 +22,8 @@ use self::no_recreate::KeptServices;
 use super::{
     activity::is_active,
     deploy::{self, DeployArgs, find},
-    lifecycle, logs, ps,
+    lifecycle::{self, pause},
+    logs, ps,
 };
 use crate::{
     app::App,
@@ -192,7 +193,7 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     let is_attached = !(args.detach || args.wait || args.no_start);
     let earlier =
         if is_attached { exited(app, &deployed, args.attached.aborts()).await? } else { Vec::new() };
-    let started = Box::pin(start(app, &mut stack, &mut kept, args, dry_run)).await?;
+    let started = Box::pin(start(app, project, &mut stack, &mut kept, args, dry_run)).await?;
     let changed = Box::pin(kept.apply(app, project, args.attached.aborts(), dry_run)).await?;
     if dry_run {
         return Ok(());
@@ -243,6 +244,7 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
 
 async fn start(
     app: &App,
+    project: &Project,
     stack: &mut Stack,
     kept: &mut KeptServices,
     args: &UpArgs,
@@ -258,6 +260,16 @@ async fn start(
     }
     let stopped = if starts {
         Box::pin(deploy::restart_dependents(app, stack, &known, &args.deploy)).await?;
+        let mut paused = pause::find(app, &known).await?;
+        paused.retain(|one| {
+            stack.services.iter().any(|own| own.spec.name == one.service_name)
+                || find(&kept.active, &one.service_name).is_some()
+        });
+        if !paused.is_empty() {
+            let replaced = Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?;
+            paused.retain(|one| !replaced.contains(&one.service_name));
+            pause::reject_start(project, &paused)?;
+        }
         kept.waiting.clone()
     } else {
         Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?

@@ -15,7 +15,7 @@ use crate::{
 pub async fn send(app: &App, service: &Service, signal: Signal) -> Result<bool, Failure> {
     let mut result = Ok(false);
     for one in ps::containers(app, service).await? {
-        if !matches!(ps::state(&one), "running" | "unknown") || one.lost {
+        if !matches!(ps::state(&one), "running" | "paused" | "unknown") || one.lost {
             app.terminal.print_stderr(&format!("warning: skipping {}, which is not running", one.name));
             continue;
         }
