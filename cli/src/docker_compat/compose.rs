@@ -3,7 +3,6 @@
 /// A command, its flags (none = the whole command), the reason and the alternative.
 type Rejected = (&'static str, &'static [&'static str], &'static str, &'static str);
 
-const NO_WATCH: &str = "files reach the cluster only with a deployment";
 const LOCAL: &str = "this does not involve the cluster";
 
 const REJECTED: &[Rejected] = &[
@@ -16,8 +15,7 @@ const REJECTED: &[Rejected] = &[
         "run docker commit on the node that skein compose ps shows",
     ),
     ("export", &[], "containers run on the nodes", "skein compose cp SERVICE:/ - > FILE.tar"),
-    ("watch", &[], NO_WATCH, "run skein compose up -d --build after each edit"),
-    ("up", &["-w", "--watch"], NO_WATCH, "run skein compose up -d --build after each edit"),
+    ("watch", &["--prune"], "skein does not remove local images", "docker image prune"),
     ("attach", &["--detach-keys"], "the keys cannot be changed", "detach with Ctrl-P Ctrl-Q"),
     ("attach", &["--sig-proxy"], "signals are not forwarded", "skein compose kill"),
     ("build", &["--check", "--print"], LOCAL, "docker compose build"),

@@ -116,7 +116,7 @@ pub const SERVICE: KeyTable = &[
     ("credential_spec", Refused("not supported: it applies only to Windows, so remove it")),
     ("depends_on", Read),
     ("deploy", Read),
-    ("develop", Ignored(AS_STACK)),
+    ("develop", Read),
     ("device_cgroup_rules", Refused(DEVICES)),
     ("devices", Read),
     ("dns", Sets("dns", Texts(|spec| &mut spec.dns))),

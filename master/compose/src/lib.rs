@@ -28,6 +28,7 @@ pub use pool::{DEFAULT_HOLD, pools};
 pub use service::build::ImageBuild;
 pub use service::build_secrets::{BuildSecret, BuildSecrets};
 pub use service::configs_and_secrets::StackFile;
+pub use service::develop::WatchRule;
 pub use service::extension::autoscale::policy;
 pub use service::stack_service::{StackDependency, StackService, StartCondition};
 pub use stack::deployed::{MissingFiles, PULLED_LABEL, RESTARTED, without_missing_files};

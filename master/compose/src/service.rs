@@ -9,6 +9,7 @@ pub(crate) mod configs_and_secrets;
 mod container_options;
 pub(crate) mod depends_on;
 mod deploy;
+pub(crate) mod develop;
 pub(crate) mod environment;
 pub(crate) mod extension;
 mod isolation;
@@ -130,6 +131,7 @@ pub fn read(
         key: key.to_owned(),
         spec,
         build,
+        watch: develop::read(&section, around.files, report),
         depends_on,
         restarts_with: section
             .get("depends_on")

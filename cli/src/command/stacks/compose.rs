@@ -19,6 +19,7 @@ mod stats;
 mod up;
 mod version;
 mod wait;
+mod watch;
 
 use std::slice;
 
@@ -103,6 +104,7 @@ pub enum ComposeCommand {
     Attach(containers::AttachArgs),
     Cp(containers::CpArgs),
     Build(build::BuildArgs),
+    Watch(watch::WatchArgs),
     Pull(pull::PullArgs),
     Push(build::RegistryPushArgs),
     Ps(ps::PsArgs),
@@ -138,6 +140,7 @@ impl ComposeCommand {
             Self::Exec(args) => ("run a command in", slice::from_ref(&args.replica.service)),
             Self::Attach(args) => ("attach to", slice::from_ref(&args.replica.service)),
             Self::Cp(_) => ("copy files to or from", &[]),
+            Self::Watch(args) => ("watch the files of", &args.names),
             Self::Pull(args) => ("pull the images of", &args.names),
             Self::Wait(args) if args.down_project => ("wait, and then remove", &[]),
             Self::Up(_)
@@ -163,7 +166,9 @@ impl ComposeCommand {
 
     const fn effect(&self) -> CommandEffect {
         match self {
-            Self::Up(_) | Self::Create(_) | Self::Scale(_) | Self::Run(_) => CommandEffect::Deploys,
+            Self::Up(_) | Self::Create(_) | Self::Scale(_) | Self::Run(_) | Self::Watch(_) => {
+                CommandEffect::Deploys
+            }
             Self::Down(args) if args.volumes => CommandEffect::DeletesVolumes,
             _ => CommandEffect::Reversible,
         }
@@ -226,6 +231,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Push(args) => {
             build::push(app, &Project::find(app, &selection)?, &args, dry_run).await
         }
+        ComposeCommand::Watch(args) => Box::pin(watch::run(app, &project().await?, args)).await,
         ComposeCommand::Ps(args) => ps::run(app, &project().await?, &args).await,
         ComposeCommand::Logs(args) => Box::pin(logs::run(app, &project().await?, args)).await,
         ComposeCommand::Top(args) => Box::pin(containers::top(app, &project().await?, &args)).await,

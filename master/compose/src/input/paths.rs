@@ -38,6 +38,9 @@ pub fn rebase(root: &mut YamlNode, base: &Path) {
                 build.items_mut(key).iter_mut().for_each(|pairs| rebase_pairs(pairs, base));
             }
         }
+        if let Some(develop) = service.get_mut("develop") {
+            develop.items_mut("watch").iter_mut().for_each(|rule| rebase_value(rule, "path", base));
+        }
         for mount in service.items_mut("volumes") {
             let short =
                 mount.as_str().filter(|text| text.starts_with('.')).and_then(|text| text.split_once(':'));

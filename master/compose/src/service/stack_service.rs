@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use skein_common::service::{PortSpec, ServiceSpec};
 
-use super::build::ImageBuild;
+use super::{build::ImageBuild, develop::WatchRule};
 use crate::diagnostic::origin::FieldOrigins;
 
 /// One service of a stack.
@@ -14,6 +14,8 @@ pub struct StackService {
     pub key: String,
     pub spec: ServiceSpec,
     pub build: Option<ImageBuild>,
+    /// `None` = `develop` is invalid.
+    pub watch: Option<Vec<WatchRule>>,
     pub depends_on: Vec<StackDependency>,
     /// The keys of the dependencies with `restart: true`.
     pub restarts_with: Vec<String>,

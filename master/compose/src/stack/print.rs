@@ -108,6 +108,7 @@ fn of_service(path: &[&str]) -> SchemaType {
         },
         ["attach" | "privileged"]
         | ["healthcheck", "disable"]
+        | ["develop", "watch", "[]", "initial_sync"]
         | ["build", "no_cache" | "pull" | "privileged"]
         | ["pre_start" | "post_start" | "pre_stop", "[]", "per_replica" | "privileged"]
         | ["volumes", "[]", "read_only"]

@@ -565,3 +565,25 @@ fn harmless_keys_cause_no_warning() {
     );
     assert_eq!(lines(&stack.warnings), "");
 }
+
+#[test]
+fn watch_rules_neither_change_nor_prevent_a_deployment() {
+    let read = |rule: &str| {
+        project(&format!("services: {{ web: {{ <<: *a, develop: {{ watch: [{rule}] }} }} }}"))
+            .services
+            .remove(0)
+    };
+    let valid = read("{ action: sync+restart, path: ./site, target: app, ignore: tmp }");
+    assert_eq!(valid.spec, read("").spec);
+    let expected = crate::WatchRule {
+        path: "/srv/shop/site".into(),
+        target: Some("/app".into()),
+        ignore: vec!["tmp".to_owned()],
+        restarts: true,
+        ..Default::default()
+    };
+    assert_eq!(valid.watch, Some(vec![expected]));
+    for keys in ["sync", "sync, target: ''", "sync+exec, target: /a", "copy", "rebuild, ignores: a"] {
+        assert_eq!(read(&format!("{{ path: ., action: {keys} }}")).watch, None, "{keys}");
+    }
+}

@@ -16,7 +16,7 @@ const FROM_SWARM: &str = include_str!("../../../../docs/start/swarm.md");
 const COMPOSE_KEYS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compose.md");
 
 /// The sections of a Compose file: the prefix of their keys, and the keys.
-const PARTS: [(&str, KeyTable); 34] = [
+const PARTS: [(&str, KeyTable); 36] = [
     ("", keys::TOP),
     ("services.NAME.", keys::SERVICE),
     ("build.", crate::service::build::KEYS),
@@ -29,6 +29,8 @@ const PARTS: [(&str, KeyTable); 34] = [
     ("deploy.update_config.", keys::UPDATE),
     ("deploy.rollback_config.", keys::UPDATE),
     ("depends_on.NAME.", keys::DEPENDENCY),
+    ("develop.", crate::service::develop::KEYS),
+    ("develop.watch[].", crate::service::develop::RULE_KEYS),
     ("env_file[].", keys::ENV_FILE),
     ("include[].", keys::INCLUDE),
     ("extends.", keys::EXTENDS),

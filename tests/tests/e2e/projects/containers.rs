@@ -7,12 +7,12 @@ use skein_tests::deployment::{Deployment, DeploymentSetup};
 
 use super::{LIMIT, log_in};
 
-async fn start() -> Result<(Deployment, &'static str)> {
+async fn start(part: &str) -> Result<(Deployment, &'static str)> {
     let cluster = Deployment::start(1, 1, &DeploymentSetup::default()).await?;
     let skein = log_in(&cluster, &["--role", "operator"]).await?;
     cluster.agents[0].machine.import_busybox().await?;
     fs::write(cluster.machines.shared().join("containers.sh"), include_str!("containers.sh"))?;
-    run(&cluster, skein, "deploy").await?;
+    run(&cluster, skein, part).await?;
     Ok((cluster, skein))
 }
 
@@ -26,18 +26,28 @@ async fn run(cluster: &Deployment, skein: &str, part: &str) -> Result<()> {
 }
 
 pub async fn a_container_keeps_its_name_files_and_log() -> Result<()> {
-    let (cluster, skein) = start().await?;
+    let (cluster, skein) = start("deploy").await?;
     run(&cluster, skein, "commands").await?;
     cluster.no_containers(LIMIT).await?;
     cluster.finish(&[]).await
 }
 
 pub async fn a_kept_container_passes_every_guard_after_a_reboot() -> Result<()> {
-    let (cluster, skein) = start().await?;
+    let (cluster, skein) = start("deploy").await?;
     run(&cluster, skein, "guards").await?;
     cluster.agents[0].machine.power_off().await?;
     cluster.agents[0].machine.boot().await?;
     run(&cluster, skein, "rebooted").await?;
     cluster.machines.passed();
+    Ok(())
+}
+
+pub async fn a_pause_lasts_until_a_user_ends_it() -> Result<()> {
+    start("pauses").await?.0.machines.passed();
+    Ok(())
+}
+
+pub async fn watch_applies_edits_and_keeps_other_files() -> Result<()> {
+    start("watches").await?.0.machines.passed();
     Ok(())
 }

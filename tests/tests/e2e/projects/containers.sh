@@ -138,4 +138,72 @@ guards() {
 
 rebooted() { is_run 5; }
 
+fails_with() { ! compose "${@:2}" >said 2>&1 && grep "$1" said; }
+is_paused() { [ "$(docker inspect -f '{{.State.Paused}}' shop-app-1)" = "$1" ]; }
+
+pauses() {
+    cat >compose.yaml <<'END'
+services:
+  app: { image: "box:1", pull_policy: never, init: true, command: "sleep ${TIME:-9999}" }
+END
+    compose up -d
+    compose pause
+    is_paused true
+    shows app '^Up .*Paused'
+    fails_with 'already paused' pause
+    fails_with 'next: skein compose unpause app' up -d
+    fails_with 'next: skein compose unpause app' start
+    compose unpause
+    is_paused false
+    [ "$(compose ps --format '{{.State}}')" = running ]
+    for command in restart 'up -d' stop; do
+        docker pause shop-app-1
+        eventually shows app Paused
+        TIME=8888 compose $command
+        is_paused false
+    done
+    compose start
+    compose pause
+    compose down
+    [ -z "$(docker ps -q --filter name=shop-app)" ]
+}
+
+holds() { for n in 1 2; do docker exec "shop-app-$n" sh -c "$1" 2>/dev/null || return 1; done; }
+
+watches() {
+    mkdir -p src/old src/gone src/mounted
+    touch src/old/a src/gone/a settings
+    printf 'FROM box:1\nCOPY --chown=7:8 src /app\nUSER 7:8\n' >Dockerfile
+    cat >compose.yaml <<'END'
+services:
+  app:
+    build: .
+    init: true
+    scale: 2
+    command: sh -c 'cp /app/settings /app/loaded; exec sleep 9999'
+    volumes: ["./src/mounted:/mounted:ro"]
+    develop:
+      watch:
+        - { action: sync+exec, path: src, target: /app, ignore: "*.tmp", exec: { command: cp /app/new/b /app/ran } }
+        - { action: sync+restart, path: settings, target: /app/, initial_sync: true }
+        - { action: rebuild, path: Dockerfile }
+END
+    "${skein[@]}" compose up --watch >said 2>&1 &
+    trap "kill $!; cat said" EXIT
+    eventually grep -q 'Watch enabled' said
+    holds 'test -e /app/settings && touch /app/old/upload'
+    rm -r src/old src/gone
+    touch src/a.tmp src/mounted/c
+    mkdir src/new
+    echo edited >src/new/b
+    eventually holds 'grep edited /app/ran'
+    holds 'cd /app; [ "$(echo * */* $(stat -c %u:%g new/b))" = "mounted new old ran settings new/b old/upload 7:8" ]'
+    echo second >settings
+    eventually holds 'grep second /app/loaded'
+    echo BROKEN >>Dockerfile
+    eventually grep -q '^warning: .*build' said
+    sed -i 's/BROKEN/ENV BUILT=2/' Dockerfile
+    eventually holds '[ "$BUILT" = 2 ]'
+}
+
 "$part"

@@ -126,9 +126,13 @@ fn not_running(key: &str, index: Option<u32>) -> Failure {
 }
 
 async fn running_in(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>, Failure> {
+    Ok(all_of(app, project, keys).await?.into_iter().filter(ps::is_up).collect())
+}
+
+pub async fn all_of(app: &App, project: &Project, keys: &[String]) -> Result<Vec<Instance>, Failure> {
     let mut found = Vec::new();
     for service in project.existing(app, keys).await? {
-        found.extend(ps::containers(app, &service).await?.into_iter().filter(ps::is_up));
+        found.extend(ps::containers(app, &service).await?);
     }
     Ok(found)
 }
@@ -165,7 +169,7 @@ fn has_container(one: &Instance) -> bool {
 }
 
 /// The containers of the first `most` replicas; at least one. A copy must not silently miss a replica.
-fn replicas_for_copy<'a>(
+pub fn replicas_for_copy<'a>(
     key: &str,
     all: &'a [Instance],
     index: Option<u32>,
@@ -191,10 +195,7 @@ fn replicas_for_copy<'a>(
 pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failure> {
     let locations = async |text: &str, most: usize| match CopyLocation::parse(text) {
         CopyLocation::Container { target, path } => {
-            let mut all = Vec::new();
-            for service in project.existing(app, &[target.to_owned()]).await? {
-                all.extend(ps::containers(app, &service).await?);
-            }
+            let all = all_of(app, project, &[target.to_owned()]).await?;
             let found = replicas_for_copy(target, &all, args.index, most)?;
             Ok::<_, Failure>(found.iter().map(|one| format!("{}:{path}", one.id)).collect())
         }

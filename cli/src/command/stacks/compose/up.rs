@@ -23,7 +23,7 @@ use super::{
     activity::is_active,
     deploy::{self, DeployArgs, find},
     lifecycle::{self, pause},
-    logs, ps,
+    logs, ps, watch,
 };
 use crate::{
     app::App,
@@ -76,6 +76,10 @@ pub struct UpArgs {
     timeout: StopTimeout,
     #[command(flatten)]
     attached: AttachedArgs,
+    /// Keep running, and apply the rules of develop.watch when files change
+    #[arg(long, short, conflicts_with_all = ["detach", "wait", "no_start", "no_build"])]
+    #[arg(conflicts_with_all = ["abort_on_container_exit", "abort_on_container_failure", "exit_code_from"])]
+    watch: bool,
     /// Omit the instance name from each line of the logs
     #[arg(long)]
     no_log_prefix: bool,
@@ -141,6 +145,30 @@ impl UpArgs {
         }
     }
 
+    /// Watches without showing logs.
+    pub fn for_watch(names: Vec<String>) -> Self {
+        Self {
+            deploy: DeployArgs { names, ..DeployArgs::default() },
+            detach: true,
+            watch: true,
+            ..Self::default()
+        }
+    }
+
+    pub fn for_rebuild(&self, key: &str) -> Self {
+        let (names, scale) =
+            (vec![key.to_owned()], self.deploy.scale.iter().filter(|one| one.0 == key).cloned().collect());
+        let deploy = DeployArgs {
+            names,
+            scale,
+            build: true,
+            no_deps: true,
+            force_recreate: true,
+            ..DeployArgs::default()
+        };
+        Self { deploy, detach: true, ..Self::default() }
+    }
+
     fn options(&self) -> DeploymentOptions {
         let limit =
             |seconds: u64| u32::try_from(seconds).ok().filter(|seconds| *seconds > 0).unwrap_or(u32::MAX);
@@ -177,6 +205,7 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     {
         return Err(deploy::not_selected(key));
     }
+    let watcher = args.watch.then(|| watch::prepare(app, &mut stack)).transpose()?;
     let deployed = project.deployed(app, &[]).await?;
     let mut kept = if args.deploy.no_recreate {
         KeptServices::take(&mut stack, &deployed, &args.deploy, !args.no_start)?
@@ -209,11 +238,36 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
         )
         .await
     });
+    let earlier = earlier.into_iter().map(|instance| instance.id).collect();
+    let attended = Box::pin(async {
+        if let Some(watcher) = watcher {
+            // The next edit may fix a service that has failed.
+            watch::warn(app, ready.await);
+            return watcher.run(app, project, args).await;
+        }
+        if !is_attached {
+            return ready.await;
+        }
+        let result = Box::pin(attend(app, project, &keys, ready, args, &earlier)).await;
+        sleep(LAST_LINES).await;
+        result
+    });
     if !is_attached {
-        return ready.await;
+        return attended.await;
     }
     let times = started.iter().map(|one| one.created_at).chain(changed.iter().map(|one| one.updated_at));
     let since = times.filter_map(|time| SystemTime::try_from(time?).ok()).min();
+    with_logs(app, project, &keys, args, since, attended).await
+}
+
+async fn with_logs(
+    app: &App,
+    project: &Project,
+    keys: &[String],
+    args: &UpArgs,
+    since: Option<SystemTime>,
+    attended: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
     let options = LogOptions {
         follow: true,
         since: Some(since.unwrap_or_else(SystemTime::now)),
@@ -223,12 +277,6 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     };
     let shown: Vec<_> = keys.iter().filter(|key| args.shows_logs_of(&stack, key)).cloned().collect();
     let is_everything = args.deploy.names.is_empty() && shown == keys;
-    let earlier = earlier.into_iter().map(|instance| instance.id).collect();
-    let attended = async {
-        let result = Box::pin(attend(app, project, &keys, ready, args, &earlier)).await;
-        sleep(LAST_LINES).await;
-        result
-    };
     let logs = async {
         match logs::show(app, project, if is_everything { &[] } else { &shown }, &options).await {
             // The caller still waits for the exit code.

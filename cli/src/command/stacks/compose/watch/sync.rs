@@ -1,0 +1,130 @@
+//! Copies the changes of a watched path into a container.
+//!
+//! Invariant: only the counterparts of changed paths are overwritten or deleted. Nothing is deleted recursively, so the
+//! files that only the container has remain.
+
+use std::{
+    fs::{self, File},
+    io::{self, Seek as _},
+    path::{Path, PathBuf},
+};
+
+use skein_common::service::ProcessOverrides;
+use skein_compose::input::paths::normalize;
+use skein_output::text::printable;
+use skein_proto::v1::{ExecStart, Instance, exec_response::Message, exec_start::ConnectTo};
+use tar::{Builder, Header};
+
+use super::tree::{FileListing, FileVersion};
+use crate::{
+    app::App,
+    command::containers::{container_stream::ContainerStream, exec},
+    failure::Failure,
+};
+
+/// Keeps a command within the limits of the masters.
+const PATHS_PER_COMMAND: usize = 100;
+
+#[derive(Debug, Default)]
+pub struct SyncPlan {
+    /// Local paths, each with its destination.
+    copied: Vec<(PathBuf, PathBuf)>,
+    deleted_files: Vec<String>,
+    /// Innermost first.
+    deleted_directories: Vec<String>,
+}
+
+impl SyncPlan {
+    pub fn new(root: &Path, target: &Path, before: &FileListing, after: &FileListing) -> Self {
+        let destination = |path: &Path| {
+            let is_into_directory = path == root && target.to_string_lossy().ends_with('/');
+            let base = root.parent().filter(|_| is_into_directory).unwrap_or(root);
+            normalize(&target.join(path.strip_prefix(base).unwrap_or(path)))
+        };
+        let is_directory = |version: &FileVersion| *version == FileVersion::Directory;
+        let mut plan = Self::default();
+        for (path, old) in before.iter().rev() {
+            if after.get(path).map(is_directory) != Some(is_directory(old)) {
+                let list =
+                    if is_directory(old) { &mut plan.deleted_directories } else { &mut plan.deleted_files };
+                list.push(destination(path).display().to_string());
+            }
+        }
+        for (path, _) in after.iter().filter(|(path, new)| before.get(*path) != Some(*new)) {
+            // Only the watched path itself is followed if it is a link.
+            let resolved = if path == root { path.canonicalize().ok() } else { None };
+            plan.copied.push((resolved.unwrap_or_else(|| path.clone()), destination(path)));
+        }
+        plan
+    }
+
+    pub async fn apply(&self, app: &App, one: &Instance) -> Result<(), Failure> {
+        let call = async |line: &str, paths: &[String]| {
+            let command = line.split(' ').map(str::to_owned).chain(paths.iter().cloned()).collect();
+            run(app, one, ProcessOverrides { command, ..Default::default() }).await
+        };
+        let mut deleted = Ok(());
+        for paths in self.deleted_files.chunks(PATHS_PER_COMMAND) {
+            deleted = deleted.and(call("rm -f", paths).await.map(drop));
+        }
+        for paths in self.deleted_directories.chunks(PATHS_PER_COMMAND) {
+            let _not_empty = call("rmdir", paths).await;
+        }
+        // The files belong to the container's user, or to root if `id` cannot run.
+        let id =
+            async |line| call(line, &[]).await.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+        let archive = self
+            .pack(app, tokio::join!(id("id -u"), id("id -g")))
+            .map_err(|error| Failure::Failed(format!("cannot pack the changed files: {error}")))?;
+        let stream = ContainerStream::open(app, &one.id, ConnectTo::WritePath("/".to_owned())).await?;
+        stream.copy_both_ways(tokio::fs::File::from_std(archive), tokio::io::sink()).await.and(deleted)
+    }
+
+    fn pack(&self, app: &App, (user, group): (u64, u64)) -> io::Result<File> {
+        let mut archive = Builder::new(tempfile::tempfile()?);
+        for (path, destination) in &self.copied {
+            let name = destination.strip_prefix("/").unwrap_or(destination);
+            // The size must come from the content, because an editor may be writing to the file.
+            let read = path
+                .symlink_metadata()
+                .and_then(|data| Ok((if data.is_file() { fs::read(path)? } else { Vec::new() }, data)));
+            let warn =
+                |error| app.terminal.print_stderr(&format!("warning: skipping {}: {error}", path.display()));
+            let Ok((content, data)) = read.map_err(warn) else { continue };
+            let mut header = Header::new_gnu();
+            header.set_metadata(&data);
+            header.set_uid(user);
+            header.set_gid(group);
+            header.set_size(content.len() as u64);
+            if data.is_symlink() {
+                archive.append_link(&mut header, name, fs::read_link(path)?)?;
+            } else if data.is_file() || data.is_dir() {
+                archive.append_data(&mut header, name, content.as_slice())?;
+            }
+        }
+        let mut file = archive.into_inner()?;
+        file.rewind().map(|()| file)
+    }
+}
+
+/// Runs a command without a terminal or input, and returns its output.
+pub async fn run(app: &App, one: &Instance, process: ProcessOverrides) -> Result<String, Failure> {
+    let ProcessOverrides { command, user, working_dir, environment } = process;
+    let (program, environment) =
+        (command.first().cloned().unwrap_or_default(), environment.into_iter().collect());
+    let start =
+        ExecStart { target: one.id.clone(), command, user, working_dir, environment, ..Default::default() };
+    let (_requests, mut responses) = exec::connect(app, start).await?;
+    let mut output = String::new();
+    while let Some(response) = responses.message().await? {
+        match response.message {
+            Some(Message::Stdout(bytes) | Message::Stderr(bytes)) => {
+                output.push_str(&String::from_utf8_lossy(&bytes))
+            }
+            Some(Message::Exit(exit)) if exit.code == 0 => return Ok(output),
+            Some(Message::Exit(_)) => break,
+            _ => {}
+        }
+    }
+    Err(Failure::Failed(format!("{program} has failed in {}: {}", one.name, printable(output.trim()))))
+}
