@@ -63,7 +63,8 @@ pub(super) async fn back_up(
             while_paused(node, container, &saved, copy(&mut input, &mut output, progress)).await?;
         }
         Some(Consistency::Stage(v1::StageVolumes {})) => {
-            let (writers, refresh) = (writers(node, &saved).await?, copy(&mut input, &mut output, progress));
+            let writers = without_paused(node, writers(node, &saved).await?).await?;
+            let refresh = copy(&mut input, &mut output, progress);
             let paused =
                 staging::while_frozen(&*node.runtime, node.data_dir.as_deref(), &writers, refresh).await?;
             tracing::info!(
@@ -112,7 +113,11 @@ async fn while_paused(
     copy: impl Future<Output = Result<(), String>>,
 ) -> Result<(), String> {
     let (mut writers, mut pauses) = (writers(node, volumes).await?, Vec::new());
-    writers.extend(without_paused(node, [container.to_owned()].into()).await?);
+    writers.insert(container.to_owned());
+    // The user could end that pause at any time during the copy.
+    if without_paused(node, writers.clone()).await? != writers {
+        return Err("a container that uses the volumes is paused: unpause it first".to_owned());
+    }
     // In sorted order, so that two backups cannot wait for each other.
     for writer in &writers {
         pauses.push(pause::pause(node, writer).await?);
@@ -130,7 +135,7 @@ async fn check_writers(
     volumes: &[String],
     paused: &BTreeSet<String>,
 ) -> Result<(), String> {
-    if writers(node, volumes).await?.is_subset(paused) {
+    if without_paused(node, writers(node, volumes).await?).await?.is_subset(paused) {
         return Ok(());
     }
     Err("another container started to use the volumes during the backup".to_owned())
@@ -167,11 +172,10 @@ async fn writers(node: &VolumeTaskContext, names: &[String]) -> Result<BTreeSet<
     let volumes = list_all(node).await?;
     let users =
         volumes.into_iter().filter(|volume| names.contains(&volume.name)).flat_map(|volume| volume.users);
-    let running = users
+    Ok(users
         .filter(|user| user.is_running && user.can_write && user.instance.is_some())
         .map(|user| user.id)
-        .collect();
-    without_paused(node, running).await
+        .collect())
 }
 
 /// A backup leaves a user's pause alone. If that has ended too early, [`check_writers`] fails.

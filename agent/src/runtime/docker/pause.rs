@@ -1,7 +1,7 @@
 //! Pauses and resumes containers, and keeps pauses apart from execs.
 //!
 //! If a pause freezes `runc init` while an exec is starting, Docker waits for that process with a lock held, and can no
-//! longer inspect or resume the container. The agent therefore starts no exec once a pause is requested, and waits for
+//! longer inspect or resume the container. The agent therefore starts no exec once a backup requests a pause, and waits for
 //! those that are starting. Health checks and `docker exec` can still collide with the pause; the agent then thaws the
 //! container's cgroup itself.
 
@@ -123,8 +123,7 @@ impl PausedContainerIds {
             resume(connection, container).await.map_err(failed)?;
         }
         Err(RuntimeError::Failed(
-            "commands keep starting in it: run its health check less often, or use another backup method"
-                .to_owned(),
+            "commands keep starting in it: run its health check less often, or stop it instead".to_owned(),
         ))
     }
 

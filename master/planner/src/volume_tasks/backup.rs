@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     NodeId,
-    instance::Instance,
-    instance::InstanceCause,
+    instance::{Instance, InstanceCause},
     service::{BackupMethod, ServiceSpec},
 };
 use skein_master_state::{

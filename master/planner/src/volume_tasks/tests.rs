@@ -8,7 +8,7 @@ mod uncovered_data;
 use skein_common::{
     ClusterId,
     cluster::ClusterConfig,
-    instance::InstancePhase,
+    instance::{InstanceCause, InstancePhase},
     node::Availability,
     service::{BackupMethod, Mount, MountKind, MountOptions, STACK_LABEL, ServiceSpec},
 };
@@ -165,6 +165,18 @@ fn a_replica_is_stopped_only_between_opening_and_the_deadline() {
         leader.0.state.volumes().backups_of(db, SLOT).failure.unwrap().reason,
         "timed out after 60s while saving"
     );
+}
+
+#[test]
+fn a_backup_does_not_stop_a_paused_container() {
+    let mut leader = Leader::new();
+    let db = leader.deploy(nightly("db", "data"));
+    let id = leader.0.live(db)[0].id;
+    leader.0.report_change(id, |own| {
+        (own.readiness, own.reported_cause) = (own.readiness.with(false), Some(InstanceCause::Paused))
+    });
+    assert!(leader.complete(TaskStep::Opening).is_empty());
+    assert_eq!(leader.0.live(db)[0].id, id);
 }
 
 #[test]

@@ -21,6 +21,7 @@ use super::{
     activity::{is_active, is_placeholder},
     containers::TerminalArgs,
     deploy::{self, DeployArgs, find},
+    lifecycle::pause,
     pull,
 };
 use crate::{
@@ -219,6 +220,11 @@ fn make_idle(spec: &mut ServiceSpec, yields_ports: bool) {
 async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<PreparedRun, Failure> {
     let mut stack = project.read(app, args.keys(), !args.no_deps)?;
     let deployed = project.deployed(app, &[]).await?;
+    let mut paused = pause::find(app, &deployed).await?;
+    paused.retain(|one| {
+        stack.services.iter().any(|own| own.spec.name == one.service_name && own.key != args.words[0])
+    });
+    pause::reject_start(&project, &paused)?;
     let is_in_place = args.overrides.has_mounts()
         && Box::pin(transfer::writes_in_place(app, &stack, &deployed, &project.service_name(&args.words[0])))
             .await?;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only the container engine stores a pause. The masters know of it from the agent's reports.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use skein_master_state::Capability;
 use skein_proto::v1::{Instance, Service, exec_start::ConnectTo};
@@ -38,20 +38,26 @@ pub async fn set(app: &App, project: &Project, args: &PauseArgs, pauses: bool) -
     let services = select(app, project, &args.names, false).await?.deployed;
     for service in &services {
         for one in ps::containers(app, service).await? {
-            // A container that is about to start fails a pause, because it would write afterward.
-            let is_skipped = match ps::state(&one) {
-                "created" | "restarting" => !pauses || service.stopped,
-                state => state == "exited",
-            };
-            if is_skipped {
-                continue;
+            match ps::state(&one) {
+                "running" | "paused" | "unknown" => {}
+                "created" | "restarting" if pauses && !service.stopped => {
+                    app.terminal
+                        .print_stderr(&format!("warning: skipping {}, which may still start", one.name));
+                    continue;
+                }
+                _ => continue,
             }
             match ContainerStream::open(app, &one.id, ConnectTo::Paused(pauses)).await {
                 Ok(_) => {
                     app.terminal.note(&format!("{} {verb}d", one.name));
                     changed.push(one.id);
                 }
-                Err(failure) => result = result.and(Err(failure)),
+                Err(failure) => {
+                    app.terminal.print_stderr(&format!("cannot {verb} {}: {failure}", one.name));
+                    result = Err(Failure::Failed(format!(
+                        "not all containers were {verb}d\nnext: skein compose ps, or skein compose unpause"
+                    )));
+                }
             }
         }
     }
@@ -81,9 +87,10 @@ pub async fn find(app: &App, services: &[Service]) -> Result<Vec<Instance>, Fail
 /// As with Docker Compose, a command that would have to start one of these containers fails.
 pub fn reject_start(project: &Project, paused: &[Instance]) -> Result<(), Failure> {
     let Some(one) = paused.first() else { return Ok(()) };
-    let key = project.key(&one.service_name);
+    let keys: BTreeSet<_> = paused.iter().map(|one| project.key(&one.service_name)).collect();
+    let keys = Vec::from_iter(keys).join(" ");
     Err(Failure::Failed(format!(
-        "cannot start {}, which is paused\nnext: skein compose unpause {key}",
+        "cannot start {}, which is paused\nnext: skein compose unpause {keys}",
         one.name
     )))
 }
