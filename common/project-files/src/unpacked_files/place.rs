@@ -107,14 +107,13 @@ impl<'a> Place<'a> {
         digest_of(&file, 0..self.found?.st_size.cast_unsigned()).ok()
     }
 
-    /// Whether it is a regular file that is not known to be text.
-    pub fn is_binary(&self) -> bool {
-        let is_text = |file: OwnedFd| {
-            let mut start = Vec::new();
-            File::from(file).take(SAMPLE_BYTES).read_to_end(&mut start).is_ok() && !start.contains(&0)
-        };
-        self.kind() == Some(EntryKind::File)
-            && !open_in(&self.directory, self.name, OFlags::RDONLY).is_ok_and(is_text)
+    /// The first bytes of a binary file, which identify its format; `None` = it is text, or no readable file.
+    pub fn magic_number(&self) -> Option<[u8; 4]> {
+        self.kind().filter(|kind| *kind == EntryKind::File)?;
+        let file = File::from(open_in(&self.directory, self.name, OFlags::RDONLY).ok()?);
+        let mut start = Vec::new();
+        file.take(SAMPLE_BYTES).read_to_end(&mut start).ok()?;
+        start.first_chunk().copied().filter(|_| start.contains(&0))
     }
 
     pub fn owner_of_parent(&self) -> io::Result<(u32, u32)> {

@@ -55,7 +55,7 @@ pub(super) fn plan(
     before: &Record,
     version: &Version<'_>,
     found: &BTreeMap<OsString, PathState>,
-    is_binary: impl Fn(&OsStr) -> bool,
+    format: impl Fn(&OsStr) -> Option<[u8; 4]>,
 ) -> Plan {
     let (wanted, checkout, tracked) = (&version.entries, &version.checkout, version.tracked());
     let (rules, matcher) = (&checkout.rules, checkout.rules.matcher());
@@ -85,7 +85,7 @@ pub(super) fn plan(
     };
     planner.find_writes();
     planner.find_disputes();
-    planner.find_journals(is_binary);
+    planner.find_journals(format);
     planner.remove();
     planner.write();
     planner
@@ -172,13 +172,15 @@ impl<'a> Planner<'a> {
         self.in_use = changed.filter_map(|path| parents(path).next()).collect();
     }
 
-    /// A binary `NAME-wal` that stays although the checkout lacks it may be the journal of a binary `NAME`.
-    fn find_journals(&mut self, is_binary: impl Fn(&OsStr) -> bool) {
+    /// A binary `NAME-wal` that stays although the checkout lacks it may be the journal of a binary `NAME`. One
+    /// in the same format is a copy instead.
+    fn find_journals(&mut self, format: impl Fn(&OsStr) -> Option<[u8; 4]>) {
         let (found, wanted) = (self.found, self.wanted);
         for path in found.keys().filter(|path| !wanted.contains_key(*path)) {
             for main in shorter_names(path).filter(|main| wanted.contains_key(*main)) {
                 let is_outdated = self.state(main) == PathState::Unpacked { is_current: false };
-                if is_outdated && !self.is_deleted(path) && is_binary(main) && is_binary(path) {
+                let differs = || format(main).zip(format(path)).is_some_and(|(own, other)| own != other);
+                if is_outdated && !self.is_deleted(path) && differs() {
                     self.journaled.insert(main);
                     self.conflicts.insert((true, path.clone()));
                 }

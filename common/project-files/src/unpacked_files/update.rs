@@ -46,9 +46,8 @@ impl Update<'_> {
         if was_lost {
             record.retained.extend(record.files.keys().filter(|path| !wanted.contains_key(*path)).cloned());
         }
-        let is_binary =
-            |path: &OsStr| Place::find(&self.root, path).ok().flatten().is_none_or(|place| place.is_binary());
-        let mut plan = plan(&record, &self.version, &found, is_binary);
+        let format = |path: &OsStr| Place::find(&self.root, path).ok()??.magic_number();
+        let mut plan = plan(&record, &self.version, &found, format);
         // The engine has created the directory of a new volume. It gets an owner unless a container has chosen one.
         if let Some(entry) =
             wanted.get(root).filter(|entry| entry.is_directory() && was_lost && found.len() == 1)

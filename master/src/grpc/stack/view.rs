@@ -181,7 +181,8 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
         format!(
             "{} did not receive your version of {}, because a container has written there, or your checkout lacks a \
              file. For a file that Git tracks, empty it in the container, then restart the service. For data, move your \
-             copy out of the project. To discard an old database journal, deploy an empty one. Only to delete \
+             copy out of the project. If a leftover such as NAME-wal holds back NAME, deploy it as an empty \
+             file. Only to delete \
              everything that containers wrote, as for a restore, run skein compose down, skein volume rm {} and up",
             state.instance_name(one),
             paths.join(", "),

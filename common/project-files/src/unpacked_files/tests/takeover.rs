@@ -97,7 +97,7 @@ fn untracked_data_survives_deployments_from_the_server() {
 
 #[test]
 fn a_new_database_does_not_get_the_old_journal() {
-    let (old, server) = ("a.db=\0old a.db-shm=\0old a.db-wal=\0old", Some("server:/releases/1"));
+    let (old, server) = ("a.db=\0old a.db-shm=\0old a.db-wal=\0log", Some("server:/releases/1"));
     for (rules, origin) in [("other", server), ("a.db*", server), ("other", None)] {
         let mut test = taken_over(".gitignore", rules, old);
         test.origin = origin.map(str::to_owned);
@@ -113,7 +113,7 @@ fn a_new_database_does_not_get_the_old_journal() {
 #[test]
 fn replacing_a_file_removes_none_with_a_similar_name() {
     let mut test = Test::new();
-    test.deploy_only("app=\0old app.log=1 notes=1 notes-old=1 notes.zip=\0");
-    assert_eq!(test.deploy_only("app=\0new notes=2"), ["app.log", "notes-old", "notes.zip"]);
-    assert_eq!(test.on_node(), "app=\0new app.log=1 notes=2 notes-old=1 notes.zip=\0");
+    test.deploy_only("app=\0old app.bak=\0older app.log=1 notes=1 notes-old=1 notes.zip=\0zip");
+    assert_eq!(test.deploy_only("app=\0new notes=2"), ["app.bak", "app.log", "notes-old", "notes.zip"]);
+    assert_eq!(test.on_node(), "app=\0new app.bak=\0older app.log=1 notes=2 notes-old=1 notes.zip=\0zip");
 }
