@@ -37,8 +37,13 @@ pub(super) fn content(home: &v1::HomeVolume) -> Result<PathBuf, String> {
         )),
         None if path.exists() => Ok(path),
         None => Err(format!(
-            "volume {name}: {} has vanished: put it back, or run skein volume restore",
-            home.path
+            "volume {name}: {} has vanished: put it back, or run skein volume restore{}",
+            home.path,
+            if home.is_host_path {
+                "; to save the rest, add io.skein.backup-omit=TARGET to deploy.labels"
+            } else {
+                ""
+            }
         )),
     }
 }

@@ -74,9 +74,9 @@ fn surplus(all: &[SnapshotFile], policy: &RetentionPolicy, space: Space) -> Rust
     let weight = |history: &[(SnapshotId, u64)]| history.iter().map(|(_, freed)| freed).sum::<u64>();
     let essential = space.used.saturating_sub(histories.iter().map(|history| weight(history)).sum());
     // History gets half of the remaining space, or less if the next backups would not fit at the current growth.
-    let ceiling = (space.limit / 5 * 4).saturating_sub(growth);
-    let share = if policy.ignores_losses { ceiling } else { essential.midpoint(space.limit) };
-    let target = share.min(ceiling).max(space.limit / 2);
+    let ceiling = space.limit / 5 * 4;
+    let share = essential.midpoint(space.limit).min(ceiling.saturating_sub(growth)).max(space.limit / 2);
+    let target = if policy.ignores_losses { ceiling } else { share };
     let (mut used, mut selected) = (space.used, Vec::new());
     while used > target
         && let Some(largest) = histories.iter_mut().max_by_key(|history| weight(history))

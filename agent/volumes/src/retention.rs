@@ -53,9 +53,9 @@ impl RetentionPolicy {
                 let judged = rules(self.keep).apply(candidates.clone(), now)?;
                 kept.extend(judged.into_iter().filter(|one| one.keep).map(|one| one.snapshot.id));
                 kept.extend(latest_with_data(candidates));
-                if !self.ignores_losses {
-                    kept.extend(before_losses(candidates));
-                }
+            }
+            if !self.ignores_losses {
+                kept.extend(before_losses(&good));
             }
             expired.extend(all.iter().map(|one| one.id).filter(|id| !kept.contains(id)));
         }
@@ -108,10 +108,16 @@ fn before_losses(latest_first: &[SnapshotFile]) -> BTreeSet<SnapshotId> {
     let mut kept = BTreeSet::new();
     for ((_, current), earlier) in histories.values().filter_map(|history| history.split_first()) {
         // None of its files is left, and the new ones have not outgrown them.
-        let replaced = earlier.iter().find(|(snapshot, content)| {
+        let is_replaced = |(snapshot, content): &&(&SnapshotFile, ContentSummary)| {
             snapshot.time.timestamp().as_millisecond() < current.oldest && content.bytes >= current.bytes
-        });
-        kept.extend(replaced.map(|(snapshot, _)| snapshot.id));
+        };
+        // The latest may be from the middle of a deletion, or from between two losses.
+        let lost =
+            earlier.iter().filter(|one| is_replaced(one) || one.1.bytes > current.bytes.saturating_mul(2));
+        let largest = lost.rev().max_by_key(|(_, content)| content.bytes);
+        kept.extend(
+            earlier.iter().find(is_replaced).into_iter().chain(largest).map(|(snapshot, _)| snapshot.id),
+        );
         // Each of these has over twice the size of the next, so together they are less than twice the largest.
         let mut bytes = current.bytes;
         for (snapshot, content) in earlier {
@@ -310,7 +316,8 @@ mod tests {
             ("initialized again", [(45, 0), (45, 0), (40, 2), (41, 2)], vec![1, 3]),
             ("the new data has outgrown it", [(45, 0), (45, 0), (40, 2), (46, 2)], vec![3]),
             ("the disk is back", [(90, 0), (90, 0), (1, 2), (90, 0)], vec![3]),
-            ("every write replaces the only file", [(43, 0), (42, 1), (41, 2), (40, 3)], vec![2, 3]),
+            ("every write replaces the only file", [(43, 0), (42, 1), (41, 2), (40, 3)], vec![0, 2, 3]),
+            ("initialized twice", [(45, 0), (45, 0), (40, 2), (40, 3)], vec![1, 2, 3]),
         ] {
             let mut all = Vec::new();
             for (hour, (bytes, since)) in (0..).zip(history) {
