@@ -48,8 +48,6 @@ pub(super) async fn measure(node: &Machine, rounds: usize, table: &mut ResultTab
         node.run(&format!("{} down -v", shop(side, 0))).await?;
     }
 
-    // Below a sticky directory, the project would be copied.
-    node.run("chmod -t /tmp").await?;
     // The machine's disk has too few inodes. Skein does not cache files that have just changed.
     node.run(&format!(
         "mkdir -p /tmp/mounted/files; cd /tmp/mounted/files; seq {MOUNTED_FILES} | split -l 1 -a 5; sleep 3"
