@@ -12,7 +12,7 @@ use skein_common::{
     NodeId, ServiceId, Timestamp,
     instance::{Instance, Slot},
     node::Liveness,
-    service::BackupPolicy,
+    service::{BackupPolicy, Mount, MountKind},
 };
 use skein_master_state::{ClusterState, state::Service};
 
@@ -39,7 +39,7 @@ pub fn due(state: &ClusterState, now: Timestamp) -> Vec<DueBackup> {
         };
         for (slot, node) in candidates(state, service, now) {
             let is_up = state.node(node).is_some_and(|node| node.liveness == Liveness::Ready);
-            if let Some(since) = due_since(state, &policy, (service.id, slot), now).filter(|_| is_up) {
+            if let Some(since) = due_since(state, &policy, (service, slot), now).filter(|_| is_up) {
                 found.insert((service.id, slot), DueBackup { service: service.id, slot, node, since });
             }
         }
@@ -66,13 +66,37 @@ fn candidates(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<(S
 fn due_since(
     state: &ClusterState,
     policy: &BackupPolicy,
-    (service, slot): (ServiceId, Slot),
+    (service, slot): (&Service, Slot),
     now: Timestamp,
 ) -> Option<Timestamp> {
-    let known = state.volumes().backups_of(service, slot);
+    let known = state.volumes().backups_of(service.id, slot);
     let (scheduled, lacks_data) = (policy.due(known.last, now)?, known.lacks_data());
+    let gained =
+        storage_gained_at(state, service, slot).filter(|at| known.last.is_some_and(|last| last < *at));
+    let scheduled = gained.map_or(scheduled, |at| at.min(scheduled));
     let since = known.failure.as_ref().map_or(scheduled, |failure| scheduled.max(failure.retry_at()));
     (since <= now && known.hold().is_none() && !lacks_data).then_some(since)
+}
+
+/// When the service last gained a volume or a saved host path, if the replica is ready with it. Earlier backups lack
+/// that data. A service's own policy may stop the replica, so it keeps to its schedule.
+fn storage_gained_at(state: &ClusterState, service: &Service, slot: Slot) -> Option<Timestamp> {
+    if service.spec.backup.is_some() {
+        return None;
+    }
+    let is_saved = |mount: &Mount| {
+        mount.kind == MountKind::Volume
+            || state.volumes().saved_host_paths(service).iter().any(|path| path.contains(&mount.source))
+    };
+    let before = service.kept.iter().copied().rfind(|generation| {
+        state.spec(service.id, *generation).is_some_and(|old| {
+            let is_new = |mount: &Mount| old.data_mounts().all(|one| one.source != mount.source);
+            service.spec.data_mounts().any(|mount| is_new(mount) && is_saved(mount))
+        })
+    })?;
+    let origin = service.origins.iter().find(|origin| origin.generation > before)?;
+    let mut instances = state.instances_in(service.id, slot);
+    instances.any(|one| one.generation > before && one.is_live() && one.is_ready()).then_some(origin.at)
 }
 
 #[cfg(test)]
