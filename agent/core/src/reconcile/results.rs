@@ -151,6 +151,12 @@ impl NodeState {
                 | EngineAction::Remove { instance, container },
                 RuntimeError::NotFound(_),
             ) => self.seen.remove(at, *instance, container),
+            // A creation runs nothing of the service, so another node's engine may succeed.
+            (EngineAction::Create { .. }, RuntimeError::Failed(reason))
+                if !self.is_alone && record.keeps_failing() =>
+            {
+                record.reject(reason, now);
+            }
             (EngineAction::Create { .. } | EngineAction::Start { .. }, _) => {
                 record.ending = Some(AttemptTermination::failed(error.to_string()));
             }

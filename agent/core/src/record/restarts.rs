@@ -11,6 +11,9 @@ use skein_common::{
 use super::{AttemptTermination, InstanceRecord};
 use crate::{backoff, interruption::Interruption, progress::TransitionCause};
 
+/// After this many consecutive restarts, a failure no longer counts as transient.
+const PERSISTENT_STREAK: u32 = 5;
+
 /// How many restarts are remembered for a policy with a window. A policy that allows more within its window allows only
 /// this many.
 const MAX_REMEMBERED: u32 = 1024;
@@ -85,6 +88,11 @@ impl RestartCounters {
 }
 
 impl InstanceRecord {
+    /// Whether several restarts in a row have not led to a long run.
+    pub(crate) const fn keeps_failing(&self) -> bool {
+        self.restarts.streak >= PERSISTENT_STREAK
+    }
+
     /// Records that the attempt terminated although it should be running. Either the next attempt starts, or the
     /// instance terminates.
     pub(crate) fn end_attempt(
