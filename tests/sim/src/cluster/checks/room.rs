@@ -202,8 +202,13 @@ impl SimCluster {
         let mut earlier = state.instances_in(instance.service, instance.slot);
         let is_new = earlier.all(|one| one.node.is_none() || one.desired == DesiredState::Remove);
         let pending = state.instances_of(instance.service).filter(|one| one.is_live() && one.node.is_none());
-        let replacements =
-            pending.filter(|one| state.instances_in(one.service, one.slot).any(|old| old.lost)).count();
+        // A slot that is empty after a failure is also missing, and its own successor fills it.
+        let is_replaced = |one: &Instance, old: &Instance| {
+            old.lost || one.beside.is_none() && old.has_failed() && old.desired == DesiredState::Stop
+        };
+        let replacements = pending
+            .filter(|one| state.instances_in(one.service, one.slot).any(|old| is_replaced(one, old)))
+            .count();
         // Skein chooses the drain for a reboot.
         let is_chosen = state.instances_in(instance.service, instance.slot).any(|one| {
             self.host_of(one).is_some_and(|host| {
