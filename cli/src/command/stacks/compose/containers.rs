@@ -120,7 +120,7 @@ pub async fn running(
     Ok(found)
 }
 
-fn not_running(key: &str, index: Option<u32>) -> Failure {
+pub fn not_running(key: &str, index: Option<u32>) -> Failure {
     let replica = index.map(|index| format!("replica {index} of ")).unwrap_or_default();
     Failure::Failed(format!("{replica}{key} is not running\nnext: skein compose ps -a {key}"))
 }
@@ -160,7 +160,7 @@ pub async fn attach(app: &App, project: &Project, args: &AttachArgs) -> Result<(
         .await
 }
 
-fn has_container(one: &Instance) -> bool {
+pub fn has_container(one: &Instance) -> bool {
     match ps::state(one) {
         "running" | "paused" | "restarting" => true,
         "exited" => one.observed.as_ref().is_some_and(|own| !own.container_id.is_empty() || own.attempt > 1),
@@ -169,7 +169,7 @@ fn has_container(one: &Instance) -> bool {
 }
 
 /// The containers of the first `most` replicas; at least one. A copy must not silently miss a replica.
-pub fn replicas_for_copy<'a>(
+fn replicas_for_copy<'a>(
     key: &str,
     all: &'a [Instance],
     index: Option<u32>,

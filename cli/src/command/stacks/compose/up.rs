@@ -39,6 +39,8 @@ use crate::{
     stop_timeout::StopTimeout,
 };
 
+/// Edits are not applied during a wait, and may be what a service needs to become ready.
+const WATCH_WAIT_SECONDS: u32 = 30;
 const POLL: Duration = Duration::from_millis(300);
 /// Time for the last lines of a container to arrive.
 const LAST_LINES: Duration = Duration::from_secs(1);
@@ -63,7 +65,7 @@ pub struct UpArgs {
     /// Like --detach, but the services must also stay ready for their update_config.monitor
     #[arg(long)]
     wait: bool,
-    /// Maximum time to wait for the services, in seconds; 0 means no limit [default: 300]
+    /// Maximum time to wait for the services, in seconds; 0 means no limit [default: 300; 30 with --watch]
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u64>,
     /// Leave new and changed services stopped
@@ -166,7 +168,9 @@ impl UpArgs {
             force_recreate: true,
             ..DeployArgs::default()
         };
-        Self { deploy, detach: true, ..Self::default() }
+        let Self { timeout, rollback_on_failure, .. } = *self;
+        let wait_timeout = self.wait_timeout.or(Some(WATCH_WAIT_SECONDS.into()));
+        Self { deploy, detach: true, wait_timeout, rollback_on_failure, timeout, ..Self::default() }
     }
 
     fn options(&self) -> DeploymentOptions {
@@ -179,7 +183,9 @@ impl UpArgs {
             wait_monitor: (!self.wait && !self.rollback_on_failure).then_some(Duration::ZERO),
             wait: WaitArgs {
                 detach: false,
-                wait_timeout: Duration::from_secs(self.wait_timeout.map_or(300, limit).into()),
+                wait_timeout: Duration::from_secs(
+                    self.wait_timeout.map_or(if self.watch { WATCH_WAIT_SECONDS } else { 300 }, limit).into(),
+                ),
                 until_ready: self.detach && !self.wait && !self.rollback_on_failure,
             },
             ..self.deploy.options()
@@ -257,12 +263,13 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     }
     let times = started.iter().map(|one| one.created_at).chain(changed.iter().map(|one| one.updated_at));
     let since = times.filter_map(|time| SystemTime::try_from(time?).ok()).min();
-    with_logs(app, project, &keys, args, since, attended).await
+    with_logs(app, project, &stack, &keys, args, since, attended).await
 }
 
 async fn with_logs(
     app: &App,
     project: &Project,
+    stack: &Stack,
     keys: &[String],
     args: &UpArgs,
     since: Option<SystemTime>,
@@ -275,7 +282,7 @@ async fn with_logs(
         timestamps: args.timestamps,
         ..LogOptions::default()
     };
-    let shown: Vec<_> = keys.iter().filter(|key| args.shows_logs_of(&stack, key)).cloned().collect();
+    let shown: Vec<_> = keys.iter().filter(|key| args.shows_logs_of(stack, key)).cloned().collect();
     let is_everything = args.deploy.names.is_empty() && shown == keys;
     let logs = async {
         match logs::show(app, project, if is_everything { &[] } else { &shown }, &options).await {

@@ -1,6 +1,6 @@
 //! `skein compose watch` and `up --watch`: apply the rules of `develop.watch` when local files change.
 //!
-//! Invariant: a failure does not end the watch. What could not be synced is sent again with the rule's next change.
+//! Invariant: a failure does not end the watch. What could not be synced is sent again with the next change.
 
 mod sync;
 mod tree;
@@ -61,6 +61,8 @@ struct ActiveRule {
     tree: WatchedTree,
     seen: FileListing,
     synced: FileListing,
+    /// A change has not been applied yet.
+    is_due: bool,
 }
 
 pub struct ProjectWatcher(Vec<ActiveRule>);
@@ -92,10 +94,14 @@ impl ProjectWatcher {
                         "warning: not watching {path}, which {key} mounts or has in .dockerignore"
                     ));
                 }
+                if !rule.path.exists() {
+                    app.terminal
+                        .print_stderr(&format!("warning: {} does not exist yet", rule.path.display()));
+                }
                 let seen = tree.list(&FileListing::new());
                 let mut synced = seen.clone();
                 synced.retain(|_, version| !rule.initial_sync || *version == FileVersion::Directory);
-                rules.push(ActiveRule { key: key.clone(), rule, tree, seen, synced });
+                rules.push(ActiveRule { key: key.clone(), rule, tree, seen, synced, is_due: false });
             }
         }
         if rules.is_empty() {
@@ -109,7 +115,7 @@ impl ProjectWatcher {
     /// Runs until the process is interrupted.
     pub async fn run(mut self, app: &App, project: &Project, args: &UpArgs) -> Result<(), Failure> {
         for one in self.0.iter_mut().filter(|one| one.rule.initial_sync) {
-            one.sync(app, project).await?;
+            one.is_due = !warn(app, one.sync(app, project).await);
         }
         app.terminal.note("Watch enabled");
         loop {
@@ -144,7 +150,9 @@ async fn update(
     for one in rules {
         let listing = one.tree.list(&one.seen);
         if listing != one.seen {
-            one.seen = listing;
+            (one.seen, one.is_due) = (listing, true);
+        }
+        if one.is_due {
             changed.push(one);
         }
     }
@@ -155,10 +163,15 @@ async fn update(
     }
     let mut is_synced = true;
     for one in &mut changed {
+        // A build is not repeated for the sake of a sync.
+        one.is_due = !one.rule.rebuilds;
         is_synced &= warn(app, one.sync(app, project).await);
     }
     if !is_synced {
         return Err(Failure::Failed(format!("{key} is out of date: save a file again to retry")));
+    }
+    for one in &mut changed {
+        one.is_due = false;
     }
     if changed.iter().any(|one| one.rule.restarts) {
         restart(app, project, &key).await?;
@@ -196,8 +209,17 @@ impl ActiveRule {
         let Some(target) = &self.rule.target else { return Ok(()) };
         let plan = SyncPlan::new(&self.rule.path, target, &self.synced, &self.seen);
         let all = containers::all_of(app, project, slice::from_ref(&self.key)).await?;
+        let (reachable, others): (Vec<_>, Vec<_>) =
+            all.iter().partition(|one| containers::has_container(one));
+        if reachable.is_empty() {
+            return Err(containers::not_running(&self.key, None));
+        }
+        for one in others {
+            app.terminal
+                .print_stderr(&format!("warning: skipping {}, which has no reachable container", one.name));
+        }
         let mut result = Ok(());
-        for one in containers::replicas_for_copy(&self.key, &all, None, usize::MAX)? {
+        for one in reachable {
             result = result.and(Box::pin(plan.apply(app, one)).await);
         }
         result?;

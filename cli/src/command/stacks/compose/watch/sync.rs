@@ -63,9 +63,9 @@ impl SyncPlan {
             let command = line.split(' ').map(str::to_owned).chain(paths.iter().cloned()).collect();
             run(app, one, ProcessOverrides { command, ..Default::default() }).await
         };
-        let mut deleted = Ok(());
         for paths in self.deleted_files.chunks(PATHS_PER_COMMAND) {
-            deleted = deleted.and(call("rm -f", paths).await.map(drop));
+            // This may never succeed, so it must not hold up the copies.
+            super::warn(app, call("rm -f", paths).await.map(drop));
         }
         for paths in self.deleted_directories.chunks(PATHS_PER_COMMAND) {
             let _not_empty = call("rmdir", paths).await;
@@ -77,7 +77,7 @@ impl SyncPlan {
             .pack(app, tokio::join!(id("id -u"), id("id -g")))
             .map_err(|error| Failure::Failed(format!("cannot pack the changed files: {error}")))?;
         let stream = ContainerStream::open(app, &one.id, ConnectTo::WritePath("/".to_owned())).await?;
-        stream.copy_both_ways(tokio::fs::File::from_std(archive), tokio::io::sink()).await.and(deleted)
+        stream.copy_both_ways(tokio::fs::File::from_std(archive), tokio::io::sink()).await
     }
 
     fn pack(&self, app: &App, (user, group): (u64, u64)) -> io::Result<File> {
