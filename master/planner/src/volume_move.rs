@@ -40,11 +40,7 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
         nodes.filter(|node| *node != to && request.from.is_none_or(|from| from == *node)).collect();
     let from = match Vec::from_iter(nodes)[..] {
         [only] => only,
-        [] => {
-            return Err(format!(
-                "no deployed service of {target} has volumes to move there: see skein volume ls"
-            ));
-        }
+        [] => return Err(nothing_to_move(state, &group, request)),
         _ => return Err(format!("{target} has volumes on several nodes: choose one with --node")),
     };
     while let Some(other) = deployed().find(|other| {
@@ -81,6 +77,29 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
         ));
     }
     Ok(VolumeMove { replicas, volumes, from, to, revision: state.revision(), time: state.time() })
+}
+
+fn nothing_to_move(state: &ClusterState, group: &[&Service], request: MoveRequest<'_>) -> String {
+    let records =
+        || group.iter().flat_map(|one| state.volumes().data_by_name(&one.spec.name)).flat_map(|(_, all)| all);
+    let nodes = BTreeSet::from_iter(records().map(|one| one.node).filter(|node| *node != request.to));
+    let anonymous =
+        nodes.into_iter().flat_map(|node| state.volumes().data_on(node, state.time())).find(|data| {
+            data.kind == DataKind::AnonymousVolume
+                && data.need <= DataNeed::Stopped
+                && records().any(|one| one.source == data.source)
+        });
+    match anonymous {
+        Some(data) => format!(
+            "only named volumes can move: declare the anonymous volume of {} as volumes: {{ data: {{ external: true, \
+             name: {} }} }}, mount it at the same path, deploy, and retry",
+            request.target, data.source
+        ),
+        None => format!(
+            "no deployed service of {} has volumes to move there: see skein volume ls",
+            request.target
+        ),
+    }
 }
 
 /// The node of each replica with a volume or a host path. A schedule has only the records of its runs.

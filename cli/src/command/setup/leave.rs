@@ -159,7 +159,7 @@ async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node
         }
         (_, Some(node), _) if !node.removal_obstacle.is_empty() => Err(format!(
             "this node {}\n\
-             next: move its data (see skein volume --help), or abandon it with skein leave --force",
+             next: move its data with skein volume move SERVICE --to NODE, or abandon it with skein leave --force",
             node.removal_obstacle
         )),
         // Masters before version 0.5 only list the data.

@@ -174,9 +174,13 @@ fn verdict(
     let policy = slots.service.spec.job;
     let failures = failures(slots).saturating_add(run.past_failures);
     if failures > u64::from(policy.backoff_limit) && !may_try_another_node(slots, run, failures) {
-        let last = slots.latest_message().map(|words| format!(", last: {words}")).unwrap_or_default();
-        let reason =
-            format!("{failures} failures exceeded the backoff limit of {}{last}", policy.backoff_limit);
+        let exceeded = format!("{failures} failures exceeded the backoff limit of {}", policy.backoff_limit);
+        let reason = match slots.latest_message() {
+            // A job without retries, such as a project's migration, has no limit that its author knows of.
+            Some(last) if policy.backoff_limit == 0 => last,
+            Some(last) => format!("{exceeded}, last: {last}"),
+            None => exceeded,
+        };
         return Some((JobVerdict::Fail, reason));
     }
     let mut holders = slots.held().filter_map(|(_, hold)| hold.instance());

@@ -166,10 +166,11 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     let rest = app.api.node(node).await?;
     let stranded: BTreeSet<_> =
         unsaved(&rest, &backups).map(|data| &data.owner).filter(|name| !all.contains(*name)).collect();
+    let next = if failures.is_empty() { "bring the node back" } else { "fix the causes above and retry" };
     match failures.len() + stranded.len() {
         0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
         count => Err(Failure::Failed(format!(
-            "{count} of {} replicas were not restored\nnext: retry, or give up the data that has no backup: skein node rm {node} --force",
+            "{count} of {} replicas were not restored\nnext: {next}, or give up their data: skein node rm {node} --force",
             all.len() + stranded.len()
         ))),
     }
