@@ -4,6 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use anyhow::Result;
 use serde_json::json;
+use skein_tests::ports::ReservedPort;
 
 use super::Shop;
 
@@ -145,9 +146,10 @@ async fn run_reads_variables_from_a_file_and_removes_only_orphans() -> Result<()
     assert!(spec.contains("flag and file") && !spec.contains("overridden"), "{spec}");
     assert_eq!(shop.succeeds("compose ps --services").await?, "db\ntool\nweb\n");
     // A renamed dependency takes the place of the orphan in one deployment.
+    let port = ReservedPort::reserve()?.keep();
     for key in ["db", "postgres"] {
         shop.write(&format!(
-            "{key}: {{ image: 'a:1', ports: ['25432:5432'] }}, web: {{ image: 'a:1', depends_on: [{key}] }}"
+            "{key}: {{ image: 'a:1', ports: ['{port}:5432'] }}, web: {{ image: 'a:1', depends_on: [{key}] }}"
         ))?;
         shop.succeeds(if key == "db" { "compose up -d" } else { line }).await?;
     }
