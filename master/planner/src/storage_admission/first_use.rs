@@ -81,15 +81,8 @@ pub(super) fn locate(
     }
     let home =
         state.volumes().home(first.service.id, Slot::Number(first.slot)).filter(|_| spec.has_local_volumes());
-    let bound = home.or_else(|| state.volumes().node_with_paths(spec)).or_else(|| {
-        Some(
-            state
-                .volumes()
-                .latest_data(first.service, first.service.generation, Slot::Number(first.slot))?
-                .node,
-        )
-        .filter(|id| state.node(*id).is_some_and(|node| node.suits(spec)))
-    });
+    let bound =
+        home.or_else(|| state.volumes().node_with_paths(spec)).or_else(|| node_of_latest_data(state, first));
     let allowed = state.nodes().filter(|node| bound.map_or_else(|| node.suits(spec), |id| id == node.id));
     let mut candidates: BTreeSet<_> = allowed.map(|node| node.id).collect();
     found.sort_by_key(|copies| copies.evidence);
@@ -113,6 +106,22 @@ pub(super) fn locate(
         admitted.adopted.extend(adoptions(state, &found, &candidates)?);
     }
     Ok(())
+}
+
+/// Anonymous volumes do not hold a replica once it mounts other named volumes in their places.
+fn node_of_latest_data(state: &ClusterState, replica: &StorageUse<'_>) -> Option<NodeId> {
+    let (service, slot) = (replica.service, Slot::Number(replica.slot));
+    let node = state.volumes().latest_data(service, service.generation, slot)?.node;
+    let mut records = state.volumes().data_records(service, slot).iter().filter(|one| one.node == node);
+    let is_replaced = records.all(|record| {
+        record.kind == DataKind::AnonymousVolume
+            && service.spec.data_mounts().any(|mount| {
+                mount.kind == MountKind::Volume
+                    && mount.target == record.target
+                    && mount.source != record.source
+            })
+    });
+    (!is_replaced && state.node(node)?.suits(&service.spec)).then_some(node)
 }
 
 /// A host path binds its replica only while the node is available.

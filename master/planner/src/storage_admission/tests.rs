@@ -321,3 +321,20 @@ fn an_empty_volume_does_not_bind_a_service_to_a_drained_node() {
     let db = test.deploy(project("db", &["rows"])).unwrap();
     assert!(node_of(&mut test.cluster, db).is_some());
 }
+
+#[test]
+fn a_service_follows_the_copy_that_replaces_its_anonymous_volume() {
+    let mut site = SurveyedCluster::with_data(&[("n2", "copy")]);
+    let db = site.runs_on(on("n1", project("db", &[])), "n1");
+    report_volume(&mut site.cluster, db, true, "");
+    let request =
+        MoveRequest { target: "db", from: None, to: site.cluster.node("n2"), accepts_change: false };
+    assert!(
+        volume_move::plan(&site.cluster.state, request).unwrap_err().contains("external: true, name: data")
+    );
+    let mut spec = project("db", &["copy"]);
+    spec.container.mounts[0].target = "/mnt/data".to_owned();
+    site.rejects(spec.clone(), "would start with volume copy");
+    site.intent.accepts_change = true;
+    site.runs_on(spec, "n2");
+}
