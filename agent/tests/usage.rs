@@ -144,6 +144,8 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         resizable: false,
         may_sleep: false,
         lineage: None,
+        never_starts: false,
+        awaits_creation: false,
         container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),

@@ -291,6 +291,9 @@ pub struct Instance {
     /// The first of the consecutive instances that share one container; `None` = this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<InstanceId>,
+    /// It is stopped from the beginning, and only creates the container that its successor starts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_starts: bool,
     /// Time since which the attempt has been Ready and serving, by the masters' clock.
     #[serde(default)]
     pub ready_since: Option<Timestamp>,

@@ -14372,6 +14372,12 @@ pub struct Assignment {
     /// The name that the container has whenever it is free on the node.
     #[prost(string, optional, tag = "91")]
     pub container_name: ::core::option::Option<::prost::alloc::string::String>,
+    /// The instance is stopped from the beginning, and keeps a container that has never run for its successor.
+    #[prost(bool, tag = "95")]
+    pub never_starts: bool,
+    /// With never_starts, the agent must still create that container.
+    #[prost(bool, tag = "96")]
+    pub awaits_creation: bool,
     /// The anonymous volumes in which the replica has data on this node, by their paths in the container.
     #[prost(map = "string, string", tag = "86")]
     pub anonymous_volumes: ::std::collections::HashMap<
@@ -23293,6 +23299,31 @@ pub struct StopStackResponse {
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<Service>,
 }
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateContainersRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// Names of its services, such as shop_web. Default: all.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Optional idempotency key of up to 128 bytes, unique to this write; see api.proto.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateContainersResponse {
+    /// The selected services.
+    #[prost(message, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<Service>,
+}
 /// How services start.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -23971,6 +24002,17 @@ pub mod stack_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/StopStack", request.into_request()).await
         }
+        /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
+        /// before the start. Each gets a new instance, which stops once its container exists. Requires version 0.6.
+        pub async fn create_containers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateContainersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateContainersResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/CreateContainers", request.into_request()).await
+        }
         /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
         /// deployment. Fails with NOT_FOUND if the stack has no services.
         pub async fn start_stack(
@@ -24072,6 +24114,15 @@ pub mod stack_service_server {
             request: tonic::Request<super::StopStackRequest>,
         ) -> std::result::Result<
             tonic::Response<super::StopStackResponse>,
+            tonic::Status,
+        >;
+        /// Creates the containers that stopped services of a Compose project lack, so that files can be copied into them
+        /// before the start. Each gets a new instance, which stops once its container exists. Requires version 0.6.
+        async fn create_containers(
+            &self,
+            request: tonic::Request<super::CreateContainersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateContainersResponse>,
             tonic::Status,
         >;
         /// Starts stopped services, each after its dependencies. One that was scaled to 0 gets the replicas of its last
@@ -24215,6 +24266,9 @@ pub mod stack_service_server {
                 }
                 "/skein.v1.StackService/StopStack" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::stop_stack(it, req)))
+                }
+                "/skein.v1.StackService/CreateContainers" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_containers(it, req)))
                 }
                 "/skein.v1.StackService/StartStack" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::start_stack(it, req)))

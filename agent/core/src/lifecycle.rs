@@ -46,6 +46,8 @@ const FENCED: &str = "waiting for a master to confirm that the instance has not 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InstanceGoal<'a> {
     Run(&'a Arc<Assignment>),
+    /// Create its container, and leave the start to a successor.
+    Create(&'a Arc<Assignment>),
     Stop,
     /// Stop it and remove its containers. The masters delete it once it is gone.
     Remove,
@@ -94,6 +96,7 @@ impl<'a> InstanceGoal<'a> {
     pub(crate) fn of(assignment: Option<&'a Arc<Assignment>>, is_authoritative: bool) -> Self {
         match assignment.map(|assignment| (assignment, assignment.desired)) {
             Some((assignment, DesiredState::Run)) => Self::Run(assignment),
+            Some((assignment, DesiredState::Stop)) if assignment.never_starts => Self::Create(assignment),
             Some((_, DesiredState::Stop)) => Self::Stop,
             Some((_, DesiredState::Remove)) => Self::Remove,
             None if is_authoritative => Self::Forget,
@@ -167,8 +170,13 @@ pub(crate) fn next(
             record.set_left_stopped(reuse::is_left_stopped(record, situation, assignment), situation.now);
             step
         }
-        InstanceGoal::Stop if let Some(until) = record.offered_until() => LifecycleStep::Wait(Some(until)),
-        InstanceGoal::Stop => stop(record, situation),
+        InstanceGoal::Stop | InstanceGoal::Create(_) if let Some(until) = record.offered_until() => {
+            LifecycleStep::Wait(Some(until))
+        }
+        InstanceGoal::Create(assignment) if running(situation, |_| true).is_none() => {
+            create_only(record, situation, assignment, need)
+        }
+        InstanceGoal::Stop | InstanceGoal::Create(_) => stop(record, situation),
         InstanceGoal::Remove => remove(record, situation),
         InstanceGoal::Forget => match remove(record, situation) {
             LifecycleStep::Wait(None) => LifecycleStep::Forget,
@@ -321,6 +329,24 @@ fn has_ended(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Opt
         }
         None => known,
     }
+}
+
+/// Unlike [`stop`], this keeps a container that has never run, because nothing can have requested its start.
+fn create_only(
+    record: &mut InstanceRecord,
+    situation: &LifecycleInput<'_>,
+    assignment: &Arc<Assignment>,
+    need: impl FnOnce(&str, bool) -> ImageRequirement,
+) -> LifecycleStep {
+    if !assignment.awaits_creation || record.phase().is_terminal() || !situation.containers.is_empty() {
+        record.stop(None, situation.now);
+    } else if let Some(failure) = record.ending.take() {
+        record.reject(&failure.cause, situation.now);
+    } else {
+        return wait_for_backoff(record, situation)
+            .unwrap_or_else(|| launch(record, situation, assignment, need));
+    }
+    LifecycleStep::Wait(None)
 }
 
 fn launch(

@@ -52,6 +52,8 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         resizable: false,
         may_sleep: false,
         lineage: None,
+        never_starts: false,
+        awaits_creation: false,
         container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),

@@ -271,3 +271,16 @@ fn docker_start_of_a_stopped_instance_lasts_only_with_a_successor_that_passes_it
         assert!(successor.is_none() || node.progress(2) == (1, Ready));
     }
 }
+
+#[test]
+fn a_created_container_waits_for_the_successor_that_starts_it() {
+    let created = Assignment { never_starts: true, ..member(1, Stop) };
+    assert!(started(created.clone()).engine.containers.is_empty());
+    let mut node = started(Assignment { awaits_creation: true, ..created.clone() });
+    for (assignments, runs) in [(vec![created.clone()], false), (vec![created, member(2, Run)], true)] {
+        node.set(assignments);
+        node.settle();
+        assert_kept(&node);
+        assert!(node.engine.containers.values().all(|one| one.status.is_running() == runs));
+    }
+}

@@ -104,6 +104,8 @@ fn container(number: u64) -> RunningContainer {
         resizable: false,
         may_sleep: false,
         lineage: None,
+        never_starts: false,
+        awaits_creation: false,
         container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),

@@ -125,6 +125,8 @@ mod tests {
             resizable: false,
             may_sleep: false,
             lineage: None,
+            never_starts: false,
+            awaits_creation: false,
             container_name: None,
             restart: RestartPolicy::default(),
             ports: Vec::new(),

@@ -55,6 +55,8 @@ fn assignment(number: u64, desired: DesiredState) -> Assignment {
         resizable: false,
         may_sleep: false,
         lineage: None,
+        never_starts: false,
+        awaits_creation: false,
         container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),

@@ -25,6 +25,14 @@ impl ApiClient {
         call!(self, RetrySafety::Write, stacks.roll_back_stack(request), deployment)
     }
 
+    /// Does nothing unless all masters run 0.6.
+    pub async fn create_containers(&self, stack: &str, service: &str) -> Result<(), Failure> {
+        let (stack, services) = (stack.to_owned(), vec![service.to_owned()]);
+        let request =
+            v1::CreateContainersRequest { stack, services, request_id: request_id(), validate_only: false };
+        if_supported(call!(self, RetrySafety::Write, stacks.create_containers(request))).map(drop)
+    }
+
     /// `None` = not all masters run 0.5, as for the next three calls.
     pub async fn stop_stack(
         &self,

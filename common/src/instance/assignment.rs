@@ -61,6 +61,12 @@ pub struct Assignment {
     /// See [`super::Instance::lineage`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<InstanceId>,
+    /// See [`super::Instance::never_starts`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_starts: bool,
+    /// With `never_starts`: the masters are still waiting for the container.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_creation: bool,
     /// The name that the container has whenever it is free on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container_name: Option<String>,

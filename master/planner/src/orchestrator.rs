@@ -49,6 +49,7 @@ pub use self::{
     image_pulls::{ImagePulls, PullKey},
     retries::{BACKOFF_MAX, BACKOFF_START},
     scope::{MAX_PARTS, PlanScope},
+    stopped::missing_containers,
 };
 
 /// The result of one pass of the planner.

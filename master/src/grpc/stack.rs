@@ -83,6 +83,14 @@ impl StackService for Api {
         Ok(Response::new(v1::StopStackResponse { services }))
     }
 
+    async fn create_containers(
+        &self,
+        request: Request<v1::CreateContainersRequest>,
+    ) -> RpcResult<v1::CreateContainersResponse> {
+        let services = self.control_stack(request.into_inner().into()).await?;
+        Ok(Response::new(v1::CreateContainersResponse { services }))
+    }
+
     async fn start_stack(
         &self,
         request: Request<v1::StartStackRequest>,

@@ -212,6 +212,8 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
         stack: spec.stack().to_owned(),
         slot,
         lineage: instance.lineage,
+        never_starts: instance.never_starts,
+        awaits_creation: state.awaits_creation(instance),
         container_name: named.map(|service| service.spec.container_name(slot)),
         generation: instance.generation,
         desired,

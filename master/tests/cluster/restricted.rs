@@ -56,7 +56,10 @@ fn request(state: &ClusterState, method: &MethodDescriptor, tenant: Tenant) -> V
             ("StreamLogs", "instance" | "service" | "services") | ("RunOneOff", "service" | "name") => {
                 return None;
             }
-            ("StopStack" | "StartStack" | "RestartStack" | "RemoveStack", "services") => json!([]),
+            (
+                "CreateContainers" | "StopStack" | "StartStack" | "RestartStack" | "RemoveStack",
+                "services",
+            ) => json!([]),
             ("RunJob" | "ControlSchedule", "service") => json!(format!("{name}-job")),
             ("Status" | "Explain" | "ListDecisions", "service") => json!(format!("{name}-scaled")),
             ("CreateConfig", "spec") => json!({ "name": name, "labels": { "skein.stack": tenant.stack } }),

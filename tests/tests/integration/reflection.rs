@@ -206,6 +206,7 @@ async fn stacks(caller: &mut CoverageClient) -> Result<()> {
             ("StackService/RollBackStack", stack.clone(), json!({ "deployment": { "restores": "1" } })),
             ("StackService/GetDeployment", get(2), outcome("ROLLED_BACK")),
             ("StackService/StopStack", stack.clone(), json!({ "services": [{ "stopped": true }] })),
+            ("StackService/CreateContainers", stack.clone(), json!({ "services": [{ "stopped": true }] })),
             ("StackService/StartStack", stack.clone(), json!({ "services": [{}] })),
             ("StackService/RestartStack", stack.clone(), json!({})),
             ("StackService/RemoveStack", stack, json!({ "services": [{ "deleting": true }] })),

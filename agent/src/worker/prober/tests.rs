@@ -53,6 +53,8 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         resizable: false,
         may_sleep: false,
         lineage: None,
+        never_starts: false,
+        awaits_creation: false,
         container_name: None,
         fenced: false,
         exclusive_sources: Vec::new(),

@@ -173,17 +173,7 @@ impl<'a> ServiceSlots<'a> {
         let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
         let held: Vec<_> = self.held().collect();
         if let Some(missing) = wanted.checked_sub(held.len()) {
-            let mut resumed = self.interrupted_with_data(draft);
-            if self.slots.is_empty() {
-                resumed.extend(slots_before_removal(draft.state, self.service));
-            }
-            // In a slot with a lower number, the replacement would not wait for the lost instance.
-            let awaited = self.records.iter().filter(|one| draft.is_awaited(one)).map(|one| one.slot);
-            resumed.extend(awaited.filter(|slot| !self.is_held(*slot)));
-            let others = (1..=u32::MAX)
-                .map(Slot::Number)
-                .filter(|slot| !self.is_held(*slot) && !resumed.contains(slot));
-            let free: Vec<_> = resumed.iter().copied().chain(others).take(missing).collect();
+            let free = self.next_free(draft, missing);
             free.into_iter().for_each(|slot| self.create(draft, slot, SlotRetry::default()));
             return;
         }
@@ -199,6 +189,20 @@ impl<'a> ServiceSlots<'a> {
         for (slot, _) in order.into_iter().take(excess) {
             self.remove(draft, slot, "scaled down");
         }
+    }
+
+    /// The slots that `count` more replicas would take.
+    pub(super) fn next_free(&self, draft: &PlanDraft<'_>, count: usize) -> Vec<Slot> {
+        let mut resumed = self.interrupted_with_data(draft);
+        if self.slots.is_empty() {
+            resumed.extend(slots_before_removal(draft.state, self.service));
+        }
+        // In a slot with a lower number, the replacement would not wait for the lost instance.
+        let awaited = self.records.iter().filter(|one| draft.is_awaited(one)).map(|one| one.slot);
+        resumed.extend(awaited.filter(|slot| !self.is_held(*slot)));
+        let others =
+            (1..=u32::MAX).map(Slot::Number).filter(|slot| !self.is_held(*slot) && !resumed.contains(slot));
+        resumed.iter().copied().chain(others).take(count).collect()
     }
 
     /// The free slots with data or a container of their own that no scale-down has freed. A lower slot may have older

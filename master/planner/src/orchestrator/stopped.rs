@@ -2,16 +2,19 @@
 //!
 //! See `apply/workloads/stops.rs` in `master/state` for the order in which services stop.
 
-use skein_common::service::rollout::RolloutPhase;
+use std::{collections::BTreeMap, sync::Arc};
+
+use skein_common::{InstanceId, instance::Slot, service::rollout::RolloutPhase};
 use skein_master_state::{
-    command::{RolloutStep, RolloutVerdict},
-    state::{Service, completions::may_be_one_shot},
+    command::{NewInstance, RolloutStep, RolloutVerdict},
+    state::{ClusterState, Service, completions::may_be_one_shot},
     workloads::lifecycle::StopPhase,
 };
 
 use super::{
     draft::PlanDraft,
     history,
+    retries::SlotRetry,
     slots::{ServiceSlots, SlotHolder},
 };
 
@@ -41,4 +44,30 @@ pub(super) fn advance<'a>(draft: &mut PlanDraft<'a>, service: &'a Service, phase
         let (verdict, reason) = (RolloutVerdict::Complete, String::new());
         draft.conclude(RolloutStep { service: service.id, generation: service.generation, verdict, reason });
     }
+}
+
+/// An instance for each stopped replica without a container, on the node where it would start.
+pub fn missing_containers(
+    state: &ClusterState,
+    services: &[Arc<Service>],
+    ids: &mut dyn FnMut() -> InstanceId,
+) -> Vec<NewInstance> {
+    let measured = BTreeMap::new();
+    let mut draft = PlanDraft::new(state, state.time(), &measured, None, ids);
+    for service in services {
+        let wanted = if service.spec.mode.is_per_node() {
+            let nodes = state.nodes().filter(|node| node.takes_instances() && node.suits(&service.spec));
+            nodes.map(|node| Slot::Node(node.id)).collect()
+        } else {
+            let slots = ServiceSlots::of(&mut draft, service);
+            let held: Vec<_> = slots.held().map(|(slot, _)| slot).collect();
+            let missing = (service.spec.replicas().unwrap_or(1) as usize).saturating_sub(held.len());
+            [held, slots.next_free(&draft, missing)].concat()
+        };
+        for slot in wanted.into_iter().filter(|slot| state.lacks_container(service, *slot)) {
+            draft.create(service, (slot, service.generation), SlotRetry::default(), None);
+        }
+    }
+    draft.schedule_unstarted();
+    draft.finish(BTreeMap::new()).plan.create
 }

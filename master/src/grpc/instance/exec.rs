@@ -309,6 +309,9 @@ fn find(
         // A backup or a restore relies on the volumes of a replica that it has stopped.
         let is_held = state.volumes().stopped_for(instance.service, instance.slot).is_some();
         if is_copy && is_kept && !is_held && instance.may_have_container() {
+            if matches!(start.connect_to, Some(ConnectTo::WritePath(_))) {
+                check_current(state, &instance)?;
+            }
             Ok(instance)
         } else {
             running(state, instance)
@@ -333,6 +336,20 @@ fn find(
         Some(instance) => accessible(instance),
         None => Ok(read::instance(state, target)?),
     }
+}
+
+/// The container of a stopped service's earlier definition never starts again, and may mount other volumes.
+fn check_current(state: &ClusterState, instance: &Instance) -> Result<(), ExecError> {
+    let stopped = state.service(instance.service).filter(|service| service.is_stopped());
+    if stopped.zip(state.spec_of(instance)).is_none_or(|(service, own)| service.spec.keeps_containers_of(own))
+    {
+        return Ok(());
+    }
+    Err(ExecError::Refused(format!(
+        "the container of {} has an earlier definition: skein compose cp creates the current one, once all \
+         machines run 0.6",
+        state.instance_name(instance)
+    )))
 }
 
 fn is_up(instance: &Instance) -> bool {

@@ -2,9 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use skein_common::Violations;
+use skein_common::{InstanceId, Violations};
 use skein_master_planner::{
-    orchestrator::readiness::{DeploymentStatus, for_deployment, summary},
+    orchestrator::{
+        missing_containers,
+        readiness::{DeploymentStatus, for_deployment, summary},
+    },
     storage_admission::StorageIntent,
 };
 use skein_master_state::{
@@ -29,7 +32,7 @@ const MAX_WAIT: Duration = Duration::from_hours(1);
 /// Minimum time between two checks of a stack for which a caller waits.
 pub(super) const WAIT_PAUSE: Duration = Duration::from_millis(20);
 
-/// What the four writes have in common.
+/// What the writes have in common.
 pub(super) struct ControlRequest {
     stack: String,
     services: Vec<String>,
@@ -43,6 +46,14 @@ impl From<v1::StopStackRequest> for ControlRequest {
     fn from(request: v1::StopStackRequest) -> Self {
         let v1::StopStackRequest { stack, services, timeout, request_id, validate_only } = request;
         Self { stack, services, timeout, action: StackAction::Stop, request_id, validate_only }
+    }
+}
+
+impl From<v1::CreateContainersRequest> for ControlRequest {
+    fn from(request: v1::CreateContainersRequest) -> Self {
+        let v1::CreateContainersRequest { stack, services, request_id, validate_only } = request;
+        let action = StackAction::Create(Vec::new());
+        Self { stack, services, timeout: None, action, request_id, validate_only }
     }
 }
 
@@ -108,13 +119,21 @@ impl Api {
         let ControlRequest { stack, services, timeout, action, request_id, validate_only } = request;
         let (mut checks, mut found) = (RequestValidator::default(), Violations::default());
         let timeout = optional_duration("timeout", timeout, &mut found);
-        let command =
+        let mut command =
             Arc::new(StackCommand { stack, services: services.into_iter().collect(), timeout, action });
         checks.extend(found);
         checks.extend(command.violations());
         let write = checks.write(request_id, validate_only, &("control_stack", &command))?;
         // The storage of the services that start is checked, and a follower may not know yet that they are stopped.
         self.store.linearize().await?;
+        if matches!(command.action, StackAction::Create(_)) {
+            let state = read::snapshot(&self.store);
+            let services = state.selected_by(&command);
+            let place = move || {
+                missing_containers(&state, &services, &mut || InstanceId::from_random(rand::random()))
+            };
+            Arc::make_mut(&mut command).action = StackAction::Create(blocking::run(place).await);
+        }
         let kind = CommandKind::ControlStack(command.clone());
         let written = self.run_with_storage(&write, kind, StorageIntent::default()).await?;
         let mut services = written.state.selected_by(&command);
@@ -123,7 +142,7 @@ impl Api {
             return Err(no_services(&command.stack));
         }
         services.retain(|service| match command.action {
-            StackAction::Stop => !service.deleting,
+            StackAction::Stop | StackAction::Create(_) => !service.deleting,
             StackAction::Start(_) | StackAction::Restart(_) => service.user_revision >= written.revision,
             StackAction::Remove(_) => service.deleting,
         });

@@ -133,9 +133,14 @@ pub(super) fn create(step: &mut ApplyContext<'_>, new: &NewInstance) -> bool {
             && (service.generation == new.generation || service.held_generation() == Some(new.generation))
             && service.spec.mode.is_per_node() == matches!(new.slot, Slot::Node(_))
     });
+    wanted && insert(step, new, DesiredState::Run)
+}
+
+/// Adds the instance, unless its slot is taken or it does not fit on its node.
+pub(super) fn insert(step: &mut ApplyContext<'_>, new: &NewInstance, desired: DesiredState) -> bool {
     let others = step.state.instances_in(new.service, new.slot).filter(|instance| instance.is_live());
     let taken = others.map(|instance| instance.id).any(|live| Some(live) != new.beside);
-    if !wanted || taken || step.state.instances.contains_key(&new.id) {
+    if taken || step.state.instances.contains_key(&new.id) {
         return false;
     }
     if let Some((node, ports)) = &new.placed
@@ -165,6 +170,7 @@ pub(super) fn create(step: &mut ApplyContext<'_>, new: &NewInstance) -> bool {
         moves_to: new.moves_to,
         resized: None,
         lineage: None,
+        never_starts: desired != DesiredState::Run,
         ready_since: None,
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),
@@ -176,7 +182,7 @@ pub(super) fn create(step: &mut ApplyContext<'_>, new: &NewInstance) -> bool {
         assign(&mut instance, *node, ports, &new.devices);
         admit(step, &mut instance);
     }
-    step.put_instance(instance);
+    step.put_instance(Instance { desired, ..instance });
     true
 }
 

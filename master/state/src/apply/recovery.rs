@@ -178,6 +178,7 @@ fn adopt(
         moves_to: None,
         resized: None,
         lineage: new.lineage,
+        never_starts: false,
         ready_since: new.observed.is_ready().then_some(at),
         history: InstanceHistory::default(),
         failed_revision: Revision::default(),

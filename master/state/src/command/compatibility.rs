@@ -26,6 +26,7 @@ use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
     storage::{data_locations::DataCommand, volume_tasks::VolumeWork},
+    workloads::lifecycle::StackAction,
 };
 
 /// Masters at [`FeatureLevel::FIRST`] accept no larger config ...
@@ -227,6 +228,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::CreateService { id: _, spec }
         | CommandKind::UpdateService { id: _, expected: _, spec } => level_of_spec(spec),
         CommandKind::Autoscale { decisions } => level_of_decisions(decisions),
+        CommandKind::ControlStack(command) if matches!(command.action, StackAction::Create(_)) => {
+            FeatureLevel::SIXTH
+        }
         CommandKind::Data(_) | CommandKind::ControlStack(_) | CommandKind::ConcludeRemoval(_) => {
             FeatureLevel::FIFTH
         }

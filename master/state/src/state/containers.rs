@@ -42,6 +42,30 @@ impl ClusterState {
             .then_some(last)
     }
 
+    /// Whether the replica of a project is stopped, and its start would create a new container.
+    #[must_use]
+    pub fn lacks_container(&self, service: &Service, slot: Slot) -> bool {
+        let lineage = |one: &Arc<Instance>| one.lineage.unwrap_or(one.id);
+        let kept = self.container_donor(service.id, slot, service.generation).map(lineage);
+        service.stop_phase() == Some(StopPhase::Stopped)
+            && service.spec.container.is_kept()
+            && !service.deleting
+            && service.schedule.is_none()
+            && self.recovery().is_none()
+            && !self.instances_in(service.id, slot).filter(|one| !one.lost).any(|one| {
+                one.occupies().is_some() || (Some(lineage(one)) == kept && one.may_have_container())
+            })
+    }
+
+    /// A start or an update cancels a creation, so that one which hangs blocks no successor.
+    pub(crate) fn awaits_creation(&self, instance: &Instance) -> bool {
+        instance.never_starts
+            && instance.occupies().is_some()
+            && !instance.lost
+            && self.is_current(instance)
+            && self.service(instance.service).is_some_and(|service| service.is_stopped())
+    }
+
     /// Whether only a user's stop keeps the replica from continuing in this instance's container.
     #[must_use]
     pub fn may_resume_in(&self, instance: &Instance) -> bool {

@@ -16,6 +16,8 @@ use skein_common::{
     service::{Generation, image_reference_error, is_volume_name},
 };
 
+use crate::command::NewInstance;
+
 const MAX_TIMEOUT: Duration = Duration::from_hours(24);
 const MAX_STACK_NAME: usize = 253;
 /// Maximum number of volumes, and of images, in one removal.
@@ -75,6 +77,8 @@ pub enum StackAction {
     Start(StartOptions),
     Restart(StartOptions),
     Remove(RemoveOptions),
+    /// Adds these instances with [`skein_common::instance::Instance::never_starts`].
+    Create(Vec<NewInstance>),
 }
 
 /// See `StartOptions` in the API.
@@ -174,6 +178,7 @@ impl StackAction {
             Self::Start(_) => "start",
             Self::Restart(_) => "restart",
             Self::Remove(_) => "remove",
+            Self::Create(_) => "create",
         }
     }
 

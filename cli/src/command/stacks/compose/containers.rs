@@ -3,10 +3,12 @@
 use std::{
     io::{self, IsTerminal as _},
     slice,
+    time::Duration,
 };
 
+use skein_output::{instance, service::name};
 use skein_proto::v1::{self, Instance, exec_start::ConnectTo};
-use tokio::io::empty;
+use tokio::{io::empty, time::sleep};
 
 use super::{format, ps};
 use crate::{
@@ -21,6 +23,8 @@ use crate::{
     legacy::capabilities,
     project::Project,
 };
+
+const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
 pub struct ReplicaArgs {
@@ -192,9 +196,33 @@ fn replicas_for_copy<'a>(
     if found.is_empty() { Err(not_running(key, index)) } else { Ok(found) }
 }
 
+/// `create` only stores a definition, so the first copy creates the containers. Reports what delays or prevents that.
+async fn create_missing(app: &App, project: &Project, service: &v1::Service) -> Result<(), Failure> {
+    app.api.create_containers(&project.stack, name(service)).await?;
+    let mut shown = String::new();
+    loop {
+        let mut missing = ps::containers(app, service).await?;
+        missing.retain(|one| !one.id.is_empty() && !has_container(one));
+        if let Some(text) = missing.iter().map(instance::message).find(|text| !text.is_empty())
+            && text != shown
+        {
+            app.terminal.note(&format!("{}: {text}", name(service)));
+            shown = text;
+        }
+        if missing.iter().all(|one| ps::state(one) != "created" || instance::is_wanted(one)) {
+            return Ok(());
+        }
+        sleep(POLL).await;
+    }
+}
+
 pub async fn cp(app: &App, project: &Project, args: &CpArgs) -> Result<(), Failure> {
     let locations = async |text: &str, most: usize| match CopyLocation::parse(text) {
         CopyLocation::Container { target, path } => {
+            for service in project.existing(app, &[target.to_owned()]).await?.iter().filter(|one| one.stopped)
+            {
+                Box::pin(create_missing(app, project, service)).await?;
+            }
             let all = all_of(app, project, &[target.to_owned()]).await?;
             let found = replicas_for_copy(target, &all, args.index, most)?;
             Ok::<_, Failure>(found.iter().map(|one| format!("{}:{path}", one.id)).collect())

@@ -7,8 +7,11 @@ use skein_common::{
 };
 use skein_master_state::workloads::lifecycle::{StackAction, StartOptions};
 
-use super::{lifecycle::start, *};
-use crate::testing::node;
+use super::{
+    lifecycle::{start, unstarted},
+    *,
+};
+use crate::{orchestrator::missing_containers, testing::node};
 
 fn member(replicas: u32) -> ServiceSpec {
     let mut spec = publishing(service("web", "v1"), 80, PortPublishing::Ingress { port: None });
@@ -71,6 +74,35 @@ fn an_update_a_forced_recreation_and_an_instance_restart_get_a_new_container() {
         let new = live(&test).remove(0);
         assert_eq!(new.node, old.node);
         assert_ne!(new.lineage.unwrap_or(new.id), old.id);
+    }
+}
+
+#[test]
+fn a_start_uses_the_containers_that_were_created_for_the_current_definition() {
+    let missing = |test: &mut Test| {
+        let state = test.cluster.state.clone();
+        let services = Vec::from_iter(state.services().cloned());
+        missing_containers(&state, &services, &mut || InstanceId::from_random(test.cluster.bits()))
+    };
+    for mut test in [Test::new(), Test::deployed(stack([member(2)]))] {
+        assert_eq!(missing(&mut test), []);
+        test.deploy(unstarted(stack([with_image(member(2), "v2")]))).unwrap();
+        test.run(5);
+        let (created, late) = (missing(&mut test), missing(&mut test));
+        test.control(StackAction::Create(created.clone()));
+        for new in &created {
+            test.cluster.report_change(new.id, |one| {
+                (one.progress.phase, one.container_id) = (InstancePhase::Stopped, new.id.to_string());
+            });
+        }
+        test.control(StackAction::Create(late));
+        test.run(5);
+        assert_eq!((live(&test), missing(&mut test)), (vec![], vec![]));
+        test.control(start(false));
+        test.run(5);
+        let lineages = Vec::from_iter(live(&test).iter().filter_map(|one| one.lineage));
+        assert_eq!(lineages.len(), 2);
+        assert!(created.iter().all(|new| lineages.contains(&new.id)));
     }
 }
 

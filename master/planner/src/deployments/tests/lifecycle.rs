@@ -45,7 +45,7 @@ fn release(image: &str) -> DeployStack {
     stack([with_migration(service("web", image), &format!("step-{image}"))])
 }
 
-fn unstarted(deploy: DeployStack) -> DeployStack {
+pub(super) fn unstarted(deploy: DeployStack) -> DeployStack {
     DeployStack { stopped: deploy.services.iter().map(|spec| spec.name.clone()).collect(), ..deploy }
 }
 

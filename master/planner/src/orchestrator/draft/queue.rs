@@ -187,14 +187,32 @@ impl<'a> PlanDraft<'a> {
                 group.waiting.iter().map(|waiting| waiting.since).min(),
             )
         });
+        self.place_groups(&mut scheduler, groups);
+    }
+
+    /// Places only the instances of this plan. They never start, so they wait only for backups and restores.
+    pub(in crate::orchestrator) fn schedule_unstarted(&mut self) {
+        let mut groups = self.waiting(&RetryFilter::of(self.state, &PlanScope::All));
+        groups.retain(|group| self.plan.create.iter().any(|new| new.service == group.service));
+        for waiting in groups.iter().flat_map(|group| &group.waiting) {
+            let own = self.state.volumes().stopped_for(waiting.service, waiting.slot);
+            if let Some(cause) = own.or_else(|| self.volume_task_of_sharer(waiting)) {
+                self.plan.create.iter_mut().for_each(|new| new.explanation = cause.to_string());
+                return;
+            }
+        }
+        self.place_groups(&mut Scheduler::new(self.state), groups);
+    }
+
+    fn place_groups(&mut self, scheduler: &mut Scheduler<'a>, groups: Vec<PendingGroup<'a>>) {
         for mut group in groups {
             // The first replica chooses the node for the others.
             if group.waiting.len() > 1 && !group.spec.job.gang && keeps_replicas_together(group.spec) {
                 group.waiting.sort_by_key(|waiting| waiting.slot);
                 let waiting = vec![group.waiting.remove(0)];
-                self.place(&mut scheduler, &PendingGroup { waiting, ..group });
+                self.place(scheduler, &PendingGroup { waiting, ..group });
             }
-            self.place(&mut scheduler, &group);
+            self.place(scheduler, &group);
         }
     }
 

@@ -14,12 +14,12 @@ use crate::{
     state::{ClusterState, DataKind, DataRecord},
 };
 
-/// Records the data of an instance whose container may have run.
+/// Records the data of an instance whose container may have run or received files.
 pub(in crate::apply) fn record(step: &mut ApplyContext<'_>, instance: &Instance) {
     pin_volumes(step, instance);
     let observed = &instance.observed;
     if !step.state.supports(Capability::DataRecords)
-        || !(observed.progress.phase.is_running() || observed.exit_code.is_some())
+        || !(observed.progress.phase.is_running() || observed.exit_code.is_some() || accepts_copies(instance))
     {
         return;
     }
@@ -49,6 +49,10 @@ pub(in crate::apply) fn record(step: &mut ApplyContext<'_>, instance: &Instance)
     }
 }
 
+const fn accepts_copies(instance: &Instance) -> bool {
+    instance.never_starts && instance.may_have_container()
+}
+
 /// From the first run on, the local volumes of the slot can contain data.
 fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
     let (Some(node), Slot::Number(_)) = (instance.node, instance.slot) else { return };
@@ -61,7 +65,7 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
         });
     // A short job can finish before it is reported as running.
     let has_completed = step.state.supports(Capability::DataRecords)
-        && (instance.observed.exit_code == Some(0) || has_written_files)
+        && (instance.observed.exit_code == Some(0) || has_written_files || accepts_copies(instance))
         && home.is_none();
     let runs = (instance.observed.progress.phase.is_running() || has_completed) && !instance.lost;
     if !runs || home == Some(node) || step.state.service(instance.service).is_none() {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::event::EventSeverity;
+use skein_common::{event::EventSeverity, instance::DesiredState};
 
 use super::removals;
 use crate::{
     apply::{
         ApplyCommandResult, ApplyContext,
         jobs::scheduled_jobs,
-        restart,
+        plan, precondition, restart,
         workloads::{generation::SpecOrigin, service, stops},
     },
-    command::{Actor, CommandOutcome, DependencyRelease, ObjectKind, Rejection},
+    command::{Actor, CommandOutcome, DependencyRelease, NewInstance, ObjectKind, Precondition, Rejection},
     state::ClusterState,
     workloads::lifecycle::{StackAction, StackCommand},
 };
@@ -22,6 +22,7 @@ pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &StackComman
         StackAction::Stop => stop(step, command)?,
         StackAction::Start(_) | StackAction::Restart(_) => start(step, command)?,
         StackAction::Remove(options) => removals::begin(step, command, options)?,
+        StackAction::Create(instances) => create(step, command, instances)?,
     }
     Ok(CommandOutcome::Done)
 }
@@ -62,6 +63,27 @@ fn stop(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Rejec
         if stops::stop(step, service.id) {
             let message = format!("service {} is being stopped", service.spec.name);
             step.service_event(EventSeverity::Info, "ServiceStopping", &service, message);
+        }
+    }
+    Ok(())
+}
+
+/// As in a plan, an instance is skipped if the state has changed since it was placed.
+fn create(
+    step: &mut ApplyContext<'_>,
+    command: &StackCommand,
+    instances: &[NewInstance],
+) -> Result<(), Rejection> {
+    check_names(step.state, command)?;
+    if let Some(new) = instances.iter().find(|new| new.placed.is_none()) {
+        let message = format!("cannot create a container in {}: {}", command.stack, new.explanation);
+        return Err(precondition(Precondition::Busy, message));
+    }
+    for new in instances {
+        if step.state.service(new.service).is_some_and(|service| {
+            service.generation == new.generation && step.state.lacks_container(service, new.slot)
+        }) {
+            plan::insert(step, new, DesiredState::Stop);
         }
     }
     Ok(())
