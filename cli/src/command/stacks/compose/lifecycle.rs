@@ -235,9 +235,8 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         };
         request.images =
             stack.services.iter().filter(loses_image).map(|one| one.spec.container.image.clone()).collect();
-        let named =
-            stack.services.iter().filter(|one| one.build.as_ref().is_some_and(|build| !build.is_unnamed));
-        built.extend(named.filter(loses_image).map(|one| with_tag(&one.spec.container.image)));
+        let builds = stack.services.iter().filter(|one| one.build.is_some());
+        built.extend(builds.filter(loses_image).map(|one| with_tag(&one.spec.container.image)));
         let active: Vec<_> = stack.services.iter().map(|one| &one.spec).collect();
         let mut others: Vec<_> = project.deployed(app, &[]).await?.iter().filter_map(spec_of).collect();
         others.retain(|other| {
@@ -261,14 +260,25 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         }
         request.services = names(&services);
     }
+    let pushed = async || match args.rmi {
+        Some(_) => app.api.images(Some(&project.stack)).await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    let before = pushed().await;
     stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await?;
-    // The next `up` would send these instead of building them.
-    for image in built {
+    remove_local_images(app, built, before, &pushed().await).await;
+    Ok(())
+}
+
+/// If this computer is a node, its Docker also has a tag for each pushed image.
+async fn remove_local_images(app: &App, built: Vec<String>, pushed: Vec<v1::Image>, kept: &[v1::Image]) {
+    let mut tags: Vec<_> = pushed.into_iter().map(|one| one.reference).collect();
+    tags.retain(|tag| kept.iter().all(|one| one.reference != *tag));
+    for image in [built, tags].concat() {
         if let Err(error) = docker::remove(app, &image).await {
             app.terminal.print_stderr(&format!("warning: cannot remove the local {image}: {error}"));
         }
     }
-    Ok(())
 }
 
 pub async fn rm(app: &App, project: &Project, args: &RmArgs) -> Result<(), Failure> {

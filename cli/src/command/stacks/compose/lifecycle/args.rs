@@ -84,7 +84,7 @@ pub struct DownArgs {
     /// Also delete the named volumes that only the removed services use
     #[arg(long, short)]
     pub volumes: bool,
-    /// Also remove images from the cluster, and named builds from the local Docker, so that the next up builds or resolves them again
+    /// Also remove images from the cluster, and builds from the local Docker, so that the next up builds or resolves them again
     #[arg(long, value_name = "WHICH")]
     pub rmi: Option<RemovedImages>,
     /// Include the services that are not in the files, and terminate the commands of run
