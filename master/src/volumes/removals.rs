@@ -7,9 +7,10 @@ use std::{error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream};
 use skein_common::NodeId;
-use skein_master_planner::volume_tasks::removal::belongs_to_others;
+use skein_master_planner::volume_tasks::removal::{belongs_to_others, replica_needing};
 use skein_master_state::{
     CommandKind,
+    storage::volume_tasks::VolumeEffect,
     workloads::lifecycle::{RemovalPhase, RemovalVerdict, StackRemoval},
 };
 use tokio::time::sleep;
@@ -72,9 +73,21 @@ impl LeaderVolumes {
             removal.volumes.contains(&volume.name) && !belongs_to_others(&state, stack, node, &volume.name)
         });
         let (mut results, node_name) = (Vec::new(), state.node_name(node));
-        for volume in volumes {
+        for volume in &volumes {
             let line = format!("{} removed from {node_name}", volume.name);
-            results.push(self.remove(node, volume.name).await.map(|()| line));
+            results.push(self.remove(node, volume.name.clone()).await.map(|()| line));
+        }
+        // The records of a volume that was deleted in Docker would keep the next deployment from starting without it.
+        let vanished = removal.volumes.iter().filter(|name| {
+            volumes.iter().all(|one| one.name != **name)
+                && state.volumes().all_data().any(|(_, one)| one.node == node && one.source == **name)
+                && !belongs_to_others(&state, stack, node, name)
+                && replica_needing(&state, node, name).is_none()
+        });
+        let effects: Vec<_> =
+            vanished.map(|name| VolumeEffect::VolumeDeleted { node, volume: name.clone() }).collect();
+        if !effects.is_empty() {
+            results.extend(self.decide(|planner| Ok(Some(planner.record(effects)))).await.err().map(Err));
         }
         results
     }
