@@ -290,7 +290,7 @@ impl<'a> StorageAdmission<'a> {
         let mut admitted = AdmittedStorage::default();
         let mut harmless = Vec::new();
         for spec in self.new_specs() {
-            for (text, is_harmless) in changed_mounts::find(self.before, &spec, self.intent, survey) {
+            for (text, is_harmless) in changed_mounts::find(self, &spec, survey) {
                 let list = if is_harmless { &mut harmless } else { &mut admitted.warnings };
                 list.push((spec.name.clone(), text));
             }

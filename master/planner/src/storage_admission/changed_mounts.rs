@@ -5,18 +5,18 @@ use std::{collections::BTreeSet, path::Path};
 use skein_common::service::{Mount, MountKind, ServiceSpec};
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataRecord},
+    state::{DataKind, DataRecord, Service},
 };
 
-use super::{StorageIntent, StorageSurvey, StorageUse, describe};
+use super::{StorageAdmission, StorageIntent, StorageSurvey, StorageUse, describe};
 
-/// Returns one sentence for each such path, and whether a warning is enough. `state` does not have the new spec yet.
+/// Returns one sentence for each such path, and whether a warning is enough.
 pub(super) fn find(
-    state: &ClusterState,
+    admission: StorageAdmission<'_>,
     new: &ServiceSpec,
-    intent: &StorageIntent,
     survey: &StorageSurvey,
 ) -> BTreeSet<(String, bool)> {
+    let StorageAdmission { before: state, intent, .. } = admission;
     let current = state.service_by_name(&new.name);
     let removed = state.volumes().removed_mounts(&new.name);
     let mut found = BTreeSet::new();
@@ -31,7 +31,9 @@ pub(super) fn find(
             .and_then(Mount::home_volume)
             .map_or_else(|| describe(&record.source), |home| home.path.clone());
         let (name, target, node) = (&new.name, &record.target, state.node_name(record.node));
-        if intent.single_files.contains(&record.source) && at(&new.container.mounts, record).is_none() {
+        let may_drop =
+            intent.single_files.contains(&record.source) || stays_with_server(admission, new, record);
+        if may_drop && at(&new.container.mounts, record).is_none() {
             return (format!("{name} no longer mounts {data}, which remains on {node}"), true);
         }
         (
@@ -88,6 +90,30 @@ pub(super) fn find(
         found.extend(report.filter(|report| report.has_data).map(|_| sentence(&record, &instead)));
     }
     found
+}
+
+/// Whether a worker only gives up a volume that a server with its image keeps at the same path. Just any other user is
+/// no evidence: a database would start empty because its backup job keeps the volume.
+fn stays_with_server(admission: StorageAdmission<'_>, new: &ServiceSpec, record: &DataRecord) -> bool {
+    let StorageAdmission { before, after, .. } = admission;
+    let Some(worker) = before.service_by_name(&new.name) else { return false };
+    let old = &worker.spec.container;
+    let serves = |one: &Service| {
+        one.lifecycle.has_served || one.spec.is_declared_server() || !one.spec.ports.is_empty()
+    };
+    let mount =
+        at(&old.mounts, record).filter(|one| one.kind == MountKind::Volume && one.source == record.source);
+    let keeps = |one: &Service| {
+        one.is_active() && mount.is_some_and(|mount| one.spec.container.mounts.contains(mount))
+    };
+    !serves(worker)
+        && new.data_mounts().all(|mount| old.mounts.iter().any(|one| one.target == mount.target))
+        && before.services_of_stack(new.stack()).any(|one| {
+            serves(one)
+                && one.spec.container.image == old.image
+                && keeps(one)
+                && after.service(one.id).is_some_and(|updated| keeps(updated))
+        })
 }
 
 /// The engine applies driver options only when it creates a volume.
