@@ -205,6 +205,7 @@ fn slow_project_tests() -> Vec<MachineTest> {
         projects::installer::the_installer_runs_and_a_dry_run_changes_nothing,
         projects::django::an_upgrade_under_load_runs_no_task_or_migration_twice,
         projects::containers::a_kept_container_passes_every_guard_after_a_reboot,
+        projects::containers::files_copied_after_create_are_there_at_the_start,
         projects::gitea::docker_compose_does_the_chores,
         projects::gitea::the_chores_work_on_a_server_that_then_grows,
         projects::homes::data_moves_between_volumes_and_homes,

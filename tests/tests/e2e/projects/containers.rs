@@ -51,3 +51,8 @@ pub async fn watch_applies_edits_and_keeps_other_files() -> Result<()> {
     start("watches").await?.0.machines.passed();
     Ok(())
 }
+
+pub async fn files_copied_after_create_are_there_at_the_start() -> Result<()> {
+    start("restores").await?.0.machines.passed();
+    Ok(())
+}

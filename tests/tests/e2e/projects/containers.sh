@@ -206,4 +206,41 @@ END
     eventually holds '[ "$BUILT" = 2 ]'
 }
 
+restores() {
+    echo hidden >key
+    cat >compose.yaml <<'END'
+services:
+  db:
+    build: { dockerfile_inline: "FROM box:1\nEXPOSE 80\nVOLUME /anonymous" }
+    init: true
+    command: sh -c 'cat /data/dump /anonymous/dump /tmp/dump /run/secrets/key >/seen; exec sleep 9999'
+    ports: ["8080:80"]
+    secrets: [key]
+    volumes: ["old:/data"]
+volumes: { old: {}, new: {} }
+secrets: { key: { file: key } }
+END
+    has_seen() { [ "$(docker exec shop-db-1 cat /seen | xargs)" = "$1" ]; }
+    restore() {
+        echo "$1" >dump
+        for path in /data /anonymous /tmp; do compose cp -a dump "db:$path"; done
+        compose start
+        eventually has_seen "$1 $1 $1 hidden"
+    }
+    compose create
+    restore first
+    sed -i s,old:/,new:/, compose.yaml
+    compose create --accept-storage-change
+    "${skein[@]}" cp key shop_db.1:/data/dump 2>&1 | grep 'earlier definition'
+    restore second
+    [ "$(docker run --rm -v shop_old:/old box:1 cat /old/dump)" = first ]
+
+    compose down
+    docker volume rm shop_new
+    compose create 2>&1 | grep 'no longer exists'
+    compose down -v --rmi local
+    [ -z "$(docker images | grep shop-db)" ]
+    compose create
+}
+
 "$part"
