@@ -48,15 +48,18 @@ export function restoreBackup(backup: VolumeBackup): Action {
   };
 }
 
-export function removeVolume({ name, node, lastBackupAt }: Volume): Action {
+export function removeVolume({ name, node, lastBackupAt, homePath }: Volume): Action {
   const method = VolumeService.method.removeVolume;
+  const backup = lastBackupAt ? `Its last backup is from ${moment(millis(lastBackupAt))}.` : 'It has no known backup.';
   return {
-    label: 'Remove',
+    label: homePath ? 'Forget' : 'Remove',
     subject: `${name} on ${node}`,
     method,
     plan: () => ({
-      summary: 'Deletes the volume and its contents. This cannot be undone.',
-      warnings: [lastBackupAt ? `Its last backup is from ${moment(millis(lastBackupAt))}.` : 'It has no known backup.'],
+      summary: homePath
+        ? `Skein stops tracking ${homePath}. Its files stay, because they belong to a project’s directory.`
+        : 'Deletes the volume and its contents. This cannot be undone.',
+      warnings: homePath ? [] : [backup],
       command: skein('volume', 'rm', name, '--node', node),
       confirm: name,
       apply: () => call(method, { name, node }),

@@ -9,7 +9,7 @@
   import { cluster } from '../api/cluster.svelte';
   import { query } from '../api/query.svelte';
   import { bytes, count, words } from '../model/format';
-  import { serviceOfReplica } from '../model/objects';
+  import { serviceOfReplica, volumesOf } from '../model/objects';
   import { type State, type Tone, stateOf } from '../model/state';
   import { type Cell, amount, linkTo, mono } from '../ui/cell';
   import Filter from '../ui/Filter.svelte';
@@ -49,12 +49,18 @@
       : stateOf(name)('idle', label, `Not backed up, because ${cause}.`);
   }
 
+  /** Whether a backup of the service can contain the volume, which rules out an anonymous one. */
+  function isCovered({ name, scheduledReplicas }: Volume, service: Service): boolean {
+    const isNamed = volumesOf(service).some((source) => source === name || source.includes('{{'));
+    return isNamed || scheduledReplicas.length > 0 || service.spec?.backup?.method.case === 'dump';
+  }
+
   function actionsOf(volume: Volume): Action[] {
     const service = volume.replicas.map(serviceOf).find(Boolean);
     const latest = backups.data?.backups.find((backup) => volume.replicas.includes(replicaOf(backup)));
     return offered([
-      hasRepository && service && backUpVolumes(service),
-      latest && restoreBackup(latest),
+      hasRepository && service && isCovered(volume, service) && backUpVolumes(service),
+      (!service || isCovered(volume, service)) && latest && restoreBackup(latest),
       !service && removeVolume(volume),
     ]);
   }
