@@ -24,7 +24,7 @@ use skein_master_state::{
 };
 
 use self::crash_loops::{ExitCounts, fail_crash_loops};
-pub use self::progress::{ProgressState, ServiceProgress, progress};
+pub use self::progress::{ProgressState, ServiceProgress, is_stranded, progress};
 use crate::monitored::MonitoredInstance;
 
 /// Number of failures that a result lists.

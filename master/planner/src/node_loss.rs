@@ -195,11 +195,21 @@ fn place<'a>(
         .pop()
     {
         Some(PlacementDecision::Placed(placed)) => Ok(placed.node),
+        Some(PlacementDecision::Unplaced { explanation }) if is_confined(state, service) => Err(format!(
+            "the placement constraints of {} exclude every node that is up ({explanation}): change them and \
+             deploy, then restore it without waiting for that deployment",
+            service.spec.name
+        )),
         Some(PlacementDecision::Unplaced { explanation }) => {
             Err(format!("the instance does not fit on any other node: {explanation}"))
         }
         None => Err("the instance does not fit on any other node".to_owned()),
     }
+}
+
+fn is_confined(state: &ClusterState, service: &Service) -> bool {
+    let mut up = state.nodes().filter(|node| node.liveness != Liveness::Down).peekable();
+    up.peek().is_some() && up.all(|node| !node.satisfies(&service.spec.placement.constraints))
 }
 
 #[cfg(test)]
@@ -213,7 +223,10 @@ mod tests {
     };
 
     use super::*;
-    use crate::testing::{Cluster, GIB, Planning as _, replicated, reserving};
+    use crate::{
+        data_placement::tests::on,
+        testing::{Cluster, GIB, Planning as _, replicated, reserving},
+    };
 
     const MINUTE: Duration = Duration::from_mins(1);
 
@@ -301,6 +314,19 @@ mod tests {
         cluster.settle();
         let reason = why_it_waits(&cluster);
         assert!(reason.ends_with("is older than x-skein.backup.on_node_loss allows"), "{reason}");
+    }
+
+    #[test]
+    fn a_constraint_that_prevents_a_restore_is_named() {
+        let mut cluster = Cluster::new(3);
+        let service =
+            cluster.create(on("n1", db(Some(NodeLossRestore { after: Duration::ZERO, max_age: None }))));
+        cluster.settle();
+        cluster.accept(change(service, VolumeChange::BackedUp { at: cluster.now }));
+        cluster.judge(cluster.node("n1"), Liveness::Down);
+        cluster.settle();
+        let reason = why_it_waits(&cluster);
+        assert!(reason.contains("constraints of db exclude") && reason.contains("== n1"), "{reason}");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 use skein_common::{
     ServiceId, Timestamp,
     instance::{DesiredState, Instance, InstanceCause, InstancePhase},
+    node::Liveness,
     service::{FailureAction, JobPhase, Protocol, ServiceSpec, rollout::Rollout},
 };
 use skein_master_state::{
@@ -19,6 +20,7 @@ use skein_master_state::{
 };
 
 use crate::{
+    data_placement::{PlannedNodes, Replica},
     disruption,
     monitored::{self, MonitoredInstance},
     orchestrator::readiness::{self, ObstacleCause, ReadinessObstacle, summary},
@@ -58,7 +60,7 @@ pub struct ServiceProgress {
     pub message: String,
     /// See [`summary::summary`].
     pub summary: String,
-    /// See [`readiness::startup_period`].
+    /// See [`readiness::startup_period`]. Zero if the service is unchanged and only waits for a lost node.
     pub startup_period: Option<Duration>,
 }
 
@@ -192,9 +194,40 @@ fn of_declared(
         {
             done
         }
+        Some(obstacle @ ReadinessObstacle { cause: ObstacleCause::InstancesNotReady, .. })
+            if deployed.change == ServiceChange::Unchanged && lacks_only_stranded(state, service) =>
+        {
+            let done = ServiceProgress { startup_period: Some(Duration::ZERO), ..done };
+            of_obstacle(state, deployment, service, now, done, obstacle)
+        }
         Some(obstacle) => of_obstacle(state, deployment, service, now, done, obstacle),
         None => of_ready(state, deployment, service, now, done),
     }
+}
+
+/// Whether the instance replaces one that was running on a lost node, and waits for the data there without a time limit.
+#[must_use]
+pub fn is_stranded(state: &ClusterState, instance: &Instance) -> bool {
+    let is_pending = instance.is_live() && instance.node.is_none();
+    let service = state.service(instance.service).filter(|_| is_pending);
+    let pin = service.and_then(|service| {
+        Replica { state, service, slot: instance.slot }.pin(
+            instance.generation,
+            &PlannedNodes::new(),
+            state.time(),
+        )
+    });
+    let node = pin.filter(|pin| pin.until.is_none()).and_then(|pin| state.node(pin.node));
+    node.is_some_and(|node| node.liveness == Liveness::Down)
+        && state
+            .instances_in(instance.service, instance.slot)
+            .any(|one| one.lost && one.desired == DesiredState::Run)
+}
+
+fn lacks_only_stranded(state: &ClusterState, service: &Service) -> bool {
+    let mut unready =
+        state.instances_of(service.id).filter(|one| one.is_live() && !one.lost && !one.is_ready()).peekable();
+    unready.peek().is_some() && unready.all(|one| is_stranded(state, one))
 }
 
 /// Whether the deployment leaves a job as an earlier one that succeeded has left it. A run that has failed since then was

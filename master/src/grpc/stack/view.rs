@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{ServiceId, Timestamp};
 use skein_compose::stack::{image_pins::pinned_name, stored_file};
-use skein_master_planner::deployments::{ProgressState, ServiceProgress, failures, progress};
+use skein_master_planner::deployments::{ProgressState, ServiceProgress, failures, is_stranded, progress};
 use skein_master_state::{
     ClusterState,
     workloads::deployments::{
@@ -189,5 +189,9 @@ fn node_warnings(state: &ClusterState, service: ServiceId) -> Vec<String> {
             volume.name
         )
     });
-    warned.filter_map(describe).chain(conflicts).collect()
+    let stranded = state.instances_of(service).filter(|one| is_stranded(state, one)).map(|one| {
+        let name = state.instance_name(one);
+        format!("{name} is not running, because the node with its data is down: see skein node ls")
+    });
+    warned.filter_map(describe).chain(stranded).chain(conflicts).collect()
 }

@@ -81,3 +81,21 @@ fn a_predecessor_that_cannot_be_stopped_fails_the_deployment() {
     assert_eq!((early, patient), (None, None));
     assert!(failed.is_some_and(|one| one.outcome == Failed && one.reason.contains("cannot be stopped")));
 }
+
+#[test]
+fn a_client_need_not_wait_for_an_unchanged_service_whose_node_is_lost() {
+    let db = |image| {
+        let mut db = service("db", image);
+        db.container.mounts = crate::data_placement::tests::project("db", &["rows"]).container.mounts;
+        stack([db])
+    };
+    let mut test = Test::deployed(db("v1"));
+    let node = test.cluster.live(test.latest().services[0].id)[0].node.unwrap();
+    test.cluster.judge(node, skein_common::node::Liveness::Down);
+    for (image, expected) in [("v1", Some(Duration::ZERO)), ("v2", None), ("v2", None)] {
+        assert_eq!(test.finish(db(image)), InProgress);
+        let state = &test.cluster.state;
+        let deployment = state.deployment(STACK, test.latest().number).unwrap();
+        assert_eq!(progress(state, deployment, test.cluster.now).next().unwrap().startup_period, expected);
+    }
+}
