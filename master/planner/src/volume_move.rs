@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use skein_common::{
     NodeId, ServiceId,
     instance::Slot,
+    node::Availability,
     service::{Mount, MountKind, sources_overlap},
 };
 use skein_master_state::{
-    ClusterState,
-    state::{DataKind, DataNeed, Service},
+    AgentCapabilities, AgentCapability, Capability, ClusterState,
+    state::{DataKind, DataNeed, NodeData, Service},
     storage::data_locations::VolumeMove,
 };
 
@@ -24,7 +25,7 @@ pub struct MoveRequest<'a> {
     pub target: &'a str,
     pub from: Option<NodeId>,
     pub to: NodeId,
-    /// Host paths and anonymous volumes may stay behind.
+    /// Data that cannot move, such as host paths, may stay behind.
     pub accepts_change: bool,
 }
 
@@ -35,12 +36,17 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
     let deployed = || state.services().map(AsRef::as_ref).filter(|one: &&Service| !one.deleting);
     let mut group: Vec<_> =
         deployed().filter(|one| one.spec.name == target || one.spec.stack() == target).collect();
-    let nodes = group.iter().flat_map(|service| homes(state, service)).map(|(_, node)| node);
+    let nodes = group.iter().flat_map(|service| homes(state, service, to)).map(|(_, node)| node);
     let nodes: BTreeSet<_> =
         nodes.filter(|node| *node != to && request.from.is_none_or(|from| from == *node)).collect();
     let from = match Vec::from_iter(nodes)[..] {
         [only] => only,
-        [] => return Err(nothing_to_move(state, &group, request)),
+        [] => {
+            let limit = if moves_anonymous(state, to) { "" } else { " (anonymous ones require version 0.6)" };
+            return Err(format!(
+                "no deployed service of {target} has volumes to move there{limit}: see skein volume ls"
+            ));
+        }
         _ => return Err(format!("{target} has volumes on several nodes: choose one with --node")),
     };
     while let Some(other) = deployed().find(|other| {
@@ -53,11 +59,18 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
     }
     let (mut replicas, mut volumes, mut user) = (Vec::new(), BTreeSet::new(), None);
     for service in group {
+        let own = Vec::from_iter(homes(state, service, to).filter(|(_, node)| *node == from));
         let mut running =
             state.instances_of(service.id).filter(|one| one.node == Some(from) && one.occupies().is_some());
-        user = user.or(running.next().map(AsRef::as_ref).filter(|_| has_project_data(&service.spec)));
+        let must_stop = has_project_data(&service.spec) || !own.is_empty();
+        user = user.or(running.next().map(AsRef::as_ref).filter(|_| must_stop));
         check_service(state, service, from, request)?;
-        for (replica, _) in homes(state, service).filter(|(_, node)| *node == from) {
+        let (anonymous, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from).partition(|data| {
+            data.kind == DataKind::AnonymousVolume && !own.is_empty() && moves_anonymous(state, to)
+        });
+        check_unnamed_data(state, service, &anonymous, &left, request)?;
+        volumes.extend(anonymous.into_iter().map(|data| data.source));
+        for (replica, _) in own {
             // A finished run can have mounts that its owner no longer has.
             volumes.extend(
                 state
@@ -79,37 +92,33 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
     Ok(VolumeMove { replicas, volumes, from, to, revision: state.revision(), time: state.time() })
 }
 
-fn nothing_to_move(state: &ClusterState, group: &[&Service], request: MoveRequest<'_>) -> String {
-    let records =
-        || group.iter().flat_map(|one| state.volumes().data_by_name(&one.spec.name)).flat_map(|(_, all)| all);
-    let nodes = BTreeSet::from_iter(records().map(|one| one.node).filter(|node| *node != request.to));
-    let anonymous =
-        nodes.into_iter().flat_map(|node| state.volumes().data_on(node, state.time())).find(|data| {
-            data.kind == DataKind::AnonymousVolume
-                && data.need <= DataNeed::Stopped
-                && records().any(|one| one.source == data.source)
-        });
-    match anonymous {
-        Some(data) => format!(
-            "only named volumes can move: declare the anonymous volume of {} as volumes: {{ data: {{ external: true, \
-             name: {} }} }}, mount it at the same path, deploy, and retry",
-            request.target, data.source
-        ),
-        None => format!(
-            "no deployed service of {} has volumes to move there: see skein volume ls",
-            request.target
-        ),
-    }
+fn moves_anonymous(state: &ClusterState, to: NodeId) -> bool {
+    let agent = state.node(to).map(|node| AgentCapabilities::of_version(&node.description.agent_version));
+    state.supports(Capability::AnonymousVolumeMoves)
+        && agent.is_some_and(|agent| agent.supports(AgentCapability::AnonymousVolumeCopies))
+}
+
+/// The anonymous volumes and host paths that the service needs on the node.
+fn unnamed_data(state: &ClusterState, service: &Service, node: NodeId) -> impl Iterator<Item = NodeData> {
+    state.volumes().data_on(node, state.time()).into_iter().filter(move |data| {
+        let mut records = state.volumes().data_by_name(&service.spec.name).flat_map(|(_, records)| records);
+        data.kind != DataKind::Volume
+            && data.need <= DataNeed::Stopped
+            && records.any(|one| one.source == data.source)
+    })
 }
 
 /// The node of each replica with a volume or a host path. A schedule has only the records of its runs.
 fn homes<'a>(
     state: &'a ClusterState,
     service: &'a Service,
+    to: NodeId,
 ) -> impl Iterator<Item = ((ServiceId, Slot), NodeId)> {
     let mut slots = state.volumes().known_slots(service.id);
     slots.extend(state.volumes().data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
-    let has_data = !service.spec.mode.is_per_node() && service.spec.data_mounts().next().is_some();
+    let has_data = !service.spec.mode.is_per_node()
+        && (service.spec.data_mounts().next().is_some()
+            || (service.owner.is_none() && moves_anonymous(state, to)));
     slots.into_iter().filter(move |_| has_data).filter_map(|slot| {
         let recorded = || Some(state.volumes().latest_data(service, service.generation, slot)?.node);
         Some(((service.id, slot), state.volumes().home(service.id, slot).or_else(recorded)?))
@@ -137,7 +146,7 @@ fn check_service(
     request: MoveRequest<'_>,
 ) -> Result<(), String> {
     let (name, to) = (&service.spec.name, state.node_name(request.to));
-    for ((id, slot), _) in homes(state, service).filter(|(_, node)| *node == from) {
+    for ((id, slot), _) in homes(state, service, request.to).filter(|(_, node)| *node == from) {
         if service.owner.is_none() && !state.node(request.to).is_some_and(|node| node.suits(&service.spec)) {
             return Err(format!(
                 "the placement constraints of {name} exclude {to}: change them and deploy, or choose another node"
@@ -148,13 +157,24 @@ fn check_service(
             return Err(format!("a backup or restore of {name} has not finished: see skein volume tasks"));
         }
     }
-    let records = || state.volumes().data_by_name(name).flat_map(|(_, records)| records);
-    let left = state.volumes().data_on(from, state.time()).into_iter().find(|data| {
-        data.kind != DataKind::Volume
-            && data.need <= DataNeed::Stopped
-            && records().any(|one| one.source == data.source)
-    });
-    match left.filter(|_| !request.accepts_change) {
+    Ok(())
+}
+
+fn check_unnamed_data(
+    state: &ClusterState,
+    service: &Service,
+    moved: &[NodeData],
+    left: &[NodeData],
+    request: MoveRequest<'_>,
+) -> Result<(), String> {
+    let (name, to) = (&service.spec.name, state.node_name(request.to));
+    let is_drained = state.node(request.to).is_some_and(|node| node.availability == Availability::Drained);
+    if is_drained && !moved.is_empty() {
+        return Err(format!(
+            "{to} is drained, so {name} could not start with its data: run skein node activate {to} first"
+        ));
+    }
+    match left.first().filter(|_| !request.accepts_change) {
         Some(data) => Err(format!(
             "{name} also has data in {} {}, which cannot be moved: copy it to {to} yourself or give it up, then add \
              --accept-storage-change",

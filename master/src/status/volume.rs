@@ -41,7 +41,10 @@ pub enum VolumeError {
         "{name} is not ready, so its backup commands cannot run; run skein service ps {service} for details"
     )]
     NotReady { name: String, service: String },
-    #[error("{name} has no local volumes")]
+    #[error(
+        "{name} has no local volumes that backups cover: to include an anonymous volume, mount it as an external \
+         volume with the name that skein volume ls shows"
+    )]
     NoVolumes { name: String },
     #[error("{name} has not run on any node yet: choose a node with --to NODE")]
     NoNode { name: String },

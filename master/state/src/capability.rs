@@ -155,6 +155,10 @@ capabilities! {
         ChatReceivers,
     }
     SIXTH {
+        /// A move of volumes includes the anonymous ones.
+        AnonymousVolumeMoves,
+    }
+    SIXTH {
         /// The containers of a new service see the addresses of their clients.
         ClientAddresses,
         /// The nodes of a new cluster store the keys of routes on disk.
@@ -216,6 +220,8 @@ pub enum AgentCapability {
     Signals,
     /// Its volume tasks know the paths of projects. An earlier agent would use a volume of the same name.
     HomeVolumes,
+    /// It keeps the copy of an anonymous volume. An earlier agent would delete it unless a container wrote to it.
+    AnonymousVolumeCopies,
     /// It stores and uses the backup repository in the cluster.
     ClusterRepository,
 }
@@ -230,9 +236,11 @@ impl AgentCapability {
             | Self::StorageSurveys
             | Self::MultiplexedLogs => None,
             Self::ProjectSettings => Some(1..=3),
-            Self::ClientAddresses | Self::Signals | Self::HomeVolumes | Self::ClusterRepository => {
-                Some(1..=5)
-            }
+            Self::ClientAddresses
+            | Self::Signals
+            | Self::HomeVolumes
+            | Self::AnonymousVolumeCopies
+            | Self::ClusterRepository => Some(1..=5),
             // These serve projects, which earlier agents do not run.
             Self::ProcessControl | Self::WritableProjectFiles => Some(4..=4),
         }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
-    machines::Machine,
+    machines::{Machine, MachineSet},
     process::warnings,
     wait,
 };
@@ -73,4 +73,31 @@ pub async fn a_project_follows_its_volume_and_never_shares_it_with_docker_compos
     server.run(&format!("{other} --accept-storage-change")).await?;
     server.run(&skein("compose down")).await?;
     cluster.finish(&[warnings::STOPPED_MASTERS]).await
+}
+
+pub async fn a_node_with_an_anonymous_volume_leaves_as_advised() -> Result<()> {
+    let machines = MachineSet::new()?;
+    let (n1, n2) = &tokio::try_join!(machines.add("n1", 1), machines.add("n2", 2))?;
+    tokio::try_join!(n1.import_busybox(), n2.import_busybox())?;
+    let printed = n1.run("skein init").await?;
+    n2.run(printed.lines().find(|line| line.contains("skein join")).context("a join command")?).await?;
+    n1.write(
+        "compose.yaml",
+        "{ name: shop, services: { db: { image: 'box:1', pull_policy: never, init: true, command: sleep 9999, \
+         volumes: [/data] } } }",
+    )?;
+    n1.run("skein backup enable && skein node pause n1 && skein compose up -d && skein node activate n1")
+        .await?;
+    n1.run("skein compose exec -T db sh -c 'echo kept >/data/rows' && skein compose stop").await?;
+
+    let advice = "skein volume move shop_db --node n2 --to NODE";
+    rejects(n2, "skein leave", advice).await?;
+    n1.run(&format!("{} && skein compose start", advice.replace("NODE", "n1"))).await?;
+    n2.run("skein leave").await?;
+    // No container writes to the copy, which must count as data nevertheless.
+    n1.run("skein compose up -d --force-recreate").await?;
+    ensure!(n1.run("skein compose exec -T db cat /data/rows").await?.trim() == "kept");
+    ensure!(n1.run("skein service ps shop_db -o json").await?.contains(r#""anonymous": true"#));
+    machines.passed();
+    Ok(())
 }

@@ -219,6 +219,7 @@ fn slow_tests() -> Vec<MachineTest> {
         outages::clustered::etcd_keeps_its_members_through_short_outages,
         outages::clustered::galera_keeps_its_members_through_short_outages,
         manual::api::grpcurl_deploys_stops_and_removes_a_project,
+        existing_data::a_node_with_an_anonymous_volume_leaves_as_advised,
         manual::migration::wordpress_is_taken_over_moved_and_handed_back,
         manual::project_recovery::one_machine_is_repaired_in_place,
         manual::project_recovery::one_machine_is_rebuilt,

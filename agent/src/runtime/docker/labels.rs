@@ -22,6 +22,8 @@ const ATTEMPT: &str = "io.skein.attempt";
 const GENERATION: &str = "io.skein.generation";
 /// The volumes of a container that the agent has named, separated by commas, or [`TEMPORARY`].
 pub(super) const ANONYMOUS_VOLUMES: &str = "io.skein.anonymous-volumes";
+/// Starts the [`ORIGIN`] of a volume that the agent has filled, whose files are therefore not from an image.
+pub(super) const AGENT_ORIGIN: &str = "agent-";
 pub(super) const TEMPORARY: &str = "-";
 /// A volume label: see `ObservedVolume::origin`. The engine ignores the labels of a mount if the volume exists.
 pub(super) const ORIGIN: &str = "io.skein.origin";

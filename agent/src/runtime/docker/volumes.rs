@@ -139,7 +139,10 @@ impl VolumeRuntime for DockerRuntime {
     ) -> Result<PathBuf, RuntimeError> {
         let mut labels = labels::of_volume(owner, moved_from);
         // Distinguishes the volume from one that is created again outside Skein.
-        labels.insert(labels::ORIGIN.to_owned(), format!("agent-{:016x}", rand::random::<u64>()));
+        labels.insert(
+            labels::ORIGIN.to_owned(),
+            format!("{}{:016x}", labels::AGENT_ORIGIN, rand::random::<u64>()),
+        );
         self.create_labeled_volume(name, labels).await
     }
 

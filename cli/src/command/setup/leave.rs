@@ -2,11 +2,11 @@
 //!
 //! Invariant: volumes are never deleted, and a master's data is deleted only after the other masters have removed it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
 use skein_output::{node::name, node::needed_data, text};
-use skein_proto::v1::{Availability, Liveness, MemberRole, Node};
+use skein_proto::v1::{Availability, DataKind, DataNeed, Liveness, MemberRole, Node};
 use tokio::time::timeout;
 
 use crate::{
@@ -140,6 +140,27 @@ async fn own_node(app: &App, host: &Installation) -> Option<Node> {
     address::is_local(&node.description.as_ref()?.address).then_some(node)
 }
 
+/// What frees the node of its data, one step per line.
+fn remedies(node: &Node) -> String {
+    let name = name(node);
+    let steps = node.data.iter().filter_map(|data| match (data.kind(), data.need()) {
+        (DataKind::Volume, DataNeed::Removed) => {
+            Some(format!("if {0} is no longer needed, run skein volume rm {0} --node {name}", data.source))
+        }
+        (_, DataNeed::InUse | DataNeed::Stopped) => {
+            // Only numbered replicas can move.
+            let (service, _) = data.owner.rsplit_once('.').filter(|(_, slot)| slot.parse::<u32>().is_ok())?;
+            Some(format!(
+                "stop {service}, run skein volume move {service} --node {name} --to NODE, and start it again"
+            ))
+        }
+        _ => None,
+    });
+    let mut steps = Vec::from_iter(steps.collect::<BTreeSet<_>>());
+    steps.push("to abandon what remains on this node, run skein leave --force".to_owned());
+    steps.join("\n      ")
+}
+
 async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node>) -> Result<(), String> {
     if host.has_node()
         && let Err(error) = DockerEndpoint::of(&host.agent.settings).get("/_ping").await
@@ -157,11 +178,9 @@ async fn check(host: &Installation, standing: MasterStanding, node: Option<&Node
              next: check skein cluster status on another master, or run skein leave --force"
                 .to_owned())
         }
-        (_, Some(node), _) if !node.removal_obstacle.is_empty() => Err(format!(
-            "this node {}\n\
-             next: move its data with skein volume move SERVICE --to NODE, or abandon it with skein leave --force",
-            node.removal_obstacle
-        )),
+        (_, Some(node), _) if !node.removal_obstacle.is_empty() => {
+            Err(format!("this node {}\nnext: {}", node.removal_obstacle, remedies(node)))
+        }
         // Masters before version 0.5 only list the data.
         (_, Some(node), _) if !needed_data(node).is_empty() => Err(format!(
             "this node has the only copy of this data: {}\n\

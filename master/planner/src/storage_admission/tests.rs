@@ -16,6 +16,7 @@ use crate::{
     data_placement::tests::{cluster_at, node_of, on, project, remove, report_volume},
     testing::{Cluster, Planning as _, replicated, with_image},
     volume_move::{self, MoveRequest},
+    volume_tasks::removal::replica_needing,
 };
 
 struct SurveyedCluster {
@@ -297,6 +298,36 @@ fn an_anonymous_volume_is_found_by_its_name() {
 }
 
 #[test]
+fn an_anonymous_volume_moves_with_its_stopped_replica() {
+    for named in [&[][..], &["rows"]] {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        let db = cluster.create(project("db", named));
+        let from = node_of(&mut cluster, db).unwrap();
+        report_volume(&mut cluster, db, true, "");
+        let to = cluster.state.nodes().map(|node| node.id).find(|id| *id != from).unwrap();
+        let request = MoveRequest { target: "db", from: None, to, accepts_change: false };
+        assert!(volume_move::plan(&cluster.state, request).unwrap_err().contains("stop it first"));
+        cluster.scale(db, 0);
+        cluster.settle();
+        cluster.set_availability(to, Availability::Drained);
+        assert!(volume_move::plan(&cluster.state, request).unwrap_err().contains("is drained"));
+        cluster.set_availability(to, Availability::Active);
+        let mut change = volume_move::plan(&cluster.state, request).unwrap();
+        assert_eq!(change.volumes, [&["data"], named].concat());
+        cluster.accept(CommandKind::Data(DataCommand::Move(change.clone())));
+        cluster.scale(db, 1);
+        assert_eq!(node_of(&mut cluster, db), Some(to));
+        assert_eq!(replica_needing(&cluster.state, from, "data"), None);
+        assert!(replica_needing(&cluster.state, to, "data").is_some());
+
+        // The new instance has not reported the volume yet.
+        (change.from, change.to) = (to, from);
+        (change.revision, change.time) = (cluster.state.revision(), cluster.state.time());
+        assert!(cluster.apply(CommandKind::Data(DataCommand::Move(change))).outcome.is_err());
+    }
+}
+
+#[test]
 fn a_confirmed_move_takes_all_users_of_a_host_path_along() {
     let mut site = SurveyedCluster::with_data(&[("n1", "/srv")]);
     let specs = [project("web", &["files", "/srv"]), project("worker", &["/srv"])];
@@ -327,11 +358,6 @@ fn a_service_follows_the_copy_that_replaces_its_anonymous_volume() {
     let mut site = SurveyedCluster::with_data(&[("n2", "copy")]);
     let db = site.runs_on(on("n1", project("db", &[])), "n1");
     report_volume(&mut site.cluster, db, true, "");
-    let request =
-        MoveRequest { target: "db", from: None, to: site.cluster.node("n2"), accepts_change: false };
-    assert!(
-        volume_move::plan(&site.cluster.state, request).unwrap_err().contains("external: true, name: data")
-    );
     let mut spec = project("db", &["copy"]);
     spec.container.mounts[0].target = "/mnt/data".to_owned();
     site.rejects(spec.clone(), "would start with volume copy");

@@ -177,7 +177,10 @@ impl VolumeLedger {
             return Ok(false);
         }
         // A volume that cannot be read may have data.
-        if volume.mounts.is_none() && self.has_data(name, &volume.folder).is_ok_and(|has_data| !has_data) {
+        if volume.mounts.is_none()
+            && !volume.origin.starts_with(labels::AGENT_ORIGIN)
+            && self.has_data(name, &volume.folder).is_ok_and(|has_data| !has_data)
+        {
             return Ok(true);
         }
         fs::write(path, ADOPTED).map(|()| false)
@@ -191,7 +194,7 @@ mod tests {
     use super::*;
 
     /// Returns whether the volume is deleted when its container is gone.
-    fn is_deleted(modified: SystemTime, uses: &[bool]) -> bool {
+    fn is_deleted(modified: SystemTime, uses: &[bool], origin: &str) -> bool {
         let root = tempfile::tempdir().unwrap();
         let (ledger, directory) =
             (VolumeLedger(root.path().join("ledger")), root.path().join("volume/_data"));
@@ -205,7 +208,7 @@ mod tests {
             created_at: None,
             mounts: None,
             owner: None,
-            origin: String::new(),
+            origin: origin.to_owned(),
             moved_from: None,
             users,
         };
@@ -214,8 +217,8 @@ mod tests {
 
     #[test]
     fn only_written_volumes_are_retained() {
-        assert!(is_deleted(SystemTime::UNIX_EPOCH, &[true]), "the file is from the image");
-        assert!(!is_deleted(SystemTime::now() + Duration::from_hours(1), &[true]));
+        assert!(is_deleted(SystemTime::UNIX_EPOCH, &[true], ""), "the file is from the image");
+        assert!(!is_deleted(SystemTime::now() + Duration::from_hours(1), &[true], ""));
     }
 
     #[test]
@@ -247,7 +250,12 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_from_another_node_is_retained() {
+        assert!(!is_deleted(SystemTime::UNIX_EPOCH, &[true], "agent-01"));
+    }
+
+    #[test]
     fn a_volume_that_was_mounted_by_name_is_retained() {
-        assert!(!is_deleted(SystemTime::UNIX_EPOCH, &[true, false, true]));
+        assert!(!is_deleted(SystemTime::UNIX_EPOCH, &[true, false, true], ""));
     }
 }

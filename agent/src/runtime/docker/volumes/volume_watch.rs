@@ -124,10 +124,8 @@ impl VolumeWatch {
             .retain(|id, known| *id != view.id || (known.instance, known.attempt) == (instance, attempt));
         let is_new = !volumes.is_empty() && !self.containers.lock().contains_key(&view.id);
         if is_new {
-            for MountedVolume { observed, .. } in
-                volumes.iter_mut().filter(|one| !one.observed.name.is_empty())
-            {
-                self.register(connection, observed).await?;
+            for volume in volumes.iter_mut().filter(|one| !one.observed.name.is_empty()) {
+                self.register(connection, volume).await?;
             }
             let watched = WatchedContainer { attempt, ..WatchedContainer::new(instance, volumes) };
             self.containers.lock().entry(view.id.clone()).or_insert(watched);
@@ -161,19 +159,22 @@ impl VolumeWatch {
     async fn register(
         &self,
         connection: &EngineConnection,
-        volume: &mut ObservedVolume,
+        MountedVolume { observed, unwritten }: &mut MountedVolume,
     ) -> Result<(), RuntimeError> {
-        let name = volume.name.as_str();
-        self.record_use(name, volume.anonymous).await;
-        if !volume.anonymous {
-            match connection
-                .call(connection.limits.read, |docker| async move { docker.inspect_volume(name).await })
-                .await
-            {
-                Ok(mut found) => volume.origin = found.labels.remove(labels::ORIGIN).unwrap_or_default(),
-                Err(error) if error.is(404) => {}
-                Err(error) => return Err(error.on_read(name)),
-            }
+        let name = observed.name.as_str();
+        self.record_use(name, observed.anonymous).await;
+        let inspected = connection
+            .call(connection.limits.read, |docker| async move { docker.inspect_volume(name).await })
+            .await;
+        let origin = match inspected {
+            Ok(mut found) => found.labels.remove(labels::ORIGIN).unwrap_or_default(),
+            Err(error) if error.is(404) => return Ok(()),
+            Err(error) => return Err(error.on_read(name)),
+        };
+        if !observed.anonymous {
+            observed.origin = origin;
+        } else if origin.starts_with(labels::AGENT_ORIGIN) {
+            *unwritten = None;
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ pub struct MoveArgs {
     /// Source node; required if the volumes are on several nodes
     #[arg(long, value_name = "NODE", add = ArgValueCompleter::new(completion::nodes))]
     node: Option<String>,
-    /// Move even though host paths and anonymous volumes are not copied
+    /// Move even though host paths are not copied
     #[arg(long)]
     accept_storage_change: bool,
 }

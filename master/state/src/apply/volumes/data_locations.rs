@@ -11,6 +11,7 @@ use skein_common::{
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, precondition, workloads::service::changeable},
+    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
     state::{ClusterState, DataKind, DataRecord, Service, VolumeRecord},
     storage::data_locations::{DataCommand, FoundData, VolumeMove},
@@ -82,7 +83,12 @@ fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejecti
     let is_unchanged = |&(id, _): &_| {
         state.service(id).is_some_and(|one| !one.deleting && one.modified_revision <= change.revision)
     };
+    // No spec names an anonymous volume, and a container can write to it before its first report.
+    let is_placed = |&(id, slot): &_| {
+        state.instances_in(id, slot).any(|one| one.node == Some(change.from) && one.occupies().is_some())
+    };
     let is_safe = state.node(change.to).is_some()
+        && !(state.supports(Capability::AnonymousVolumeMoves) && change.replicas.iter().any(is_placed))
         && change.replicas.iter().all(is_unchanged)
         && state.volumes().instance_using(change.from, &change.volumes).is_none()
         && !state.volumes().all_data().any(|(_, record)| is_moved(record) && record.used_at > change.time);
