@@ -6994,7 +6994,8 @@ pub struct Readiness {
     #[prost(string, tag = "4")]
     pub summary: ::prost::alloc::string::String,
     /// Set if all instances are ready, and only the default monitoring of a rollout remains. A client that skips the
-    /// monitoring notices a crash at startup if it checks again after this time.
+    /// monitoring notices a crash at startup if it checks again after this time. In a deployment, it is also set, to
+    /// zero, for an unchanged service that only waits for the lost node with its data.
     #[prost(message, optional, tag = "5")]
     pub startup_period: ::core::option::Option<::prost_types::Duration>,
 }
@@ -24514,7 +24515,7 @@ pub struct MoveVolumesRequest {
     /// Name or ID of the source node. Required if the target has volumes on several nodes.
     #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
-    /// Move even though host paths and anonymous volumes are not copied.
+    /// Move even though host paths are not copied.
     #[prost(bool, tag = "4")]
     pub accept_storage_change: bool,
 }
