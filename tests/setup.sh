@@ -37,6 +37,7 @@
 #   tests/setup.sh busybox     BusyBox, for the image of the test projects, unpacked there too
 #   tests/setup.sh nginx       nginx, which tests compare with routes and put in front of them, unpacked there too
 #   tests/setup.sh compose     Docker Compose from conda-forge, which a test compares with skein compose
+#   tests/setup.sh traefik     Traefik from conda-forge, which a test runs with its Docker provider
 #   tests/setup.sh faketime    the library that fakes the clock of a test's processes, unpacked there too
 #   tests/setup.sh clients     gRPC for Python and Go, and buf, for the examples of the API: from PyPI and from Debian's
 #                               packages, unpacked there too; and grpcurl from conda-forge
@@ -713,6 +714,14 @@ ensure_compose() {
     install_from_conda "$folder" docker-compose
 }
 
+ensure_traefik() {
+    local folder
+    folder="$(target_folder)/tools/traefik"
+    [ ! -x "$folder/bin/traefik" ] || return 0
+    have micromamba || die "please install micromamba, or put Traefik 3 at $folder/bin/traefik"
+    install_from_conda "$folder" traefik
+}
+
 ensure_faketime() {
     local library
     library="usr/lib/$(uname -m)-linux-gnu/faketime/libfaketimeMT.so.1"
@@ -832,6 +841,7 @@ case "${1:-all}" in
     busybox) ensure_busybox ;;
     nginx) ensure_nginx ;;
     compose) ensure_compose ;;
+    traefik) ensure_traefik ;;
     etcd) ensure_etcd ;;
     alertmanager) ensure_alertmanager ;;
     prometheus) ensure_prometheus ;;
@@ -855,5 +865,5 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
 esac

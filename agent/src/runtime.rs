@@ -100,6 +100,8 @@ pub struct ContainerConfig {
     pub files: Vec<FileMount>,
     /// See [`Assignment::anonymous_volumes`].
     pub anonymous_volumes: BTreeMap<String, String>,
+    /// See [`Assignment::declared_ports`].
+    pub declared_ports: Vec<String>,
 }
 
 /// The cluster's credentials for an image registry.

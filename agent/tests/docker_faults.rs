@@ -239,6 +239,7 @@ fn config() -> ContainerConfig {
         devices: Vec::new(),
         files: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
     }
 }
 

@@ -370,6 +370,7 @@ pub fn assignment(number: u64, desired: DesiredState) -> Assignment {
         awaited_ports: None,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
         priority: None,
         is_named: false,
         resizable: false,

@@ -81,6 +81,7 @@ fn config(number: u64) -> ContainerConfig {
         exposed: None,
         files: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
         devices: Vec::new(),
     }
 }
@@ -138,6 +139,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         awaited_ports: None,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
         priority: None,
         depends_on: Vec::new(),
         is_named: false,

@@ -12,6 +12,7 @@ mod command_run;
 mod container_options;
 mod data;
 mod depends_on;
+mod discovery;
 mod home;
 mod host_access;
 mod image;
@@ -55,6 +56,7 @@ pub use self::data::{
     ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, FOREIGN_WRITERS_LABEL, is_system_path, sources_overlap,
 };
 pub use self::depends_on::{Dependency, DependencyCondition};
+pub use self::discovery::service_key;
 pub use self::home::HomeTie;
 pub use self::host_access::{HostAccess, HostDevice};
 pub use self::image::image_reference_error;

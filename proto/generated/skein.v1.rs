@@ -14364,6 +14364,9 @@ pub struct Assignment {
     /// The container ports to which routes lead. The agent reports if the container does not listen on one.
     #[prost(uint32, repeated, tag = "68")]
     pub route_ports: ::prost::alloc::vec::Vec<u32>,
+    /// The ports that a project's service publishes or exposes, such as `80/tcp`.
+    #[prost(string, repeated, tag = "97")]
+    pub declared_ports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The service may scale to zero, so the agent reports the ports on which the running container listens.
     #[prost(bool, tag = "87")]
     pub may_sleep: bool,

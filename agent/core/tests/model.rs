@@ -47,6 +47,7 @@ pub fn assignment(number: u64, desired: DesiredState, restart: RestartPolicy) ->
         awaited_ports: None,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
         priority: None,
         is_named: true,
         resizable: false,

@@ -133,6 +133,7 @@ async fn container(count: u32) -> ContainerLog {
         devices: Vec::new(),
         files: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
     };
     let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(1) };
     engine.start(&engine.create(owner, &config).await.unwrap()).await.unwrap();

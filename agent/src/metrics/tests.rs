@@ -99,6 +99,7 @@ fn container(number: u64) -> RunningContainer {
         awaited_ports: None,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
         priority: None,
         is_named: false,
         resizable: false,

@@ -12,6 +12,7 @@ mod connection;
 mod container_stream;
 mod cpu_weight;
 mod creation;
+mod discovery;
 mod events;
 mod exec;
 mod exit_cause;

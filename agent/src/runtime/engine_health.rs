@@ -137,6 +137,7 @@ mod tests {
             awaited_ports: None,
             route_ports: Vec::new(),
             anonymous_volumes: [].into(),
+            declared_ports: Vec::new(),
             priority: None,
             devices: Vec::new(),
             attempt: 1,

@@ -79,6 +79,7 @@ mod tests {
                 devices: Vec::new(),
                 files: Vec::new(),
                 anonymous_volumes: [].into(),
+                declared_ports: Vec::new(),
             };
             let id = runtime.create(owner(node), &config).await.unwrap();
             runtime.start(&id).await.unwrap();

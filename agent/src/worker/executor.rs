@@ -466,6 +466,7 @@ fn config(assignment: &Assignment, attempt: u32) -> ContainerConfig {
         exposed: None,
         files: Vec::new(),
         anonymous_volumes: assignment.anonymous_volumes.clone(),
+        declared_ports: assignment.declared_ports.clone(),
         devices: assignment.devices.clone(),
     }
 }

@@ -153,6 +153,7 @@ pub fn sample() -> ContainerConfig {
         exposed: None,
         files: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
         devices: Vec::new(),
     }
 }

@@ -84,6 +84,7 @@ async fn bare_start(runtime: &DockerRuntime, owner: Owner, round: u64) -> f64 {
         devices,
         files,
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
     };
     // The container belongs to another node, so that the agent does not see it.
     let owner = Owner { node: skein_common::NodeId::from_random(4242), ..owner };

@@ -66,6 +66,11 @@ pub async fn settle_home(
         )));
     }
     settled.apply(stack)?;
+    let (proxies, has_home) =
+        (stack.unplaced_proxies(), settled.here.is_some() || settled.facts.cluster.home.is_some());
+    if !(proxies.is_empty() || has_home) && app.api.nodes().await?.len() > 1 {
+        return Err(Failure::File(proxies));
+    }
     Ok(settled)
 }
 

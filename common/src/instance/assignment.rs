@@ -55,6 +55,9 @@ pub struct Assignment {
     /// The container ports to which routes lead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub route_ports: Vec<u16>,
+    /// The ports that a project's service publishes or exposes, such as `80/tcp`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub declared_ports: Vec<String>,
     /// The service may scale to zero, so the agent reports the ports on which the running container listens.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_sleep: bool,

@@ -18,7 +18,7 @@ pub enum HomeTie<'a> {
     /// A read-only path that overlaps a writable one, or that could not be sent.
     NoSnapshot(&'a HomePath),
     HostPath(&'a Mount),
-    /// The node's network, gateway or devices.
+    /// The node's network, gateway, devices or Docker socket.
     Host(&'static str),
 }
 
@@ -95,6 +95,8 @@ impl ServiceSpec {
             Some(HomeTie::Host("gateway"))
         } else if container.host_access.as_ref().is_some_and(|access| !access.devices.is_empty()) {
             Some(HomeTie::Host("devices"))
+        } else if self.docker_socket_mount().is_some_and(|at| self.protects(&container.mounts[at].target)) {
+            Some(HomeTie::Host("Docker socket"))
         } else {
             container.mounts.iter().find(is_on_host).map(HomeTie::HostPath)
         }

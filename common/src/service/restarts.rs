@@ -80,8 +80,7 @@ impl ServiceSpec {
             self.labels.get(CONTAINER_NAME_LABEL).filter(|_| slot <= 1 || self.replicas() == Some(1));
         declared.cloned().unwrap_or_else(|| {
             let stack = self.stack();
-            let key = self.name.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_'));
-            format!("{stack}-{}-{}", key.unwrap_or(&self.name), slot.max(1))
+            format!("{stack}-{}-{}", super::service_key(stack, &self.name), slot.max(1))
         })
     }
 }

@@ -24,6 +24,8 @@ use skein_master_state::{
     state::{DataKind, DataRecord, Service, volumes::is_dispensable},
 };
 
+use crate::proxy_backends;
+
 const FIRST: Slot = Slot::Number(1);
 /// Replicas that are stopped together report it within their grace period and this time.
 const STOP_REPORTED_WITHIN: Duration = Duration::from_secs(30);
@@ -66,6 +68,7 @@ impl<'a> Replica<'a> {
             .or_else(|| self.pin_to_latest_data(generation, now))
             .or_else(|| self.pin_in_project(planned, now))
             .or_else(|| self.tied_node().map(at))
+            .or_else(|| proxy_backends::tied_node(state, &service.spec).map(at))
     }
 
     /// The node to which the project's home ties the service, or one that must run next to it.

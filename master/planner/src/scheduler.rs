@@ -114,7 +114,7 @@ pub struct NodeAllocation {
     pub devices: Vec<DeviceShare>,
 }
 
-const HOME: &str = "its local volumes are on ";
+pub(crate) const HOME: &str = "its local volumes are on ";
 
 /// One scheduling pass over one state.
 #[derive(Clone)]

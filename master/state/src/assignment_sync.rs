@@ -239,6 +239,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             .collect(),
         awaited_ports: awaited_ports(state, instance, spec),
         route_ports: route_ports(state, instance, spec),
+        declared_ports: declared_ports(spec),
         may_sleep: service.is_some_and(|service| crate::sleep::wakes_on_request(&service.spec)),
         anonymous_volumes: state.volumes().anonymous_volumes_of(instance),
         priority: service.map(|service| service.spec.placement.priority),
@@ -301,6 +302,11 @@ fn route_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) ->
     ports.sort_unstable();
     ports.dedup();
     ports
+}
+
+fn declared_ports(spec: &ServiceSpec) -> Vec<String> {
+    let ports = spec.ports.iter().filter(|_| spec.is_in_project());
+    ports.map(|port| format!("{}/{}", port.container_port, port.protocol)).collect()
 }
 
 fn known(instance: &Instance) -> ReportedFacts {

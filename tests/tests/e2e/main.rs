@@ -207,6 +207,7 @@ fn slow_project_tests() -> Vec<MachineTest> {
         projects::containers::a_kept_container_passes_every_guard_after_a_reboot,
         projects::containers::files_copied_after_create_are_there_at_the_start,
         projects::gitea::docker_compose_does_the_chores,
+        projects::traefik::traefik_discovers_every_replica_and_docker_compose_none,
         projects::gitea::the_chores_work_on_a_server_that_then_grows,
         projects::homes::data_moves_between_volumes_and_homes,
         projects::sequences::random_commands_have_the_same_effect_as_with_docker_compose,

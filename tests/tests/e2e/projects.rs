@@ -7,6 +7,7 @@ pub mod help_tree;
 pub mod homes;
 pub mod installer;
 pub mod sequences;
+pub mod traefik;
 
 use std::{fs, time::Duration};
 

@@ -419,6 +419,7 @@ mod tests {
             devices: Vec::new(),
             files: Vec::new(),
             anonymous_volumes: [].into(),
+            declared_ports: Vec::new(),
         };
         let owner = Owner { cluster: ClusterId::from_random(1), node: NodeId::from_random(2) };
         let made = environment(owner, &config);

@@ -17,7 +17,7 @@ use super::{
     bind_addresses::{BindAddresses, is_local_address},
     body,
     call_error::CallError,
-    cpu_weight, exposed, image,
+    cpu_weight, discovery, exposed, image,
     network::{self, resolv_conf},
     sidecars, view,
     volumes::anonymous_volumes,
@@ -73,6 +73,9 @@ impl DockerRuntime {
         }
         let chosen = image::choose(&self.connection, config).await?;
         let mut body = Box::pin(self.connected_body(owner, config, creator, &chosen.exposed)).await?;
+        if config.container.is_in_project() {
+            discovery::describe(&mut body, config, &chosen);
+        }
         body.image = Some(chosen.reference);
         let mut anonymous = Vec::new();
         if self.volume_watch.is_some() {

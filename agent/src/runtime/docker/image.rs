@@ -72,6 +72,8 @@ pub(super) struct SelectedImage {
     pub exposed: Vec<String>,
     /// The paths that the image declares as volumes.
     pub volumes: Vec<String>,
+    /// The names of its labels.
+    pub labels: Vec<String>,
 }
 
 /// Chooses the image for the next container. A missing image is still returned, because the engine's error on create is
@@ -97,9 +99,10 @@ pub(super) async fn choose(
 
 fn chosen(reference: &str, found: Option<ImageInspect>) -> SelectedImage {
     let config = found.and_then(|found| found.config);
+    let labels = config.iter().flat_map(|config| &config.labels).flat_map(BTreeMap::keys).cloned().collect();
     let lists = config.map(|config| [config.exposed_ports, config.volumes]).unwrap_or_default();
     let [exposed, volumes] = lists.map(|list| list.unwrap_or_default().into_keys().collect());
-    SelectedImage { reference: reference.to_owned(), exposed, volumes }
+    SelectedImage { reference: reference.to_owned(), exposed, volumes, labels }
 }
 
 /// Whether the container has only inherited our labels, from an image that `docker commit` has created. Its `name` alone

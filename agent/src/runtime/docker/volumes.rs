@@ -123,8 +123,10 @@ impl VolumeRuntime for DockerRuntime {
             let is_foreign = labels::owner(&labels).is_none_or(|other| other.cluster != owner.cluster);
             if is_foreign && !writable.is_empty() {
                 let is_stopped = !(is_running || self.starts_at_boot(&id).await?);
-                let [project, service] = ["project", "service"]
-                    .map(|key| labels.remove(&format!("com.docker.compose.{key}")).unwrap_or_default());
+                // The containers of another cluster also have these labels.
+                let is_plain = labels::owner(&labels).is_none();
+                let [project, service] = super::discovery::COMPOSE_LABELS
+                    .map(|key| labels.remove(key).filter(|_| is_plain).unwrap_or_default());
                 found.push(ForeignContainer { name, project, service, writable, is_stopped });
             }
         }

@@ -48,6 +48,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         awaited_ports: None,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
+        declared_ports: Vec::new(),
         priority: None,
         is_named: false,
         resizable: false,

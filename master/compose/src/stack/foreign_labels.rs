@@ -91,7 +91,10 @@ pub fn check(services: &[StackService], report: &mut DiagnosticReport) {
     for place in [SERVICE_LABELS, CONTAINER_LABELS] {
         let services = services.iter().filter(|service| size((place.labels)(&service.spec)) <= MAX_BYTES);
         let all: Vec<_> = services.clone().map(|service| (place.labels)(&service.spec)).collect();
-        for service in services {
+        // The masters place a project's containers where their proxy finds them, or else warn.
+        for service in
+            services.filter(|one| place.field == SERVICE_LABELS.field || !one.spec.awaits_discovery())
+        {
             let Some(labels) = service.origins.find(place.field) else { continue };
             for warning in warnings(&service.key, &service.spec, &place, &all) {
                 report.warn(labels.at, &labels.path, warning);

@@ -49,7 +49,7 @@ impl Stack {
     /// Adapts the specs to the cluster. Appends to `warnings` even if a later step fails.
     ///
     /// # Errors
-    /// When a proxy would miss its backends, or `volumes_from` would mount an empty volume.
+    /// When `volumes_from` would mount an empty volume.
     pub fn prepare(
         &mut self,
         facts: &DeploymentFacts,
@@ -58,7 +58,7 @@ impl Stack {
         let DeploymentFacts { deployed, running, node_roles, stored_file, has_history, level } = facts;
         warnings
             .extend(self.drop_unmatched_roles(RoleCounts::count(node_roles.iter().map(Option::as_deref))));
-        warnings.extend(self.check_docker_socket(node_roles.len())?);
+        warnings.extend(self.docker_socket_warnings(node_roles.len()));
         self.check_volumes_from(deployed)?;
         warnings.extend(self.limit_private_ports(deployed, stored_file));
         warnings.extend(self.reinterpreted_values(deployed));

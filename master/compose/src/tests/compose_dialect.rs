@@ -304,22 +304,23 @@ fn known_failures_are_found_before_anything_is_deployed() {
 }
 
 #[test]
-fn the_docker_socket_is_rejected_only_for_a_proxy_on_several_nodes() {
+fn the_docker_socket_is_rejected_only_for_an_unplaced_proxy() {
     for (settings, nodes, expected) in [
-        ("image: traefik", 2, Err(1)),
-        ("image: traefik", 1, Ok(1)),
-        ("image: traefik, deploy: { mode: global }", 2, Ok(1)),
-        ("image: vector, deploy: { mode: global }", 2, Ok(0)),
-        ("image: caddy", 2, Ok(1)),
-        ("image: own, ports: ['443:443']", 2, Err(1)),
-        ("image: vector", 2, Ok(1)),
+        ("image: traefik", 2, (1, 0)),
+        ("image: traefik, deploy: { mode: global }", 2, (0, 0)),
+        ("image: vector, deploy: { mode: global }", 2, (0, 0)),
+        ("image: caddy", 2, (0, 1)),
+        ("image: own, ports: ['443:443']", 2, (1, 0)),
+        ("image: vector", 2, (0, 1)),
+        ("image: vector", 1, (0, 0)),
     ] {
         let stack = project(&format!(
             "services: {{ a: {{ {settings}, volumes: ['/var/run/docker.sock:/s'] }}, \
              b: {{ <<: *a, labels: [traefik.enable=true] }} }}"
         ));
-        let found = stack.check_docker_socket(nodes);
-        assert_eq!(found.as_ref().map(Vec::len).map_err(Vec::len), expected, "{settings} on {nodes}");
+        assert!(stack.warnings.iter().all(|one| !one.message.contains("Traefik")));
+        let found = (stack.unplaced_proxies().len(), stack.docker_socket_warnings(nodes).count());
+        assert_eq!(found, expected, "{settings} on {nodes}");
     }
 }
 

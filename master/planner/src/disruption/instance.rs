@@ -18,6 +18,7 @@ use skein_master_state::{
 use super::{Assessment, Blocker, Obstacle, Ruling};
 use crate::{
     data_placement::Replica,
+    proxy_backends,
     scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
 };
 
@@ -63,6 +64,11 @@ impl Assessment<'_> {
                 (Obstacle::InstanceData, "it must run next to a service that stays at its project's home")
             }
             None if self.has_data(instance, own) => (Obstacle::InstanceData, "it has data on its node"),
+            None if proxy_backends::tied_node(self.state, latest)
+                .is_some_and(|node| instance.node == Some(node)) =>
+            {
+                (Obstacle::InstanceData, proxy_backends::TIE_REASON)
+            }
             None if own.has_local_volumes() => {
                 (Obstacle::WritableFiles, "it can write to its project files; mount them with :ro")
             }

@@ -60,6 +60,10 @@ fn parse_and_prepare(
     state: &ClusterState,
 ) -> Result<(Stack, DeployedSpecs), Vec<Diagnostic>> {
     let mut stack = parse(request, state)?;
+    let proxies = stack.unplaced_proxies();
+    if !proxies.is_empty() && state.node_count() > 1 && state.volumes().project_home(&stack.name).is_none() {
+        return Err(proxies);
+    }
     let facts = deployment_facts(state, &stack.name);
     let mut warnings = Vec::new();
     stack.prepare(&facts, &mut warnings)?;
