@@ -86,7 +86,7 @@ pub fn read(
     }
     let is_project = around.files.variables.is_project;
     let (published, exposed) = (section.get("ports"), section.get("expose"));
-    let ports::ServicePorts { ports, loopback: loopback_ports, private: private_ports } =
+    let ports::ServicePorts { ports, loopback: loopback_ports, private: private_ports, unnumbered } =
         ports::read(published.as_ref(), exposed.as_ref(), is_project, &mut origins, report);
     let mut spec = ServiceSpec {
         labels: std::iter::once((STACK_LABEL.to_owned(), around.stack.to_owned())).collect(),
@@ -139,6 +139,7 @@ pub fn read(
             .unwrap_or_default(),
         roles,
         private_ports,
+        unnumbered_ports: unnumbered,
         inherited_overrides: environment::inherited_overrides(&section),
         volumes_from: Vec::new(),
         has_default_restart: section.get("restart").is_none() && !has_restart_policy(&section),

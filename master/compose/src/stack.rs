@@ -5,6 +5,7 @@ pub(crate) mod deployed;
 mod docker_socket;
 mod export;
 pub mod foreign_labels;
+pub mod free_ports;
 pub mod home;
 pub mod image_pins;
 pub mod preparation;

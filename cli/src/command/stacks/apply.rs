@@ -23,7 +23,10 @@ use skein_proto::{
     v1::{self, Deployment, Service},
 };
 
-pub use self::{options::DeploymentOptions, preparation::adapt};
+pub use self::{
+    options::DeploymentOptions,
+    preparation::{adapt, used_ports},
+};
 use self::{reverted::report_reverted_changes, transaction::Submission};
 use crate::{
     app::App, completion, compose_files, failure::Failure, images, legacy::capabilities,

@@ -34,6 +34,8 @@ pub struct ServicePorts {
     pub loopback: BTreeSet<(Protocol, u16)>,
     /// The ports of a project that are on the address of a private network.
     pub private: Vec<(PortSpec, IpAddr)>,
+    /// The container ports that a project lists under `ports`, but only without a published number.
+    pub unnumbered: BTreeSet<(Protocol, u16)>,
 }
 
 /// Reads `expose` and `ports`. `expose` lists ports that are reachable only by the name of the service; a port that is
@@ -89,6 +91,7 @@ pub fn read(
             report.warn(at, &path, message);
         }
     }
+    let unnumbered = unnumbered(found.iter().filter(|_| is_project).map(|(port, ..)| port));
     for item in expose.and_then(|field| field.items(report)).unwrap_or_default() {
         let ports = exposed(&item, report);
         if !may_grow(found.len(), &item, ports.len(), report) {
@@ -110,7 +113,21 @@ pub fn read(
     for (position, (_, path, at)) in found.iter().enumerate() {
         origins.add(format!("spec.ports[{position}]"), path, *at);
     }
-    ServicePorts { ports: found.into_iter().map(|(port, _, _)| port).collect(), loopback, private }
+    ServicePorts {
+        ports: found.into_iter().map(|(port, _, _)| port).collect(),
+        loopback,
+        private,
+        unnumbered,
+    }
+}
+
+fn unnumbered<'a>(ports: impl Iterator<Item = &'a PortSpec>) -> BTreeSet<(Protocol, u16)> {
+    let (mut with, mut without) = (BTreeSet::new(), BTreeSet::new());
+    for port in ports {
+        let set = if published(port).is_some() { &mut with } else { &mut without };
+        set.insert((port.protocol, port.container_port));
+    }
+    &without - &with
 }
 
 /// Validation rejects a service that already has too many ports. Each port repeats the path of its item.

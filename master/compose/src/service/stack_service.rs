@@ -1,8 +1,8 @@
 //! A parsed service: its spec, and the information in the files that is not part of the spec.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
-use skein_common::service::{PortSpec, ServiceSpec};
+use skein_common::service::{PortSpec, Protocol, ServiceSpec};
 
 use super::{build::ImageBuild, develop::WatchRule};
 use crate::diagnostic::origin::FieldOrigins;
@@ -23,6 +23,8 @@ pub struct StackService {
     pub roles: Vec<usize>,
     /// The ports that the file binds to the address of a private network.
     pub private_ports: Vec<(PortSpec, IpAddr)>,
+    /// The container ports for which the file asks for any free port.
+    pub unnumbered_ports: BTreeSet<(Protocol, u16)>,
     /// The variables without a value that replace the value of an earlier file or an extended service.
     pub inherited_overrides: Vec<String>,
     /// The full names of the services whose volumes it mounts.

@@ -5,6 +5,8 @@
 //!
 //! See `image_pins` for the images, which are resolved afterward.
 
+use std::collections::BTreeSet;
+
 use skein_master_state::Capability;
 
 use super::{Stack, image_pins::DeployedSpecs, roles::RoleCounts};
@@ -25,6 +27,8 @@ pub struct DeploymentFacts {
     pub has_history: bool,
     /// The number of the cluster's feature level.
     pub level: u32,
+    /// The port numbers of all services in the cluster.
+    pub used_ports: BTreeSet<u16>,
 }
 
 /// The [`DeploymentFacts`] that can affect a stack. The others may have any value, which saves a client one call each.
@@ -34,6 +38,7 @@ pub struct RequiredFacts {
     pub stored_file: bool,
     pub has_history: bool,
     pub level: bool,
+    pub used_ports: bool,
 }
 
 impl Stack {
@@ -42,6 +47,7 @@ impl Stack {
             node_roles: self.has_role_constraints() || self.mounts_docker_socket(),
             stored_file: !deployed.is_empty() && self.has_private_ports(),
             has_history: !deployed.is_empty() && self.services.iter().any(may_limit_ports),
+            used_ports: self.services.iter().any(|one| !one.unnumbered_ports.is_empty()),
             level: self.is_project || self.services.iter().any(|one| !one.volumes_from.is_empty()),
         }
     }
@@ -55,12 +61,14 @@ impl Stack {
         facts: &DeploymentFacts,
         warnings: &mut Vec<Diagnostic>,
     ) -> Result<(), Vec<Diagnostic>> {
-        let DeploymentFacts { deployed, running, node_roles, stored_file, has_history, level } = facts;
+        let DeploymentFacts { deployed, running, node_roles, stored_file, has_history, level, used_ports } =
+            facts;
         warnings
             .extend(self.drop_unmatched_roles(RoleCounts::count(node_roles.iter().map(Option::as_deref))));
         warnings.extend(self.docker_socket_warnings(node_roles.len()));
         self.check_volumes_from(deployed)?;
         warnings.extend(self.limit_private_ports(deployed, stored_file));
+        warnings.extend(self.choose_ports(deployed, used_ports));
         warnings.extend(self.reinterpreted_values(deployed));
         self.keep_restarts(deployed);
         warnings.extend(self.complete_restart_policies(deployed, *level));

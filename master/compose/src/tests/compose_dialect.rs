@@ -401,6 +401,24 @@ fn a_replica_gives_up_a_name_that_may_mean_another_host() {
 }
 
 #[test]
+fn a_port_without_a_number_gets_a_free_one_that_other_machines_cannot_reach() {
+    let file = "services: { web: { image: nginx, ports: ['80', '81', '8081:81'], expose: [82] } }";
+    let deploy = |mut stack: Stack, before: Option<&ServiceSpec>, used: &[u16]| {
+        let deployed = before.map(|spec| (spec.name.clone(), spec.clone())).into_iter().collect();
+        stack.choose_ports(&deployed, &used.iter().copied().collect());
+        stack.services.remove(0).spec
+    };
+    let (released, new) = (project(file).services.remove(0).spec, deploy(project(file), None, &[]));
+    let number = crate::service::ports::published(&new.ports[0]).unwrap();
+    assert_eq!(new.balance.loopback_ports, [number]);
+    assert_eq!(new.ports[1..], released.ports[1..]);
+    assert_ne!(deploy(project(file), None, &[number]).ports[0], new.ports[0]);
+    assert_eq!(deploy(project(file), Some(&new), &[number]), new);
+    assert_eq!(deploy(project(file), Some(&released), &[]), released);
+    assert_eq!(deploy(stack(file), None, &[]).ports, released.ports);
+}
+
+#[test]
 fn a_loopback_port_stays_open_only_if_an_earlier_release_opened_it() {
     let read = |ports: &str| stack(&format!("services: {{ db: {{ image: pg, ports: [{ports}] }} }}"));
     let deploy = |ports: &str, before: &Stack, has_history| {
@@ -529,6 +547,7 @@ fn preparation_adds_volume_affinities_only_for_masters_without_data_groups() {
         let mut stack =
             project("services: { data: { <<: *a, volumes: [/v] }, app: { <<: *a, volumes_from: [data] } }");
         let facts = DeploymentFacts {
+            used_ports: [].into(),
             deployed: DeployedSpecs::new(),
             running: DeployedSpecs::new(),
             node_roles: Vec::new(),

@@ -11,6 +11,7 @@ use skein_compose::{
     input::encoding,
     project::{self, ProjectOptions},
     stack::{
+        free_ports,
         image_pins::{CONCURRENT_QUERIES, DeployedSpecs, ImageQuery, ResolveWhen, ResolvedImage},
         preparation::DeploymentFacts,
         stored_file,
@@ -91,6 +92,7 @@ fn deployment_facts(state: &ClusterState, stack: &str) -> DeploymentFacts {
         stored_file: latest.map(|latest| stored_file::of_deployment(state, latest)).unwrap_or_default(),
         has_history: latest.is_some(),
         level: state.level().number(),
+        used_ports: free_ports::used_by(state.services().map(|one| &*one.spec)),
     }
 }
 

@@ -1,7 +1,12 @@
 //! Collects the facts for [`Stack::prepare`] through the API.
 
+use std::collections::BTreeSet;
+
 use skein_common::placement::constraint::ROLE_LABEL;
-use skein_compose::{STACK_LABEL, Stack, stack::preparation::DeploymentFacts};
+use skein_compose::{
+    STACK_LABEL, Stack,
+    stack::{free_ports, preparation::DeploymentFacts},
+};
 use skein_proto::v1::{Node, Service};
 use tonic::Code;
 
@@ -34,7 +39,12 @@ async fn fetch_facts(app: &App, stack: &Stack, known: &[Service]) -> Result<Depl
         stored_file: if required.stored_file { stored_file(app, &stack.name).await? } else { String::new() },
         has_history: required.has_history && has_history(app, &stack.name).await?,
         level: if required.level { app.api.status().await?.level } else { 0 },
+        used_ports: if required.used_ports { used_ports(app).await? } else { BTreeSet::new() },
     })
+}
+
+pub async fn used_ports(app: &App) -> Result<BTreeSet<u16>, Failure> {
+    Ok(free_ports::used_by(images::deployed_specs(&app.api.services(&[]).await?).values()))
 }
 
 fn role(node: &Node) -> Option<String> {

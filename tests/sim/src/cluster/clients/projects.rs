@@ -14,7 +14,10 @@ use skein_common::{
     placement::ProjectHome,
     service::{Generation, HomePath, OneOff, ServiceMode, ServiceSpec, rollout::RolloutPhase},
 };
-use skein_compose::{Stack, stack::preparation::DeploymentFacts};
+use skein_compose::{
+    Stack,
+    stack::{free_ports, preparation::DeploymentFacts},
+};
 use skein_master_planner::{
     deployments::rollback,
     storage_admission::{StorageAdmission, StorageIntent, StorageReport, StorageSurvey},
@@ -112,6 +115,7 @@ impl SimCluster {
             stored_file: String::new(),
             has_history: true,
             level: state.level().number(),
+            used_ports: free_ports::used_by(state.services().map(|one| &*one.spec)),
         };
         let prepared = files
             .read(with_tools)

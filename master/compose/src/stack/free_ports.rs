@@ -1,0 +1,73 @@
+//! Chooses the published number of a project's port that has none, as in `ports: ["80"]`.
+//!
+//! Invariant: such a port is open only at 127.0.0.1, because files for releases before 0.6 rely on it being private. A
+//! deployed service keeps its number, or its lack of one, because a change would replace its containers.
+
+use std::{collections::BTreeSet, ops::RangeInclusive};
+
+use skein_common::{
+    random::mix,
+    service::{PortPublishing, PortSpec, Route, ServiceSpec},
+};
+
+use super::{Stack, image_pins::DeployedSpecs};
+use crate::{StackService, diagnostic::Diagnostic, service::ports::published};
+
+/// Above the ports that Linux, Docker and the scheduler assign.
+const RANGE: RangeInclusive<u16> = 63_000..=65_535;
+
+/// The port numbers that these services need on nodes.
+pub fn used_by<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<u16> {
+    let mut used = BTreeSet::new();
+    for spec in specs {
+        used.extend(spec.ports.iter().filter_map(published));
+        used.extend(spec.routes.iter().flat_map(Route::claimed_keys).map(|(key, _)| key.listen));
+    }
+    used
+}
+
+impl Stack {
+    /// Returns a warning for each service that gets a new port.
+    pub(crate) fn choose_ports(&mut self, deployed: &DeployedSpecs, used: &BTreeSet<u16>) -> Vec<Diagnostic> {
+        let mut used = used | &used_by(self.services.iter().map(|one| &one.spec));
+        let mut warnings = Vec::new();
+        for (index, service) in
+            self.services.iter_mut().enumerate().filter(|(_, one)| !one.spec.mode.is_job())
+        {
+            if let Some(port) = service.choose_ports(deployed.get(&service.spec.name), &mut used).first() {
+                warnings.push(format!(
+                    "services[{index}].ports: a port without a published number is open only at 127.0.0.1: to open it \
+                     to other machines, write PUBLISHED:{port}"
+                ));
+            }
+        }
+        warnings.iter().map(|warning| self.locate_warning(warning)).collect()
+    }
+}
+
+impl StackService {
+    /// Returns the container ports that have a new number. A port stays unpublished if no number is free.
+    pub fn choose_ports(&mut self, before: Option<&ServiceSpec>, used: &mut BTreeSet<u16>) -> Vec<u16> {
+        let (spec, mut chosen) = (&mut self.spec, Vec::new());
+        if spec.networking.host {
+            return chosen;
+        }
+        // Projects start at different numbers, because `used` lacks concurrent deployments and hidden stacks.
+        let hash = spec.name.bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
+        let offset = usize::try_from(hash % RANGE.len() as u64).unwrap_or_default();
+        let mut candidates = RANGE.skip(offset).chain(RANGE);
+        let target = |port: &PortSpec| (port.protocol, port.container_port);
+        for port in spec.ports.iter_mut().filter(|port| self.unnumbered_ports.contains(&target(port))) {
+            let earlier = before.iter().flat_map(|old| &old.ports).filter(|old| target(old) == target(port));
+            let kept = earlier.map(published).find(|old| old.is_none_or(|number| RANGE.contains(&number)));
+            let number = kept.unwrap_or_else(|| candidates.find(|number| used.insert(*number)));
+            chosen.extend((kept.is_none() && number.is_some()).then_some(port.container_port));
+            let loopback = &mut spec.balance.loopback_ports;
+            loopback.retain(|old| Some(*old) != published(port));
+            loopback.extend(number);
+            loopback.sort_unstable();
+            port.publish = PortPublishing::Ingress { port: number };
+        }
+        chosen
+    }
+}
