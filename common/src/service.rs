@@ -50,7 +50,9 @@ pub use self::balance::{
     MAX_HOLD, MAX_INSTANCE_WEIGHT, MAX_RETRIES, MAX_TRUSTED, MAX_WEIGHTS, MIN_CHECK_INTERVAL, NodeWeight,
     PortAddress, PortProtocol, UpstreamProtocol,
 };
-pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides, RESTARTED_LABEL};
+pub use self::command_run::{
+    COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides, RESTARTED_LABEL, USE_ALIASES_LABEL,
+};
 pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES, ProjectMembership};
 pub use self::data::{
     ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, FOREIGN_WRITERS_LABEL, is_system_path, sources_overlap,

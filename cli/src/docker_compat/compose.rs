@@ -59,12 +59,6 @@ const REJECTED: &[Rejected] = &[
         "a command has the privileges of its container",
         "skein compose run --cap-add NAME SERVICE",
     ),
-    (
-        "run",
-        &["--use-aliases"],
-        "a run never receives the traffic of its service",
-        "skein compose up -d SERVICE",
-    ),
 ];
 
 /// The options of `compose` itself that take a value.

@@ -37,6 +37,15 @@ pub async fn require_restricted_users(app: &App) -> Result<(), Failure> {
     Ok(())
 }
 
+/// An older master would ignore the label, and leave the run unreachable.
+pub async fn require_run_aliases(app: &App) -> Result<(), Failure> {
+    if !Capability::RunAliases.is_enabled_at(app.api.status().await?.level) {
+        let message = "--use-aliases requires version 0.6 on all masters\nnext: skein cluster status";
+        return Err(Failure::Failed(message.to_owned()));
+    }
+    Ok(())
+}
+
 /// An older master would drop the format, and send Alertmanager's payload to the chat.
 pub async fn require_chat_receivers(app: &App) -> Result<(), Failure> {
     if !Capability::ChatReceivers.is_enabled_at(app.api.status().await?.level) {

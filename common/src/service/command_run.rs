@@ -1,7 +1,7 @@
 //! Commands that run once with the settings of a service: `pre_start` steps and one-off commands.
 //!
-//! Invariant: the job that runs such a command receives no traffic and is never restarted. Masters derive it when they
-//! apply a command, so changing the result for an existing spec requires a feature level.
+//! Invariant: the job that runs such a command is never restarted, and receives traffic only on request. Masters derive
+//! it when they apply a command, so changing the result for an existing spec requires a feature level.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,6 +15,8 @@ use crate::Violations;
 
 /// Container label with the time of the last restart. It changes the spec, and so causes a rollout.
 pub const RESTARTED_LABEL: &str = "skein.restarted";
+/// Service label of a one-off command that other containers reach under the names of its service.
+pub const USE_ALIASES_LABEL: &str = "skein.use-aliases";
 /// How long a finished command and its log are kept.
 pub const COMMAND_RETENTION: Duration = Duration::from_secs(3600);
 const MAX_STEPS: usize = 16;

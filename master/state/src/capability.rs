@@ -159,6 +159,12 @@ capabilities! {
         AnonymousVolumeMoves,
     }
     SIXTH {
+        /// Others can publish the ports of a stopped service or a finished command.
+        ReleasedPorts,
+        /// A one-off command can share the names of its service.
+        RunAliases,
+    }
+    SIXTH {
         /// The containers of a new service see the addresses of their clients.
         ClientAddresses,
         /// The nodes of a new cluster store the keys of routes on disk.

@@ -28,10 +28,7 @@ use skein_common::{
 pub use self::book::{EndpointBook, SentEndpoints, touched};
 use crate::{
     state::{ClusterState, Service},
-    workloads::{
-        handovers::{self, Frontend},
-        lifecycle::StopPhase,
-    },
+    workloads::handovers::{self, Frontend},
 };
 
 impl ClusterState {
@@ -90,7 +87,7 @@ impl ClusterState {
         }
         let mut policy = self.policy_of(service, &earlier, &ports);
         // No instance is going to start, so ports refuse connections as in Docker, and routes fail immediately.
-        if service.stop_phase() == Some(StopPhase::Stopped) {
+        if service.has_closed_ports() {
             ports.iter_mut().for_each(|port| port.published = None);
             policy.timeouts.hold = Some(Duration::ZERO);
         }
@@ -129,7 +126,12 @@ impl ClusterState {
         let mut ports = [service.spec.ports.clone(), self.exposed_by(service)].concat();
         for port in &mut ports {
             if let PortPublishing::Ingress { port: published } = &mut port.publish {
-                published.take_if(|number| !is_served(Frontend::Port(port.protocol, *number)));
+                published.take_if(|number| {
+                    !is_served(Frontend::Port(port.protocol, *number))
+                        || self
+                            .ingress_owner(port.protocol, *number)
+                            .is_some_and(|owner| owner != service.id && !service.has_closed_ports())
+                });
             }
         }
         for (frontend, handover) in self.handovers_from(service.id) {

@@ -100,6 +100,12 @@ pub fn check_capacity(state: &ClusterState) -> Vec<InvariantViolation> {
             millis,
         }));
     }
+    for &((protocol, port), id) in &state.index.ingress_ports {
+        let runs = state.service(id).is_some_and(|one| !one.is_stopped() && !one.has_closed_ports());
+        if runs && state.ingress_owner(protocol, port) != Some(id) {
+            broken.push(InvariantViolation::SharedName { kind: "port", name: format!("{port}/{protocol}") });
+        }
+    }
     for (address, used) in &state.index.host_ports {
         let used: Vec<_> = used.iter().copied().collect();
         for pair in used.windows(2) {
@@ -266,7 +272,7 @@ fn recompute(state: &ClusterState) -> StateIndexes {
         }
         for port in &service.spec.ports {
             if let PortPublishing::Ingress { port: Some(number) } = port.publish {
-                index.ingress_ports.insert((port.protocol, number), service.id);
+                index.ingress_ports.insert(((port.protocol, number), service.id));
             }
         }
         for (key, has_tls) in service.spec.routes.iter().flat_map(Route::claimed_keys) {

@@ -205,7 +205,7 @@ pub(crate) struct StateIndexes {
     pub(crate) nodes_by_name: OrdMap<String, NodeId>,
     pub(crate) configs_by_name: OrdMap<String, ConfigId>,
     /// Published ports on which every node's balancer listens.
-    pub(crate) ingress_ports: OrdMap<(Protocol, u16), ServiceId>,
+    pub(crate) ingress_ports: OrdSet<((Protocol, u16), ServiceId)>,
     /// Routes on shared ports: the service that owns them, and whether they use TLS.
     pub(crate) routes: OrdMap<RouteKey, (ServiceId, bool)>,
     /// The owners of the same routes, with those that use TLS apart.

@@ -5,3 +5,4 @@ pub mod deployments;
 pub mod handovers;
 pub mod images;
 pub mod lifecycle;
+mod published_ports;

@@ -204,7 +204,8 @@ fn keep_running(step: &mut ApplyContext<'_>, instance: &Instance) {
     lost_data::stop_awaiting(step, instance);
     let stop = step.state.service(instance.service).and_then(|service| service.stop());
     if stop.zip(step.state.recovery()).is_some_and(|(stop, recovery)| stop.since < recovery.since) {
-        stops::resume(step, instance.service);
+        // It stays stopped if the backup gives its port to another service.
+        _ = stops::resume(step, instance.service);
     }
 }
 

@@ -13,7 +13,7 @@ use skein_common::{
     endpoint::{EndpointsUpdate, ServiceEndpoints},
 };
 
-use crate::{ClusterState, state::StateChange};
+use crate::{ClusterState, owners::published_ports, state::StateChange};
 
 /// Maximum number of deleted services that are remembered. An agent that has not received the deletion of a forgotten
 /// one gets all endpoints again.
@@ -117,7 +117,14 @@ pub fn touched<'a>(
     let mut stacks = BTreeSet::new();
     for change in changes {
         match change {
-            StateChange::Service { service, .. } => _ = touched.insert(service.id),
+            StateChange::Service { service, .. } => {
+                touched.insert(service.id);
+                // A port that it has released may pass to another service.
+                touched.extend(
+                    published_ports(&service.spec)
+                        .filter_map(|(protocol, port)| state.ingress_owner(protocol, port)),
+                );
+            }
             StateChange::Instance { instance, .. } => _ = touched.insert(instance.service),
             // The node may have another address.
             StateChange::Node { node, .. } => {

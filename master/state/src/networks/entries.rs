@@ -9,7 +9,7 @@ use skein_common::{
     node::{Liveness, Node},
     placeholder,
     routed::{MemberState, NetworkMember, NetworkPeer, NetworkService, NetworkSettings, SHARED_NETWORK},
-    service::RESERVED_NAMES_LABEL,
+    service::{RESERVED_NAMES_LABEL, USE_ALIASES_LABEL},
 };
 
 use super::addresses::held_address;
@@ -104,14 +104,18 @@ impl ClusterState {
         } else {
             MemberState::Unready
         };
+        // Such a run also receives the clients that have cached the service's address. It is none of the replicas.
+        let joined = self
+            .service(instance.service)
+            .and_then(|run| run.owner.filter(|_| run.spec.labels.contains_key(USE_ALIASES_LABEL)));
         Some(NetworkMember {
             address,
             instance: instance.id,
-            service: instance.service,
+            service: joined.unwrap_or(instance.service),
             node: names.node.id,
             slot: match instance.slot {
-                Slot::Number(number) => number,
-                Slot::Node(_) => 0,
+                Slot::Number(number) if joined.is_none() => number,
+                _ => 0,
             },
             hostname: names.fill(&names.spec.container.hostname),
             networks: names

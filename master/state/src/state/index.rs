@@ -112,7 +112,7 @@ impl ClusterState {
             return;
         }
         for port in ingress_ports(&service.spec) {
-            self.index.ingress_ports.insert(port, service.id);
+            self.index.ingress_ports.insert((port, service.id));
         }
         if !service.spec.balance.proxy_from.is_empty() {
             self.index.behind_proxies.insert(service.id);
@@ -169,9 +169,7 @@ impl ClusterState {
     /// A deployment releases the ports and routes of all its services first, and indexes them again one by one.
     pub(crate) fn unindex_frontends(&mut self, service: &Service) {
         for port in ingress_ports(&service.spec) {
-            if self.index.ingress_ports.get(&port) == Some(&service.id) {
-                self.index.ingress_ports.remove(&port);
-            }
+            self.index.ingress_ports.remove(&(port, service.id));
         }
         self.index.behind_proxies.remove(&service.id);
         for (key, _) in service.spec.routes.iter().flat_map(Route::claimed_keys) {

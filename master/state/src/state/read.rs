@@ -98,12 +98,6 @@ impl ClusterState {
         self.index.services_by_stack.range(first..=last).filter_map(|(_, id)| self.services.get(id))
     }
 
-    /// The service that publishes this port on every node.
-    #[must_use]
-    pub fn ingress_owner(&self, protocol: Protocol, port: u16) -> Option<ServiceId> {
-        self.index.ingress_ports.get(&(protocol, port)).copied()
-    }
-
     /// The service that owns this route.
     #[must_use]
     pub fn route_owner(&self, key: &RouteKey) -> Option<ServiceId> {

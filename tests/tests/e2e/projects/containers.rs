@@ -47,6 +47,11 @@ pub async fn a_pause_lasts_until_a_user_ends_it() -> Result<()> {
     Ok(())
 }
 
+pub async fn ports_pass_to_a_run_and_to_another_project() -> Result<()> {
+    start("ports").await?.0.machines.passed();
+    Ok(())
+}
+
 pub async fn watch_applies_edits_and_keeps_other_files() -> Result<()> {
     start("watches").await?.0.machines.passed();
     Ok(())

@@ -21,6 +21,49 @@ is_run() {
     [ "$(identity) $(docker exec forge cat /run/secrets/key)" = "$(cat first) hidden" ]
 }
 
+answers() { [ "$(curl -sm 2 "http://$1/who")" = "$2" ]; }
+peer_sees() { [ "$(docker exec shop-peer-1 timeout 2 wget -qO- "http://$1/who")" = "$2" ]; }
+is_taken() { ! compose "${@:2}" >said 2>&1 && cat said && grep -q "published by service $1.*stop that first" said; }
+
+ports() {
+    cat >compose.yaml <<'END'
+x-box: &box
+  image: box:1
+  pull_policy: never
+  init: true
+  environment: { WHO: $COMPOSE_PROJECT_NAME }
+  command: sh -c 'echo $$WHO >/who; httpd -h /; until [ -e /end ]; do sleep 0.2; done'
+services:
+  web: { <<: *box, ports: ["8000:80"], networks: { default: { aliases: [site] } } }
+  peer: { <<: *box, ports: ["80"] }
+END
+    compose up -d
+    local free
+    free=$(compose port peer 80)
+    eventually answers "$free" shop
+    [ "$(ss -Hltn "sport = ${free#*:}" | awk '{ print $4 }' | sort -u)" = "127.0.0.1:${free#*:}" ]
+    compose ps | grep -F "$free->80/tcp"
+    compose up -d 2>&1 | grep 'shop_peer unchanged'
+    compose run --rm --service-ports peer true
+
+    is_taken shop_web run --service-ports web
+    compose stop web
+    compose run -d --name debug -e WHO=run --service-ports --use-aliases web
+    eventually answers 127.0.0.1:8000 run
+    eventually peer_sees web run
+    peer_sees site run
+    is_taken shop_web-run-debug start web
+    docker cp said debug:/end
+
+    eventually compose -p other up -d
+    eventually answers 127.0.0.1:8000 other
+    is_taken other_web up -d
+    compose -p other stop
+    compose start
+    eventually answers 127.0.0.1:8000 shop
+    eventually peer_sees web shop
+}
+
 deploy() {
     echo hidden >key
     echo first >settings

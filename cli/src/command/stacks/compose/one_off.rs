@@ -11,6 +11,7 @@ use std::{
 
 use skein_common::service::{
     BalancePolicy, CONTAINER_NAME_LABEL, DependencyCondition, JobPolicy, OneOff, ServiceMode, ServiceSpec,
+    USE_ALIASES_LABEL,
 };
 use skein_compose::{STACK_LABEL, Stack, StackService, project::parse_variables};
 use skein_output::service::{name, state};
@@ -67,6 +68,9 @@ pub struct OneOffArgs {
     /// Remove services that are no longer in the files
     #[arg(long)]
     remove_orphans: bool,
+    /// Let other containers reach this one under the service's name and aliases
+    #[arg(long)]
+    use_aliases: bool,
     /// Do not start the dependencies
     #[arg(long)]
     no_deps: bool,
@@ -95,6 +99,7 @@ impl OneOffArgs {
     fn job(&self, service: &ServiceSpec) -> ServiceSpec {
         let mut job = ServiceSpec { sizing: None, ..OneOff::default().job(service) };
         job.labels.extend(self.name.clone().map(|name| (CONTAINER_NAME_LABEL.to_owned(), name)));
+        job.labels.extend(self.use_aliases.then(|| (USE_ALIASES_LABEL.to_owned(), "true".to_owned())));
         if self.overrides.publishes() {
             job.ports.clone_from(&service.ports);
             job.balance.copy_addresses(&service.balance);
@@ -140,6 +145,9 @@ struct PreparedRun {
 }
 
 pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<(), Failure> {
+    if args.use_aliases {
+        capabilities::require_run_aliases(app).await?;
+    }
     if !args.options.detach {
         args.terminal.connect(&mut args.options.process);
     }
@@ -249,14 +257,14 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
         pull::pull(app, &stack, &pull::PullArgs::default()).await?;
     }
     Box::pin(deploy::prepare(app, &mut stack, &settings, false)).await?;
-    let mut spec = overrides::spec_in(&stack, &args.words[0])?;
+    let mut spec = args.overrides.spec_in(app, &stack, &args.words[0]).await?;
     if let Some(mut overridden) = overridden {
         let known = apply::adapt(app, &mut overridden).await?;
         let flags = transfer::HomeOptions { moves: false, accepts_change: args.accept_storage_change };
         Box::pin(transfer::settle_home(app, &mut overridden, &known, flags)).await?;
         transfer::files(app, &mut overridden).await?;
         let (image, labels) = (spec.container.image, spec.labels);
-        spec = ServiceSpec { labels, ..overrides::spec_in(&overridden, &args.words[0])? };
+        spec = ServiceSpec { labels, ..args.overrides.spec_in(app, &overridden, &args.words[0]).await? };
         spec.container.image = image;
     }
     let spec = args.job(&spec);
@@ -319,12 +327,6 @@ async fn start(app: &App, prepared: PreparedRun, request: RunOneOffRequest) -> R
         Err(Failure::Refused(why))
             if why.reason == "UPGRADE_INCOMPLETE"
                 || why.fields.iter().any(|(field, _)| field == "service") => {}
-        Err(Failure::Refused(why)) if why.reason == "PORT_TAKEN" => {
-            return Err(Failure::Failed(format!(
-                "{}\nnext: publish another port with -p, or remove that service with skein compose down SERVICE",
-                why.message
-            )));
-        }
         result => return result,
     }
     require_deployed_settings(app, &spec, &request, has_new_secrets).await?;

@@ -36,8 +36,8 @@ pub(in crate::apply) fn follow_start(
         && !is_started(before)
         && step.state.may_resume_in(instance)
         && let Some(generation) = step.state.service(instance.service).map(|one| one.generation)
+        && stops::resume(step, instance.service).is_ok()
     {
-        stops::resume(step, instance.service);
         scheduled_jobs::release(step, DependencyRelease { service: instance.service, generation });
     }
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use skein_common::{
     Resources, ServiceId,
+    cluster::NetworkMode,
     event::EventSeverity,
     instance::Slot,
     placeholder,
     placement::PlacementPolicy,
-    service::{OneOff, ServiceSpec},
+    service::{OneOff, ServiceSpec, USE_ALIASES_LABEL},
 };
 
 use super::scheduled_jobs::{MAX_RUNS, new_run};
@@ -21,6 +22,7 @@ use crate::{
         precondition,
         workloads::service::{changeable, check_free, check_published, resolve},
     },
+    capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
     state::{ClusterState, Service},
     workloads::command_runs::{PendingSteps, RunPurpose, StepLaunch},
@@ -91,6 +93,16 @@ fn admit(
     if (&job.name, job.stack()) != (&owner.spec.name, owner.spec.stack()) {
         let message = format!("the spec of a run must have the name and the stack of {}", owner.spec.name);
         return Err(precondition(Precondition::Immutable, message));
+    }
+    if state.supports(Capability::RunAliases)
+        && job.labels.contains_key(USE_ALIASES_LABEL)
+        && (state.network_mode() != NetworkMode::Routed || owner.spec.is_proxied())
+    {
+        let message = format!(
+            "a run can share the names of {} only on the kernel path of a routed network: omit --use-aliases",
+            job.name
+        );
+        return Err(precondition(Precondition::WrongMode, message));
     }
     check_published(state, run, &job)?;
     resolve(state, &Arc::new(job))

@@ -24,7 +24,7 @@ use crate::{
         workloads::{
             generation,
             job_updates::spec_of_run,
-            service::{changeable, check_no_run, delete},
+            service::{changeable, check_no_run, check_start, delete},
             stops,
         },
     },
@@ -192,11 +192,12 @@ pub(in crate::apply) fn run_now(
         ));
     }
     if service.spec.schedule.is_none() {
+        check_start(step.state, &service)?;
         // A run that a stop has interrupted continues.
         if !(service.is_stopped() && service.runs_now()) {
             rerun_job(step, &service)?;
         }
-        stops::resume(step, id);
+        stops::resume(step, id)?;
         return Ok(CommandOutcome::Service(id));
     }
     if step.state.services.contains_key(&run) {

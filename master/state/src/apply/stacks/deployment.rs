@@ -86,7 +86,7 @@ fn apply(step: &mut ApplyContext<'_>, before: &ClusterState, deploy: &DeployStac
     let mut services = store_services(step, deploy, &mut ids)?;
     for service in &mut services {
         completions::restore_expired(step, before, service);
-        start_or_stop(step, before, deploy, service);
+        start_or_stop(step, before, deploy, service)?;
     }
     files::roll_out_secrets(step, deploy, &changed_files);
     if deploy.is_rollback() && step.state.supports(Capability::DependencyFallback) {
@@ -121,13 +121,13 @@ fn start_or_stop(
     before: &ClusterState,
     deploy: &DeployStack,
     service: &mut DeployedService,
-) {
+) -> Result<(), Rejection> {
     let is_stopped = deploy.stopped.contains(&service.spec.name);
     let has_changed = if is_stopped {
         stops::stop(step, service.id) || before.service(service.id).is_some_and(|old| !old.is_stopped())
     } else {
         !deploy.is_rollback()
-            && (stops::resume(step, service.id) || restart::failed_replicas(step, service.id))
+            && (stops::resume(step, service.id)? || restart::failed_replicas(step, service.id))
     };
     if has_changed && service.change == ServiceChange::Unchanged {
         service.change = ServiceChange::Updated;
@@ -135,6 +135,7 @@ fn start_or_stop(
     if is_stopped || before.service(service.id).is_some_and(|old| old.generation != service.generation) {
         stops::set_timeout(step, service.id, deploy.stop_timeout);
     }
+    Ok(())
 }
 
 /// Reports the invalid fields of all services together.

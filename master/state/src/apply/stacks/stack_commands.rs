@@ -20,7 +20,14 @@ use crate::{
 pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &StackCommand) -> ApplyCommandResult {
     match &command.action {
         StackAction::Stop => stop(step, command)?,
-        StackAction::Start(_) | StackAction::Restart(_) => start(step, command)?,
+        StackAction::Start(_) | StackAction::Restart(_) => {
+            // A service may need the port of one that this command has just started.
+            let (state, changes) = (step.state.clone(), step.changes.len());
+            start(step, command).inspect_err(|_| {
+                *step.state = state;
+                step.changes.truncate(changes);
+            })?;
+        }
         StackAction::Remove(options) => removals::begin(step, command, options)?,
         StackAction::Create(instances) => create(step, command, instances)?,
     }
@@ -110,7 +117,7 @@ fn start(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Reje
             stops::stop(step, service.id);
         }
         restart::failed_replicas(step, service.id);
-        stops::resume(step, service.id);
+        stops::resume(step, service.id)?;
         // A version that has passed its wait is restarted even while a dependency is failing.
         if matches!(command.action, StackAction::Restart(_))
             && !(service.is_waiting() || service.is_scaled_to_zero())

@@ -1,6 +1,6 @@
 //! Applies the changes that users make to services.
 //!
-//! Invariant: names and published ports are unique among all services, including those that are being deleted. A
+//! Invariant: names and open published ports are unique among all services, including those that are being deleted. A
 //! generation never decreases.
 
 mod routes;
@@ -126,9 +126,12 @@ pub(in crate::apply) fn update(
     check_no_cycle(step.state, spec)?;
     let restart = spec.container.labels.get(RESTARTED_LABEL);
     let restarts = restart.is_some() && restart != service.spec.container.labels.get(RESTARTED_LABEL);
+    if restarts {
+        check_ports(step.state, id, spec)?;
+    }
     replace(step, service, spec, SpecOrigin::User);
     if restarts {
-        stops::resume(step, id);
+        stops::resume(step, id)?;
     }
     Ok(CommandOutcome::Service(id))
 }
@@ -223,6 +226,9 @@ pub(in crate::apply) fn scale(
     spec.mode = ServiceMode::Replicated { replicas };
     // For old logs, see `validation`.
     validation::refuse(validation::replicas(replicas))?;
+    if replicas > 0 {
+        check_start(step.state, &service)?;
+    }
     let autoscale = autoscale::scale_manually(step, &service, replicas, stops)?;
     if before == replicas && service.autoscale == autoscale && !service.is_stopped() {
         return Ok(CommandOutcome::Service(id));
@@ -234,7 +240,7 @@ pub(in crate::apply) fn scale(
         step.service_event(EventSeverity::Info, "ServiceScaled", &service, message);
     }
     if replicas > 0 {
-        stops::resume(step, id);
+        stops::resume(step, id)?;
     }
     Ok(CommandOutcome::Service(id))
 }
@@ -376,8 +382,25 @@ pub(in crate::apply) fn check_republished(
         && !service.pruned
         && (matches!(step.actor, Actor::User | Actor::Person(_) | Actor::TokenHolder { .. })
             || service.spec.balance.proxy_from == spec.balance.proxy_from);
-    check_ports(step.state, service.id, spec)?;
+    // A stopped service needs its ports only when it starts, so it does not block a rollback of its stack.
+    if !service.has_closed_ports()
+        || service.deleting
+        || service.spec.ports != spec.ports
+        || !step.state.supports(Capability::ReleasedPorts)
+    {
+        check_ports(step.state, service.id, spec)?;
+    }
     routes::check(step.state, service.id, spec, if may_differ { &service.spec.routes } else { &[] })
+}
+
+/// Rejects the start of a stopped service whose port another has taken.
+pub(in crate::apply) fn check_start(state: &ClusterState, service: &Service) -> Result<(), Rejection> {
+    if !(service.is_stopped() && state.supports(Capability::ReleasedPorts)) {
+        return Ok(());
+    }
+    check_ports(state, service.id, &service.spec).map_err(|why| {
+        precondition(Precondition::PortTaken, format!("service {} cannot start: {why}", service.spec.name))
+    })
 }
 
 fn check_ports(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
@@ -395,14 +418,20 @@ fn check_ports(state: &ClusterState, id: ServiceId, spec: &ServiceSpec) -> Resul
         }
         let owner = state.ingress_owner(port.protocol, number).filter(|owner| *owner != id);
         if let Some(owner) = owner.and_then(|owner| state.services.get(&owner)) {
+            let may_be_renamed = owner.spec.stack() == spec.stack()
+                && !spec.stack().is_empty()
+                && owner.owner.is_none()
+                && state.service_by_name(&spec.name).is_none();
             return Err(precondition(
                 Precondition::PortTaken,
                 format!(
                     "spec.ports[{position}].published_port: {number}/{} is published by service {}{}",
                     port.protocol,
                     owner.spec.name,
-                    if owner.spec.stack() == spec.stack() && !spec.stack().is_empty() {
+                    if may_be_renamed {
                         "; if that was renamed, add --prune or --remove-orphans"
+                    } else if state.supports(Capability::ReleasedPorts) && !owner.spec.stack().is_empty() {
+                        "; stop that first, or use another port"
                     } else {
                         ""
                     }

@@ -11,9 +11,10 @@ use skein_common::{
     service::{JobPhase, ScheduleState},
 };
 
-use super::early_success;
+use super::{early_success, service::check_start};
 use crate::{
     apply::ApplyContext,
+    command::Rejection,
     state::Service,
     workloads::{
         command_runs::RunPurpose,
@@ -42,8 +43,9 @@ pub(in crate::apply) fn stop(step: &mut ApplyContext<'_>, id: ServiceId) -> bool
 }
 
 /// Returns whether the service was stopped. The time since then counts toward no deadline, and misses no scheduled run.
-pub(in crate::apply) fn resume(step: &mut ApplyContext<'_>, id: ServiceId) -> bool {
-    let Some(service) = step.state.service(id).filter(|one| one.is_stopped()) else { return false };
+pub(in crate::apply) fn resume(step: &mut ApplyContext<'_>, id: ServiceId) -> Result<bool, Rejection> {
+    let Some(service) = step.state.service(id).filter(|one| one.is_stopped()) else { return Ok(false) };
+    check_start(step.state, service)?;
     let (mut service, now) = (Service::clone(service), step.state.time);
     (service.lifecycle.stop, service.lifecycle.timeout, service.updated_at) = (None, None, now);
     // Waiting would keep a service that still runs from replacing its instances.
@@ -64,7 +66,7 @@ pub(in crate::apply) fn resume(step: &mut ApplyContext<'_>, id: ServiceId) -> bo
     step.put_service(service.clone());
     let message = format!("service {} started", service.spec.name);
     step.service_event(EventSeverity::Info, "ServiceStarted", &service, message);
-    true
+    Ok(true)
 }
 
 /// Sets the grace period of the service's existing instances.

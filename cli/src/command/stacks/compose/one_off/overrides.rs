@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
 use skein_common::service::ServiceSpec;
-use skein_compose::{Stack, input::paths};
+use skein_compose::{Stack, input::paths, stack::free_ports};
 
-use crate::{app::App, failure::Failure, project::Project};
+use crate::{app::App, command::stacks::apply, failure::Failure, project::Project};
 
 #[derive(Debug, clap::Args)]
 pub struct ServiceOverrides {
@@ -31,14 +31,21 @@ pub struct ServiceOverrides {
     cap_drop: Vec<String>,
 }
 
-pub fn spec_in(stack: &Stack, key: &str) -> Result<ServiceSpec, Failure> {
-    let found = stack.services.iter().find(|service| service.key == key);
-    found
-        .map(|service| service.spec.clone())
-        .ok_or_else(|| Failure::Failed(format!("the project has no service {key}")))
-}
-
 impl ServiceOverrides {
+    /// The service's spec. Where the files ask for any free port, the run gets its own.
+    pub async fn spec_in(&self, app: &App, stack: &Stack, key: &str) -> Result<ServiceSpec, Failure> {
+        let found = stack.services.iter().find(|service| service.key == key);
+        let found = found.ok_or_else(|| Failure::Failed(format!("the project has no service {key}")))?;
+        if !self.publishes() || found.unnumbered_ports.is_empty() {
+            return Ok(found.spec.clone());
+        }
+        let mut used = apply::used_ports(app).await?;
+        used.extend(free_ports::used_by(stack.services.iter().map(|one| &one.spec)));
+        let mut service = found.clone();
+        service.choose_ports(None, &mut used);
+        Ok(service.spec)
+    }
+
     pub const fn publishes(&self) -> bool {
         self.service_ports || !self.publish.is_empty()
     }
