@@ -101,6 +101,10 @@ pub const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 pub const DEFAULT_PIDS: u32 = 4_096;
 /// The label with the name of the service's stack (Compose project).
 pub const STACK_LABEL: &str = "skein.stack";
+/// Service label that says that a deployment has chosen the published ports in [`FREE_PORTS`].
+pub const FREE_PORTS_LABEL: &str = "skein.free-ports";
+/// Above the ports that Linux, Docker and the scheduler assign.
+pub const FREE_PORTS: std::ops::RangeInclusive<u16> = 63_000..=65_535;
 /// The service label that lists, with commas, the names such as `db-1` that must not resolve to its replicas.
 pub const RESERVED_NAMES_LABEL: &str = "skein.reserved-names";
 /// Replicas of a service that does not set a number.
@@ -604,6 +608,15 @@ impl ServiceSpec {
     #[must_use]
     pub fn wants_address(&self) -> bool {
         self.schedule.is_none() && (!self.mode.is_job() || !self.ports.is_empty())
+    }
+
+    /// Whether a user has given the port a published number. A script may share any other port with a server's definition.
+    #[must_use]
+    pub fn has_fixed_number(&self, port: &PortSpec) -> bool {
+        let PortPublishing::Ingress { port } = port.publish else { return true };
+        port.is_some_and(|number| {
+            !(FREE_PORTS.contains(&number) && self.labels.contains_key(FREE_PORTS_LABEL))
+        })
     }
 
     /// Whether balancers forward requests to the service. They count these requests, and hold them while the service is

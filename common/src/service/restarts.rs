@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{ContainerSpec, PortPublishing, RESTARTED_LABEL, RestartPolicy, ServiceSpec};
+use super::{ContainerSpec, RESTARTED_LABEL, RestartPolicy, ServiceSpec};
 
 /// The service label with its `container_name`. Unlike a container label, it changes without a restart.
 pub const CONTAINER_NAME_LABEL: &str = "io.skein.container-name";
@@ -66,7 +66,7 @@ impl ServiceSpec {
     #[must_use]
     pub fn is_declared_server(&self) -> bool {
         let probes = &self.container.probes;
-        self.ports.iter().any(|port| port.publish != PortPublishing::Ingress { port: None })
+        self.ports.iter().any(|port| self.has_fixed_number(port))
             || !self.routes.is_empty()
             || self.autoscale.is_some()
             || probes.liveness.is_some()

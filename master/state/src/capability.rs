@@ -163,6 +163,8 @@ capabilities! {
         ReleasedPorts,
         /// A one-off command can share the names of its service.
         RunAliases,
+        /// A port whose number a deployment has chosen does not make its service a server.
+        FreePorts,
     }
     SIXTH {
         /// The containers of a new service see the addresses of their clients.

@@ -66,7 +66,7 @@ impl ClusterState {
             needs_fallbacks.then(|| self.instances_of(id).map(AsRef::as_ref)).into_iter().flatten();
         let fallbacks: Vec<&Instance> = fallbacks.filter(|one| self.is_fallback(one)).collect();
         let balanced = |port: PortSpec| {
-            let is_private = matches!(port.publish, PortPublishing::Ingress { port: None })
+            let is_private = !service.spec.has_fixed_number(&port)
                 && routes.iter().all(|route| route.port != port.container_port);
             if is_private && !fallbacks.is_empty() {
                 self.balanced(service, port, &routes, &fallbacks, &weights::of(self, service, &fallbacks))

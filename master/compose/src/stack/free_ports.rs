@@ -3,18 +3,15 @@
 //! Invariant: such a port is open only at 127.0.0.1, because files for releases before 0.6 rely on it being private. A
 //! deployed service keeps its number, or its lack of one, because a change would replace its containers.
 
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::collections::BTreeSet;
 
 use skein_common::{
     random::mix,
-    service::{PortPublishing, PortSpec, Route, ServiceSpec},
+    service::{FREE_PORTS, FREE_PORTS_LABEL, PortPublishing, PortSpec, Route, ServiceSpec},
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
 use crate::{StackService, diagnostic::Diagnostic, service::ports::published};
-
-/// Above the ports that Linux, Docker and the scheduler assign.
-const RANGE: RangeInclusive<u16> = 63_000..=65_535;
 
 /// The port numbers that these services need on nodes.
 pub fn used_by<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<u16> {
@@ -54,18 +51,20 @@ impl StackService {
         }
         // Projects start at different numbers, because `used` lacks concurrent deployments and hidden stacks.
         let hash = spec.name.bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
-        let offset = usize::try_from(hash % RANGE.len() as u64).unwrap_or_default();
-        let mut candidates = RANGE.skip(offset).chain(RANGE);
+        let offset = usize::try_from(hash % FREE_PORTS.len() as u64).unwrap_or_default();
+        let mut candidates = FREE_PORTS.skip(offset).chain(FREE_PORTS);
         let target = |port: &PortSpec| (port.protocol, port.container_port);
         for port in spec.ports.iter_mut().filter(|port| self.unnumbered_ports.contains(&target(port))) {
             let earlier = before.iter().flat_map(|old| &old.ports).filter(|old| target(old) == target(port));
-            let kept = earlier.map(published).find(|old| old.is_none_or(|number| RANGE.contains(&number)));
+            let kept =
+                earlier.map(published).find(|old| old.is_none_or(|number| FREE_PORTS.contains(&number)));
             let number = kept.unwrap_or_else(|| candidates.find(|number| used.insert(*number)));
             chosen.extend((kept.is_none() && number.is_some()).then_some(port.container_port));
             let loopback = &mut spec.balance.loopback_ports;
             loopback.retain(|old| Some(*old) != published(port));
             loopback.extend(number);
             loopback.sort_unstable();
+            spec.labels.extend(number.map(|_| (FREE_PORTS_LABEL.to_owned(), "true".to_owned())));
             port.publish = PortPublishing::Ingress { port: number };
         }
         chosen

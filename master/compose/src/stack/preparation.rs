@@ -68,7 +68,9 @@ impl Stack {
         warnings.extend(self.docker_socket_warnings(node_roles.len()));
         self.check_volumes_from(deployed)?;
         warnings.extend(self.limit_private_ports(deployed, stored_file));
-        warnings.extend(self.choose_ports(deployed, used_ports));
+        if Capability::FreePorts.is_enabled_at(*level) {
+            warnings.extend(self.choose_ports(deployed, used_ports));
+        }
         warnings.extend(self.reinterpreted_values(deployed));
         self.keep_restarts(deployed);
         warnings.extend(self.complete_restart_policies(deployed, *level));

@@ -415,6 +415,8 @@ fn a_port_without_a_number_gets_a_free_one_that_other_machines_cannot_reach() {
     assert_ne!(deploy(project(file), None, &[number]).ports[0], new.ports[0]);
     assert_eq!(deploy(project(file), Some(&new), &[number]), new);
     assert_eq!(deploy(project(file), Some(&released), &[]), released);
+    let script = deploy(project(&file.replace("8081:81", "83")), None, &[]);
+    assert!(new.is_declared_server() && !script.is_declared_server());
     assert_eq!(deploy(stack(file), None, &[]).ports, released.ports);
 }
 

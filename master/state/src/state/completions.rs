@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     instance::{DesiredState, Slot},
-    service::{JobPhase, PortPublishing, RESTARTED_LABEL, RestartCondition, ServiceSpec},
+    service::{JobPhase, RESTARTED_LABEL, RestartCondition, ServiceSpec},
 };
 
 use super::{ClusterState, Service};
@@ -16,7 +16,7 @@ pub fn may_be_one_shot(spec: &ServiceSpec) -> bool {
     !spec.mode.is_job()
         && spec.restart.condition != RestartCondition::Any
         && spec.routes.is_empty()
-        && spec.ports.iter().all(|port| port.publish == PortPublishing::Ingress { port: None })
+        && spec.ports.iter().all(|port| !spec.has_fixed_number(port))
 }
 
 /// Whether both differ at most in the time of a restart, the network mode and the versions of their secrets.
