@@ -117,14 +117,14 @@ function restart(service: Service): Action {
     const kept = isInProject(service) ? `${labels[RESTARTED_LABEL]?.split(';')[0] ?? ''};` : '';
     labels[RESTARTED_LABEL] = kept + new Date().toISOString();
     const changes = await refreshImage(spec, stackOf(service));
+    const inPlace = kept !== '' && changes.length === 0;
     return {
       changes,
-      summary:
-        kept && changes.length === 0
-          ? 'Stops and starts each container, which keeps its files.'
-          : "Replaces every instance according to the service's update policy.",
+      summary: inPlace
+        ? 'Stops and starts each container, which keeps its files.'
+        : "Replaces every instance according to the service's update policy.",
       command: skein('service', 'restart', name),
-      instances: await placement(spec),
+      instances: inPlace ? undefined : await placement(spec),
       apply: (requestId) => call(rpc.updateService, { ...target, spec, requestId }),
     };
   });
