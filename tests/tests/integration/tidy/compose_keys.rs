@@ -52,13 +52,13 @@ const PLACES_OF_KEYS: [(&str, &str, &str); 3] = [
         // Strings, or collections of strings.
         "devices endpoint_mode expose extends extra_hosts ipc labels logging mem_limit mem_reservation network_mode \
          pid profiles pull_policy security_opt shm_size stop_grace_period x-skein container_name cpuset \
-         gpus links memswap_limit platform runtime volumes_from"),
+         gpus label_file links memswap_limit platform runtime volumes_from"),
     ("cli/src/swarm", "import it from Swarm",
         // Swarm does not store these.
         "devices extends ipc mem_limit mem_reservation pid pre_start privileged profiles scale shm_size \
          build depends_on env_file expose pids_limit pull_policy restart network_mode x-skein \
          container_name cpu_period cpu_quota cpu_shares cpuset gpus links mem_swappiness memswap_limit platform \
-         post_start pre_stop runtime volumes_from"),
+         attach develop label_file post_start pre_stop runtime volumes_from"),
 ];
 
 #[rustfmt::skip]
