@@ -19,13 +19,15 @@ mod stats;
 mod up;
 mod version;
 mod wait;
-mod watch;
 
 use std::slice;
 
 use clap::Args as _;
 
-use self::{lifecycle::pause, up::UpArgs};
+use self::{
+    lifecycle::pause,
+    up::{UpArgs, watch},
+};
 use super::stack::history;
 use crate::{
     app::App,

@@ -3,6 +3,7 @@
 //! Invariant: leaving `up` changes nothing in the cluster, unless the user asked it to stop the services.
 
 mod no_recreate;
+pub mod watch;
 
 use std::{
     collections::BTreeSet,
@@ -23,7 +24,7 @@ use super::{
     activity::is_active,
     deploy::{self, DeployArgs, find},
     lifecycle::{self, pause},
-    logs, ps, watch,
+    logs, ps,
 };
 use crate::{
     app::App,
@@ -148,7 +149,7 @@ impl UpArgs {
     }
 
     /// Watches without showing logs.
-    pub fn for_watch(names: Vec<String>) -> Self {
+    fn for_watch(names: Vec<String>) -> Self {
         Self {
             deploy: DeployArgs { names, ..DeployArgs::default() },
             detach: true,
@@ -157,7 +158,7 @@ impl UpArgs {
         }
     }
 
-    pub fn for_rebuild(&self, key: &str) -> Self {
+    fn for_rebuild(&self, key: &str) -> Self {
         let (names, scale) =
             (vec![key.to_owned()], self.deploy.scale.iter().filter(|one| one.0 == key).cloned().collect());
         let deploy = DeployArgs {

@@ -15,12 +15,17 @@ use self::{
     sync::SyncPlan,
     tree::{FileListing, FileVersion, WatchedTree},
 };
-use super::{
-    containers,
-    lifecycle::{self, RestartArgs},
-    up::{self, UpArgs},
+use super::UpArgs;
+use crate::{
+    app::App,
+    command::stacks::compose::{
+        containers,
+        lifecycle::{self, RestartArgs},
+    },
+    failure::Failure,
+    project::Project,
+    stop_timeout::StopTimeout,
 };
-use crate::{app::App, failure::Failure, project::Project, stop_timeout::StopTimeout};
 
 /// Also the time that an editor or Git gets to finish a change.
 const POLL: Duration = Duration::from_millis(300);
@@ -44,7 +49,7 @@ pub async fn run(app: &App, project: &Project, args: WatchArgs) -> Result<(), Fa
         let watcher = ProjectWatcher::new(app, &project.read(app, &args.names, true)?)?;
         return watcher.run(app, project, &UpArgs::default()).await;
     }
-    Box::pin(up::run(app, project, &UpArgs::for_watch(args.names), false)).await
+    Box::pin(super::run(app, project, &UpArgs::for_watch(args.names), false)).await
 }
 
 /// Has the watched services built, because their images may be older than the files.
@@ -159,7 +164,7 @@ async fn update(
     let Some(key) = changed.first().map(|one| one.key.clone()) else { return Ok(()) };
     if changed.iter().any(|one| one.rule.rebuilds) {
         app.terminal.note(&format!("rebuilding {key}"));
-        warn(app, Box::pin(up::run(app, project, &args.for_rebuild(&key), false)).await);
+        warn(app, Box::pin(super::run(app, project, &args.for_rebuild(&key), false)).await);
     }
     let mut is_synced = true;
     for one in &mut changed {
