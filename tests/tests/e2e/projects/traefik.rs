@@ -46,6 +46,12 @@ pub async fn traefik_discovers_every_replica_and_docker_compose_none() -> Result
         agent.machine.import_busybox().await?;
     }
     let (server, skein) = (&cluster.agents[0].machine, log_in(&cluster, &["--role", "admin"]).await?);
+    // A project behind a link has no home.
+    server.run("mkdir release && ln -s release current").await?;
+    server.write("release/compose.yaml", EDGE)?;
+    let rejected = server.run(&format!("cd current && ! {skein} compose up -d 2>&1")).await?;
+    ensure!(rejected.contains("Constrain it to one node"), "{rejected}");
+
     for (project, file) in [("edge", EDGE), ("who", WHO)] {
         server.run(&format!("mkdir {project}")).await?;
         server.write(&format!("{project}/compose.yaml"), file)?;
