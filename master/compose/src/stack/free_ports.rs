@@ -46,7 +46,7 @@ impl StackService {
     /// Returns the container ports that have a new number. A port stays unpublished if no number is free.
     pub fn choose_ports(&mut self, before: Option<&ServiceSpec>, used: &mut BTreeSet<u16>) -> Vec<u16> {
         let (spec, mut chosen) = (&mut self.spec, Vec::new());
-        if spec.networking.host {
+        if spec.networking.host || spec.networking.is_internal() {
             return chosen;
         }
         // Projects start at different numbers, because `used` lacks concurrent deployments and hidden stacks.
@@ -55,6 +55,14 @@ impl StackService {
         let mut candidates = FREE_PORTS.skip(offset).chain(FREE_PORTS);
         let target = |port: &PortSpec| (port.protocol, port.container_port);
         for port in spec.ports.iter_mut().filter(|port| self.unnumbered_ports.contains(&target(port))) {
+            // A published port would bypass the route's rules.
+            if spec
+                .routes
+                .iter()
+                .any(|route| route.port == port.container_port && route.rules.restricts_access())
+            {
+                continue;
+            }
             let earlier = before.iter().flat_map(|old| &old.ports).filter(|old| target(old) == target(port));
             let kept =
                 earlier.map(published).find(|old| old.is_none_or(|number| FREE_PORTS.contains(&number)));

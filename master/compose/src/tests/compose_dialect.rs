@@ -417,6 +417,12 @@ fn a_port_without_a_number_gets_a_free_one_that_other_machines_cannot_reach() {
     assert_eq!(deploy(project(file), Some(&released), &[]), released);
     let script = deploy(project(&file.replace("8081:81", "83")), None, &[]);
     assert!(new.is_declared_server() && !script.is_declared_server());
+    let route = "x-skein: { routes: [{ host: a.test, port: 80, allow_from: [10.0.0.0/8] }] }, expose";
+    for closed in
+        [file.replace("expose", route), format!("{file}\nnetworks: {{ default: {{ internal: true }} }}")]
+    {
+        assert_eq!(deploy(project(&closed), None, &[]).ports[0], released.ports[0]);
+    }
     assert_eq!(deploy(stack(file), None, &[]).ports, released.ports);
 }
 

@@ -44,6 +44,11 @@ mod tests {
         workloads::lifecycle::{StackAction, StackCommand, StartOptions},
     };
 
+    fn upgraded(mut cluster: Cluster) -> Cluster {
+        cluster.state.level = FeatureLevel::SIXTH;
+        cluster
+    }
+
     fn web(stack: &str, key: &str) -> ServiceSpec {
         let mut spec = spec(&format!("{stack}_{key}"));
         spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
@@ -75,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_stopped_service_cannot_start_while_another_has_its_port() {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = upgraded(Cluster::new(1));
         let id = stopped(&mut cluster, "web");
         cluster.create(web("b", "web"));
         cluster.update(id, web("a", "web"));
@@ -89,7 +94,7 @@ mod tests {
 
     #[test]
     fn services_with_the_same_port_cannot_start_together() {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = upgraded(Cluster::new(1));
         stopped(&mut cluster, "web");
         stopped(&mut cluster, "debug");
         assert_rejected(&mut cluster, start("a"), "8080/tcp is published");
@@ -111,11 +116,11 @@ mod tests {
         spec.labels.insert(USE_ALIASES_LABEL.to_owned(), String::new());
         let one_off = OneOff { spec: Some(spec.into()), ..OneOff::default() };
         let command = |id| CommandKind::RunOneOff { id, run, one_off: one_off.clone().into() };
-        let mut cluster = Cluster::new(1);
+        let mut cluster = upgraded(Cluster::new(1));
         let id = stopped(&mut cluster, "web");
         assert_rejected(&mut cluster, command(id), "routed network");
 
-        let mut cluster = Cluster::routed(1);
+        let mut cluster = upgraded(Cluster::routed(1));
         let id = cluster.create(web("a", "web"));
         assert_rejected(&mut cluster, command(id), "published by service a_web");
         cluster.accept(control("a", StackAction::Stop));
