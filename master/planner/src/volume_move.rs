@@ -42,7 +42,11 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
     let from = match Vec::from_iter(nodes)[..] {
         [only] => only,
         [] => {
-            let limit = if moves_anonymous(state, to) { "" } else { " (anonymous ones require version 0.6)" };
+            let limit = if moves_anonymous(state, to) {
+                ""
+            } else {
+                " (for anonymous ones, upgrade all machines to 0.6)"
+            };
             return Err(format!(
                 "no deployed service of {target} has volumes to move there{limit}: see skein volume ls"
             ));
@@ -68,7 +72,7 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
         let (anonymous, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from).partition(|data| {
             data.kind == DataKind::AnonymousVolume && !own.is_empty() && moves_anonymous(state, to)
         });
-        check_unnamed_data(state, service, &anonymous, &left, request)?;
+        check_left_data(state, service, &left, request)?;
         volumes.extend(anonymous.into_iter().map(|data| data.source));
         for (replica, _) in own {
             // A finished run can have mounts that its owner no longer has.
@@ -89,7 +93,26 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
             "{name} is using the volumes: stop it first, with skein compose stop or skein service scale"
         ));
     }
-    Ok(VolumeMove { replicas, volumes, from, to, revision: state.revision(), time: state.time() })
+    let change = VolumeMove { replicas, volumes, from, to, revision: state.revision(), time: state.time() };
+    check_destination(state, &change).map(|()| change)
+}
+
+/// Call it again after the copies, which can take long.
+///
+/// # Errors
+/// If an anonymous volume moves to a drained node, where it would not bind its replica.
+pub fn check_destination(state: &ClusterState, change: &VolumeMove) -> Result<(), String> {
+    let is_drained = state.node(change.to).is_some_and(|node| node.availability == Availability::Drained);
+    let anonymous = state
+        .volumes()
+        .all_data()
+        .find(|(_, one)| one.kind == DataKind::AnonymousVolume && change.volumes.contains(&one.source));
+    anonymous.filter(|_| is_drained).map_or(Ok(()), |(name, _)| {
+        let to = state.node_name(change.to);
+        Err(format!(
+            "{to} is drained, so {name} could not start with its data: run skein node activate {to} first"
+        ))
+    })
 }
 
 fn moves_anonymous(state: &ClusterState, to: NodeId) -> bool {
@@ -149,7 +172,8 @@ fn check_service(
     for ((id, slot), _) in homes(state, service, request.to).filter(|(_, node)| *node == from) {
         if service.owner.is_none() && !state.node(request.to).is_some_and(|node| node.suits(&service.spec)) {
             return Err(format!(
-                "the placement constraints of {name} exclude {to}: change them and deploy, or choose another node"
+                "the placement constraints of {name} exclude {to}: change them and deploy, choose another node, or \
+                 move only the services that share no data with it"
             ));
         }
         check_home_paths(state, service, request.to)?;
@@ -160,20 +184,13 @@ fn check_service(
     Ok(())
 }
 
-fn check_unnamed_data(
+fn check_left_data(
     state: &ClusterState,
     service: &Service,
-    moved: &[NodeData],
     left: &[NodeData],
     request: MoveRequest<'_>,
 ) -> Result<(), String> {
     let (name, to) = (&service.spec.name, state.node_name(request.to));
-    let is_drained = state.node(request.to).is_some_and(|node| node.availability == Availability::Drained);
-    if is_drained && !moved.is_empty() {
-        return Err(format!(
-            "{to} is drained, so {name} could not start with its data: run skein node activate {to} first"
-        ));
-    }
     match left.first().filter(|_| !request.accepts_change) {
         Some(data) => Err(format!(
             "{name} also has data in {} {}, which cannot be moved: copy it to {to} yourself or give it up, then add \

@@ -42,7 +42,7 @@ pub enum VolumeError {
     )]
     NotReady { name: String, service: String },
     #[error(
-        "{name} has no local volumes that backups cover: to include an anonymous volume, mount it as an external \
+        "{name} has no local volumes that backups cover: if it has an anonymous volume, mount it as an external \
          volume with the name that skein volume ls shows"
     )]
     NoVolumes { name: String },

@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
+use skein_master_planner::volume_move;
 use skein_master_state::{
     AgentCapability, ClusterState, CommandKind,
     state::volumes::HostPath,
@@ -90,6 +91,7 @@ impl LeaderVolumes {
             let work = CopyWork { from, volume: volume.clone(), to, new_volume, while_used: false, snapshot };
             self.execute(VolumeWork::Copy(work), from, |_, progress| on_progress(volume, progress)).await?;
         }
+        volume_move::check_destination(&self.store.snapshot(), &change).map_err(VolumeError::Rejected)?;
         self.propose(CommandKind::Data(DataCommand::Move(change))).await
     }
 

@@ -81,10 +81,12 @@ pub async fn a_node_with_an_anonymous_volume_leaves_as_advised() -> Result<()> {
     tokio::try_join!(n1.import_busybox(), n2.import_busybox())?;
     let printed = n1.run("skein init").await?;
     n2.run(printed.lines().find(|line| line.contains("skein join")).context("a join command")?).await?;
+    n2.run("mkdir -p /srv/up && touch /srv/up/file").await?;
     n1.write(
         "compose.yaml",
-        "{ name: shop, services: { db: { image: 'box:1', pull_policy: never, init: true, command: sleep 9999, \
-         volumes: [/data] } } }",
+        "{ name: shop, x-skein: { send_files: true }, \
+         services: { db: &db { image: 'box:1', pull_policy: never, init: true, command: sleep 9999, \
+         volumes: [/data] }, web: { <<: *db, volumes: ['/srv/up:/up'] } } }",
     )?;
     n1.run("skein backup enable && skein node pause n1 && skein compose up -d && skein node activate n1")
         .await?;
@@ -92,6 +94,9 @@ pub async fn a_node_with_an_anonymous_volume_leaves_as_advised() -> Result<()> {
 
     let advice = "skein volume move shop_db --node n2 --to NODE";
     rejects(n2, "skein leave", advice).await?;
+    let with_path = "skein volume move shop_web --node n2 --to NODE --accept-storage-change";
+    rejects(n2, "skein leave", &format!("copy /srv/up to NODE, run {with_path}")).await?;
+    n1.run(&format!("mkdir -p /srv/up && {}", with_path.replace("NODE", "n1"))).await?;
     n1.run(&format!("{} && skein compose start", advice.replace("NODE", "n1"))).await?;
     n2.run("skein leave").await?;
     // No container writes to the copy, which must count as data nevertheless.

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
 use skein_output::{node::name, node::needed_data, text};
-use skein_proto::v1::{Availability, DataKind, DataNeed, Liveness, MemberRole, Node};
+use skein_proto::v1::{Availability, DataKind, DataNeed, Liveness, MemberRole, Node, NodeData};
 use tokio::time::timeout;
 
 use crate::{
@@ -144,15 +144,24 @@ async fn own_node(app: &App, host: &Installation) -> Option<Node> {
 fn remedies(node: &Node) -> String {
     let name = name(node);
     let steps = node.data.iter().filter_map(|data| match (data.kind(), data.need()) {
-        (DataKind::Volume, DataNeed::Removed) => {
-            Some(format!("if {0} is no longer needed, run skein volume rm {0} --node {name}", data.source))
-        }
+        (DataKind::Volume, DataNeed::Removed) => Some(format!(
+            "deploy the service of {0} again to move it, or delete it with skein volume rm {0} --node {name}",
+            data.source
+        )),
         (_, DataNeed::InUse | DataNeed::Stopped) => {
             // Only numbered replicas can move.
             let (service, _) = data.owner.rsplit_once('.').filter(|(_, slot)| slot.parse::<u32>().is_ok())?;
-            Some(format!(
-                "stop {service}, run skein volume move {service} --node {name} --to NODE, and start it again"
-            ))
+            let is_path = |one: &&NodeData| {
+                (&one.owner, one.kind(), one.need()) == (&data.owner, DataKind::BindMount, data.need())
+            };
+            let paths =
+                Vec::from_iter(node.data.iter().filter(is_path).map(|one| text::printable(&one.source)));
+            let command = format!("run skein volume move {service} --node {name} --to NODE");
+            let action = match paths.join(", ").as_str() {
+                "" => command,
+                paths => format!("copy {paths} to NODE, {command} --accept-storage-change"),
+            };
+            Some(format!("stop {service}, {action}, and start it again"))
         }
         _ => None,
     });
