@@ -7,6 +7,8 @@
 //!
 //! See `node_data` in `master/state` for where data is.
 
+pub(crate) mod proxy_backends;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -23,8 +25,6 @@ use skein_master_state::{
     Capability, ClusterState,
     state::{DataKind, DataRecord, Service, volumes::is_dispensable},
 };
-
-use crate::proxy_backends;
 
 const FIRST: Slot = Slot::Number(1);
 /// Replicas that are stopped together report it within their grace period and this time.

@@ -23,7 +23,6 @@ pub mod orchestrator;
 pub mod port_conflicts;
 #[cfg(test)]
 mod properties;
-mod proxy_backends;
 pub mod pushed_images;
 pub mod reachability;
 pub mod reboots;

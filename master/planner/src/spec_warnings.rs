@@ -26,7 +26,7 @@ pub fn spec_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
     dependencies(state, spec, &mut words);
     sleep(spec, &mut words);
     routes(state, spec, &mut words);
-    words.extend(crate::proxy_backends::warning(state, spec));
+    words.extend(crate::data_placement::proxy_backends::warning(state, spec));
     if let Some(access) =
         spec.container.host_access.as_ref().filter(|_| !state.settings().config.allow_host_access)
     {

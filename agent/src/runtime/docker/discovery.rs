@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use bollard::models::ContainerCreateBody;
-use skein_common::service::service_key;
+use skein_common::service::{HealthTest, service_key};
 
 use super::{super::ContainerConfig, exposed, image::SelectedImage};
 
@@ -20,7 +20,7 @@ pub(super) fn describe(body: &mut ContainerCreateBody, config: &ContainerConfig,
     let project = label(COMPOSE_LABELS[0], &config.stack);
     let service = label(COMPOSE_LABELS[1], service_key(&config.stack, &config.identity.service_name));
     // Docker lists the ports itself outside routed networks, and a job without a name must not receive requests.
-    if body.networking_config.is_none() || config.exposed.is_none() {
+    if body.networking_config.is_none() || config.exposed.is_none() || is_run(config) {
         return;
     }
     body.exposed_ports = Some(config.declared_ports.clone());
@@ -30,6 +30,13 @@ pub(super) fn describe(body: &mut ContainerCreateBody, config: &ContainerConfig,
         let missing = missing_traefik_ports(present, &format!("{service}_{project}"));
         labels.extend(missing.into_iter().map(|label| (label, lowest.to_string())));
     }
+}
+
+/// A run inherits its service's routers under another name, and Traefik drops a router that has two definitions.
+fn is_run(config: &ContainerConfig) -> bool {
+    let is_unchecked =
+        config.container.healthcheck.as_ref().is_some_and(|check| check.test == HealthTest::Disabled);
+    is_unchecked && config.identity.service_name.contains("-run-")
 }
 
 /// The labels whose value Traefik would take from `NetworkSettings.Ports`, which Docker leaves empty for a network

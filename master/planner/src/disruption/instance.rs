@@ -17,8 +17,7 @@ use skein_master_state::{
 
 use super::{Assessment, Blocker, Obstacle, Ruling};
 use crate::{
-    data_placement::Replica,
-    proxy_backends,
+    data_placement::{Replica, proxy_backends},
     scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
 };
 

@@ -18,7 +18,11 @@ services:
     restart: always
     command: /traefik --api --providers.docker --providers.docker.network=proxy --global.checknewversion=false
     ports: ['8080:80']
-    volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro', '/mnt/traefik:/traefik:ro']
+    volumes:
+      - /var/run/docker.sock:/var/run/docker.sock:ro
+      - /mnt/traefik:/traefik:ro
+      - /lib:/lib:ro # The binary needs the dynamic loader.
+      - /lib64:/lib64:ro
     labels: ['traefik.http.routers.api.rule=Host(`api`)', traefik.http.routers.api.service=api@internal]
 networks: { default: { name: proxy } }
 ";
@@ -72,6 +76,19 @@ pub async fn traefik_discovers_every_replica_and_docker_compose_none() -> Result
     let before = server.run(list).await?;
     server.run("cd who && /mnt/compose down --remove-orphans").await?;
     ensure!(before.lines().count() == 3 && server.run(list).await? == before);
+
+    let run = format!("cd who && {skein} compose run -d -p 9229:9229 --name debug web sleep 999");
+    server.run(&run).await?;
+    let labels = wait::until("the run has a container", LIMIT, async || {
+        for agent in &cluster.agents {
+            if let Ok(labels) = agent.machine.run("docker inspect -f '{{.Config.Labels}}' debug").await {
+                return Ok(labels);
+            }
+        }
+        Err(String::new())
+    })
+    .await?;
+    ensure!(labels.contains("traefik.enable") && !labels.contains("server.port"), "{labels}");
     cluster.machines.passed();
     Ok(())
 }

@@ -407,7 +407,9 @@ impl<'a> PlanDraft<'a> {
                     self.assign(waiting, placed);
                 }
                 PlacementDecision::Unplaced { mut explanation } => {
-                    if item.is_home && item.pinned == crate::proxy_backends::tied_node(self.state, spec) {
+                    if item.is_home
+                        && item.pinned == crate::data_placement::proxy_backends::tied_node(self.state, spec)
+                    {
                         explanation = explanation.replace(crate::scheduler::HOME, "its proxy is on ");
                     }
                     if item.is_home

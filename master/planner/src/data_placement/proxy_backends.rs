@@ -2,12 +2,12 @@
 //!
 //! Invariant: data and the user's placement rules take precedence, and no running instance moves for a proxy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{NodeId, instance::Slot, service::ServiceSpec};
 use skein_master_state::ClusterState;
 
-use crate::data_placement::{PlannedNodes, Replica, conflict, has_project_data};
+use super::{PlannedNodes, Replica, conflict, has_project_data};
 
 pub(crate) const TIE_REASON: &str =
     "its proxy discovers containers only on one node; to let it run on others, use x-skein.routes";
@@ -15,7 +15,7 @@ pub(crate) const TIE_REASON: &str =
 /// The node to which a proxy ties the service.
 pub(crate) fn tied_node(state: &ClusterState, spec: &ServiceSpec) -> Option<NodeId> {
     let is_free = spec.awaits_discovery()
-        && !(spec.mode.is_per_node() || spec.placement.selects_nodes())
+        && !(spec.mode.is_per_node() || spec.mode.is_job() || spec.placement.selects_nodes())
         && !(has_project_data(spec) || conflict(spec, spec));
     is_free
         .then(|| proxy_node(state, spec))?
@@ -24,9 +24,12 @@ pub(crate) fn tied_node(state: &ClusterState, spec: &ServiceSpec) -> Option<Node
 
 /// Warns if a proxy may miss replicas. The spec has been applied to `state`.
 pub(crate) fn warning(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
-    let is_affected =
-        state.node_count() > 1 && spec.awaits_discovery() && spec.docker_socket_mount().is_none();
-    let service = state.service_by_name(&spec.name).filter(|_| is_affected)?;
+    let service =
+        state.service_by_name(&spec.name).filter(|_| state.node_count() > 1 && !spec.mode.is_job())?;
+    if is_proxy(state, spec) {
+        return missed_backends(state, spec);
+    }
+    spec.awaits_discovery().then_some(())?;
     let Some(proxy) = proxy_node(state, spec) else {
         return Some(format!(
             "spec.container.labels: a proxy discovers containers only on its own node, and {} has no proxy that stays \
@@ -51,18 +54,44 @@ pub(crate) fn warning(state: &ClusterState, spec: &ServiceSpec) -> Option<String
     ))
 }
 
-/// The one node on which proxies look for this service. The socket's holder may be in a private network of its stack.
+/// Counts the services of other stacks that run elsewhere. The caller may not be allowed to see their names.
+fn missed_backends(state: &ClusterState, proxy: &ServiceSpec) -> Option<String> {
+    let node = fixed_node(state, proxy)?;
+    let backends = state.services().filter(|one| {
+        one.owner.is_none() && one.spec.stack() != proxy.stack() && one.spec.awaits_discovery()
+    });
+    let missed = backends.filter(|backend| {
+        state.instances_of(backend.id).any(|one| one.is_live() && one.node.is_some_and(|own| own != node))
+            && proxy_node(state, &backend.spec) == Some(node)
+    });
+    let (count, node) = (missed.count(), state.node_name(node));
+    (count > 0).then(|| format!(
+        "spec.container.mounts: the proxy on {node} misses replicas of {count} of its backends on other nodes: run \
+         skein compose up -d --force-recreate in their projects"
+    ))
+}
+
+fn is_proxy(state: &ClusterState, spec: &ServiceSpec) -> bool {
+    spec.discovers_backends(state.services_of_stack(spec.stack()).map(|one| &*one.spec))
+}
+
+/// The one node on which proxies look for this service. Running proxies take precedence, then those in its networks.
 fn proxy_node(state: &ClusterState, backend: &ServiceSpec) -> Option<NodeId> {
     let networks = backend.networks();
-    let reaches = |one: &ServiceSpec| {
-        one.networking.host || one.networks().keys().any(|name| networks.contains_key(name))
-    };
-    let deployed = state.services().filter(|one| one.owner.is_none() && !one.deleting);
-    let proxies = deployed.filter(|one| one.spec.docker_socket_mount().is_some()).filter(|proxy| {
-        let stack = || state.services_of_stack(proxy.spec.stack()).map(|one| &*one.spec);
-        proxy.spec.discovers_backends(stack()) && stack().any(reaches)
-    });
-    let mut nodes: BTreeSet<_> = proxies.map(|proxy| fixed_node(state, &proxy.spec)).collect();
+    let is_peer = |one: &ServiceSpec| one.networks().keys().any(|name| networks.contains_key(name));
+    let mut ranked: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for proxy in
+        state.services().filter(|one| one.owner.is_none() && !one.deleting && is_proxy(state, &one.spec))
+    {
+        let spec = &proxy.spec;
+        // The socket's holder may be in a private network of its stack.
+        let is_near = state.services_of_stack(spec.stack()).any(|one| is_peer(&one.spec));
+        if is_near || spec.networking.host {
+            let is_stopped = proxy.stop_phase().is_some() || spec.replicas() == Some(0);
+            ranked.entry((is_stopped, !is_near)).or_default().insert(fixed_node(state, spec));
+        }
+    }
+    let (_, mut nodes) = ranked.pop_first()?;
     nodes.pop_first()?.filter(|_| nodes.is_empty())
 }
 
@@ -130,11 +159,28 @@ mod tests {
     }
 
     #[test]
+    fn idle_and_unrelated_proxies_do_not_count() {
+        let mut cluster = cluster_at(FeatureLevel::NEWEST);
+        let [mut idle, mut unrelated] =
+            ["shop_traefik0", "other_traefik"].map(|name| on("n1", project(name, &["/run/docker.sock"])));
+        idle.mode = ServiceMode::Replicated { replicas: 0 };
+        unrelated.labels.insert(STACK_LABEL.to_owned(), "other".to_owned());
+        unrelated.networking.host = true;
+        let [.., id] =
+            [idle, unrelated, proxy("shop_traefik"), backend("true")].map(|spec| cluster.create(spec));
+        assert_eq!(replicas_at_proxy(&mut cluster, id), 3);
+    }
+
+    #[test]
     fn running_backends_stay_when_a_proxy_appears() {
         let mut cluster = cluster_at(FeatureLevel::NEWEST);
         let id = cluster.create(backend("true"));
         cluster.settle();
-        cluster.create(proxy("shop_traefik"));
+        let mut edge = proxy("edge_traefik");
+        edge.labels.insert(STACK_LABEL.to_owned(), "edge".to_owned());
+        edge.networking.host = true;
+        cluster.create(edge.clone());
+        assert!(warning(&cluster.state, &edge).unwrap().contains("1 of its backends"));
         assert_eq!(replicas_at_proxy(&mut cluster, id), 1);
         assert!(warning(&cluster.state, &backend("true")).unwrap().ends_with("--force-recreate"));
     }
