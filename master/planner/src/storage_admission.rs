@@ -27,6 +27,7 @@ use skein_master_state::{
     command::Precondition,
     state::{DataKind, Service},
     storage::data_locations::FoundData,
+    workloads::lifecycle::StackAction,
 };
 
 pub use self::home_paths::HomeQuery;
@@ -94,6 +95,10 @@ pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<Str
     let specs = match command {
         _ if !state.supports(Capability::StorageAdmission) => Vec::new(),
         CommandKind::ScaleService { replicas: 0, .. } => Vec::new(),
+        CommandKind::ControlStack(command) if let StackAction::Create(instances) = &command.action => {
+            let services = state.services().filter(|one| instances.iter().any(|new| new.service == one.id));
+            services.map(|one| one.spec.clone()).collect()
+        }
         CommandKind::ControlStack(command) => {
             state.started_by(command).into_iter().map(|(_, spec)| spec).collect()
         }

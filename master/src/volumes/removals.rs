@@ -64,7 +64,7 @@ impl LeaderVolumes {
         stack: &str,
         removal: &StackRemoval,
     ) -> Vec<Result<String, VolumeError>> {
-        let mut volumes = match async { self.of_node(self.reach(&[node]).await?).await }.await {
+        let mut volumes = match async { self.all_of_node(self.reach(&[node]).await?).await }.await {
             Ok(volumes) => volumes,
             Err(error) => return vec![Err(error)],
         };
@@ -73,7 +73,7 @@ impl LeaderVolumes {
             removal.volumes.contains(&volume.name) && !belongs_to_others(&state, stack, node, &volume.name)
         });
         let (mut results, node_name) = (Vec::new(), state.node_name(node));
-        for volume in &volumes {
+        for volume in volumes.iter().filter(|one| !one.left_behind) {
             let line = format!("{} removed from {node_name}", volume.name);
             results.push(self.remove(node, volume.name.clone()).await.map(|()| line));
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 use skein_common::service::{Mount, MountKind, ServiceSpec};
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, DataRecord, Service},
+    state::{DataKind, DataRecord},
 };
 
 use super::{StorageAdmission, StorageIntent, StorageSurvey, StorageUse, describe};
@@ -32,7 +32,7 @@ pub(super) fn find(
             .map_or_else(|| describe(&record.source), |home| home.path.clone());
         let (name, target, node) = (&new.name, &record.target, state.node_name(record.node));
         let may_drop =
-            intent.single_files.contains(&record.source) || stays_with_server(admission, new, record);
+            intent.single_files.contains(&record.source) || stays_with_writer(admission, new, record);
         if may_drop && at(&new.container.mounts, record).is_none() {
             return (format!("{name} no longer mounts {data}, which remains on {node}"), true);
         }
@@ -92,28 +92,18 @@ pub(super) fn find(
     found
 }
 
-/// Whether a worker only gives up a volume that a server with its image keeps at the same path. Just any other user is
-/// no evidence: a database would start empty because its backup job keeps the volume.
-fn stays_with_server(admission: StorageAdmission<'_>, new: &ServiceSpec, record: &DataRecord) -> bool {
-    let StorageAdmission { before, after, .. } = admission;
-    let Some(worker) = before.service_by_name(&new.name) else { return false };
-    let old = &worker.spec.container;
-    let serves = |one: &Service| {
-        one.lifecycle.has_served || one.spec.is_declared_server() || !one.spec.ports.is_empty()
-    };
-    let mount =
-        at(&old.mounts, record).filter(|one| one.kind == MountKind::Volume && one.source == record.source);
-    let keeps = |one: &Service| {
-        one.is_active() && mount.is_some_and(|mount| one.spec.container.mounts.contains(mount))
-    };
-    !serves(worker)
-        && new.data_mounts().all(|mount| old.mounts.iter().any(|one| one.target == mount.target))
-        && before.services_of_stack(new.stack()).any(|one| {
-            serves(one)
-                && one.spec.container.image == old.image
-                && keeps(one)
-                && after.service(one.id).is_some_and(|updated| keeps(updated))
-        })
+/// Whether the service could only read data that another one keeps. A writer would continue in its container's files.
+fn stays_with_writer(admission: StorageAdmission<'_>, new: &ServiceSpec, record: &DataRecord) -> bool {
+    let old =
+        admission.before.service_by_name(&new.name).and_then(|one| at(&one.spec.container.mounts, record));
+    let others = admission
+        .after
+        .services_of_stack(new.stack())
+        .filter(|one| !one.deleting && one.spec.name != new.name);
+    old.is_some_and(|mount| mount.read_only)
+        && others
+            .flat_map(|one| &one.spec.container.mounts)
+            .any(|mount| mount.source == record.source && !mount.read_only)
 }
 
 /// The engine applies driver options only when it creates a volume.

@@ -126,16 +126,20 @@ impl Api {
         let write = checks.write(request_id, validate_only, &("control_stack", &command))?;
         // The storage of the services that start is checked, and a follower may not know yet that they are stopped.
         self.store.linearize().await?;
+        let mut intent = StorageIntent::default();
         if matches!(command.action, StackAction::Create(_)) {
             let state = read::snapshot(&self.store);
             let services = state.selected_by(&command);
+            // The deployment has confirmed the storage of a definition that has had no instance since.
+            intent.accepts_change =
+                !services.iter().flat_map(|one| state.instances_of(one.id)).any(|one| state.is_current(one));
             let place = move || {
                 missing_containers(&state, &services, &mut || InstanceId::from_random(rand::random()))
             };
             Arc::make_mut(&mut command).action = StackAction::Create(blocking::run(place).await);
         }
         let kind = CommandKind::ControlStack(command.clone());
-        let written = self.run_with_storage(&write, kind, StorageIntent::default()).await?;
+        let written = self.run_with_storage(&write, kind, intent).await?;
         let mut services = written.state.selected_by(&command);
         // Before a stack's first deployment, the CLI uses a dry run to find out whether the masters can stop services.
         if matches!(command.action, StackAction::Stop) && services.is_empty() && !validate_only {

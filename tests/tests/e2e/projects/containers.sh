@@ -278,6 +278,15 @@ END
     restore second
     [ "$(docker run --rm -v shop_old:/old box:1 cat /old/dump)" = first ]
 
+    compose stop
+    docker rm shop-db-1
+    docker volume rm shop_new
+    is_refused() { compose cp dump db:/tmp 2>&1 | grep 'no longer exists'; }
+    eventually is_refused
+    compose down
+    compose create --accept-storage-change
+    restore third
+
     compose down
     docker volume rm shop_new
     compose create 2>&1 | grep 'no longer exists'

@@ -3,7 +3,7 @@
 use std::{
     io::{self, IsTerminal as _},
     slice,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use skein_output::{instance, service::name};
@@ -25,6 +25,7 @@ use crate::{
 };
 
 const POLL: Duration = Duration::from_millis(200);
+const CREATED_WITHIN: Duration = Duration::from_mins(10);
 
 #[derive(Debug, clap::Args)]
 pub struct ReplicaArgs {
@@ -199,7 +200,7 @@ fn replicas_for_copy<'a>(
 /// `create` only stores a definition, so the first copy creates the containers. Reports what delays or prevents that.
 async fn create_missing(app: &App, project: &Project, service: &v1::Service) -> Result<(), Failure> {
     app.api.create_containers(&project.stack, name(service)).await?;
-    let mut shown = String::new();
+    let (mut shown, began) = (String::new(), Instant::now());
     loop {
         let mut missing = ps::containers(app, service).await?;
         missing.retain(|one| !one.id.is_empty() && !has_container(one));
@@ -209,7 +210,9 @@ async fn create_missing(app: &App, project: &Project, service: &v1::Service) -> 
             app.terminal.note(&format!("{}: {text}", name(service)));
             shown = text;
         }
-        if missing.iter().all(|one| ps::state(one) != "created" || instance::is_wanted(one)) {
+        if began.elapsed() > CREATED_WITHIN
+            || missing.iter().all(|one| ps::state(one) != "created" || instance::is_wanted(one))
+        {
             return Ok(());
         }
         sleep(POLL).await;

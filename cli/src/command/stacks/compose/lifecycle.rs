@@ -261,18 +261,19 @@ pub async fn down(app: &App, project: &Project, args: &DownArgs) -> Result<(), F
         request.services = names(&services);
     }
     let pushed = async || match args.rmi {
-        Some(_) => app.api.images(Some(&project.stack)).await.unwrap_or_default(),
-        None => Vec::new(),
+        Some(_) => app.api.images(Some(&project.stack)).await.ok(),
+        None => None,
     };
     let before = pushed().await;
     stack::remove_stack(app, request, &services, &wait_for_stops(&services, args.timeout)).await?;
-    remove_local_images(app, built, before, &pushed().await).await;
+    let (before, kept) = before.zip(pushed().await).unwrap_or_default();
+    remove_local_images(app, built, &before, &kept).await;
     Ok(())
 }
 
 /// If this computer is a node, its Docker also has a tag for each pushed image.
-async fn remove_local_images(app: &App, built: Vec<String>, pushed: Vec<v1::Image>, kept: &[v1::Image]) {
-    let mut tags: Vec<_> = pushed.into_iter().map(|one| one.reference).collect();
+async fn remove_local_images(app: &App, built: Vec<String>, pushed: &[v1::Image], kept: &[v1::Image]) {
+    let mut tags: Vec<_> = pushed.iter().map(|one| one.reference.clone()).collect();
     tags.retain(|tag| kept.iter().all(|one| one.reference != *tag));
     for image in [built, tags].concat() {
         if let Err(error) = docker::remove(app, &image).await {

@@ -1,13 +1,10 @@
 //! A project does not start without data that the records do not show, or that has another name.
 
-use skein_common::{
-    instance::ObservedVolume,
-    service::{PortPublishing, STACK_LABEL},
-};
+use skein_common::{instance::ObservedVolume, service::STACK_LABEL};
 use skein_master_state::workloads::lifecycle::{StackAction, StackCommand, StartOptions};
 
 use super::*;
-use crate::{testing::publishing, volume_tasks::removal::belongs_to_others};
+use crate::volume_tasks::removal::belongs_to_others;
 
 fn in_stack(stack: &str, key: &str, volume: &str) -> ServiceSpec {
     let mut spec = project(&format!("{stack}_{key}"), &[&format!("{stack}_{volume}")]);
@@ -242,22 +239,16 @@ fn a_foreign_writer_blocks_a_volume_on_a_disk_but_not_shared_storage() {
 }
 
 #[test]
-fn only_a_worker_may_drop_a_volume_that_its_server_keeps() {
-    let web = publishing(in_stack("shop", "web", "media"), 80, PortPublishing::Ingress { port: None });
-    let [worker, mut other] = ["worker", "other"].map(|key| in_stack("shop", key, "media"));
-    "other:1".clone_into(&mut other.container.image);
+fn only_a_reader_may_drop_a_volume_that_a_writer_keeps() {
+    let mut all = ["web", "worker", "reader"].map(|key| in_stack("shop", key, "media"));
+    all[2].container.mounts[0].read_only = true;
     let mut site = SurveyedCluster::with_data(&[("n1", "shop_media")]);
-    site.submit(deployment(vec![web.clone(), worker.clone(), other.clone()], &[])).unwrap();
-    let mut moved = worker.clone();
-    "/elsewhere".clone_into(&mut moved.container.mounts[0].target);
-    let [web, worker, other] = [web, worker, other].map(|mut spec| {
+    site.submit(deployment(all.to_vec(), &[])).unwrap();
+    let [_, worker, reader] = all.map(|mut spec| {
         spec.container.mounts.clear();
         spec
     });
-    for changed in [vec![web.clone()], vec![other], vec![moved], vec![worker.clone(), web]] {
-        let expected = format!("the data of {} at /data", changed[0].name);
-        assert!(site.submit(deployment(changed, &[])).unwrap_err().contains(&expected));
-    }
-    site.deploy(worker).unwrap();
-    assert!(site.warnings.contains("shop_worker no longer mounts volume shop_media"));
+    site.rejects(worker, "no mount there");
+    site.deploy(reader).unwrap();
+    assert!(site.warnings.contains("shop_reader no longer mounts volume shop_media"));
 }
