@@ -1,4 +1,4 @@
-//! Owners, deferred rollouts of secrets and the privileges of version 0.3.
+//! Owners, deferred rollouts of secrets, the privileges of version 0.3, and tokens in commands.
 
 use std::sync::Arc;
 
@@ -61,4 +61,20 @@ fn deployments_work_during_an_upgrade_but_grants_wait() {
     assert!(commands().iter().all(|command| required_level(command) == FeatureLevel::THIRD));
     let reduced = |command: Command| required_level(&command.for_level(FeatureLevel::SECOND)).number();
     assert_eq!(commands().into_iter().map(reduced).collect::<Vec<_>>(), [2, 2, 3, 3]);
+}
+
+#[test]
+fn a_command_with_a_token_loads() {
+    let user = User {
+        name: "ann".to_owned(),
+        role: Role::Operator,
+        stacks: [].into(),
+        privileges: [].into(),
+        restricted: false,
+    };
+    let actor = Actor::TokenHolder { user: Arc::new(user), token: Digest([2; 32]) };
+    let commands = [Command::by(actor, CommandKind::StopRebalance)];
+    let bytes = golden("token_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    assert_eq!(required_level(&commands[0]), FeatureLevel::SIXTH);
 }
