@@ -1,6 +1,6 @@
 //! Finds the node that already has the data which a replica is about to use.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 use skein_common::{
     NodeId,
@@ -111,13 +111,21 @@ pub(super) fn locate(
 /// Anonymous volumes do not hold a replica once it mounts other named volumes in their places.
 fn node_of_latest_data(state: &ClusterState, replica: &StorageUse<'_>) -> Option<NodeId> {
     let (service, slot) = (replica.service, Slot::Number(replica.slot));
-    let node = state.volumes().latest_data(service, service.generation, slot)?.node;
-    let mut records = state.volumes().data_records(service, slot).iter().filter(|one| one.node == node);
+    let latest = state.volumes().latest_data(service, service.generation, slot)?;
+    let node = latest.node;
+    let records = state.volumes().data_records(service, slot).iter().filter(|one| one.node == node);
+    // Mounts that the service has dropped do not hold it either.
+    let mut records = records.filter(|one| match one.kind {
+        DataKind::AnonymousVolume => one.generation == latest.generation,
+        _ => service.spec.data_mounts().any(|mount| {
+            mount.source == one.source || (mount.target == one.target && one.instance == latest.instance)
+        }),
+    });
     let is_replaced = records.all(|record| {
         record.kind == DataKind::AnonymousVolume
             && service.spec.data_mounts().any(|mount| {
                 mount.kind == MountKind::Volume
-                    && mount.target == record.target
+                    && Path::new(&mount.target) == Path::new(&record.target)
                     && mount.source != record.source
             })
     });

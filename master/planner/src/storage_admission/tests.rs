@@ -356,7 +356,7 @@ fn an_empty_volume_does_not_bind_a_service_to_a_drained_node() {
 #[test]
 fn a_service_follows_the_copy_that_replaces_its_anonymous_volume() {
     let mut site = SurveyedCluster::with_data(&[("n2", "copy")]);
-    let db = site.runs_on(on("n1", project("db", &[])), "n1");
+    let db = site.runs_on(on("n1", project("db", &["/dropped"])), "n1");
     report_volume(&mut site.cluster, db, true, "");
     let mut spec = project("db", &["copy"]);
     spec.container.mounts[0].target = "/mnt/data".to_owned();

@@ -166,11 +166,18 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     let rest = app.api.node(node).await?;
     let stranded: BTreeSet<_> =
         unsaved(&rest, &backups).map(|data| &data.owner).filter(|name| !all.contains(*name)).collect();
-    let next = if failures.is_empty() { "bring the node back" } else { "fix the causes above and retry" };
+    let retry = if failures.is_empty() { "" } else { "\nnext: fix the causes above and retry" };
+    let abandon = if stranded.is_empty() && !failures.iter().any(|(_, failure)| failure.is_not_found()) {
+        String::new()
+    } else {
+        format!(
+            "\nnext: for data without a backup, bring the node back, or give it up: skein node rm {node} --force"
+        )
+    };
     match failures.len() + stranded.len() {
         0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
         count => Err(Failure::Failed(format!(
-            "{count} of {} replicas were not restored\nnext: {next}, or give up their data: skein node rm {node} --force",
+            "{count} of {} replicas were not restored{retry}{abandon}",
             all.len() + stranded.len()
         ))),
     }
