@@ -84,9 +84,9 @@ pub async fn a_node_with_an_anonymous_volume_leaves_as_advised() -> Result<()> {
     n2.run("mkdir -p /srv/up && touch /srv/up/file").await?;
     n1.write(
         "compose.yaml",
-        "{ name: shop, x-skein: { send_files: true }, \
+        "{ name: shop, \
          services: { db: &db { image: 'box:1', pull_policy: never, init: true, command: sleep 9999, \
-         volumes: [/data] }, web: { <<: *db, volumes: ['/srv/up:/up'] } } }",
+         volumes: [/data] }, web: { <<: *db, x-skein: { send_files: true }, volumes: ['/srv/up:/up'] } } }",
     )?;
     n1.run("skein backup enable && skein node pause n1 && skein compose up -d && skein node activate n1")
         .await?;
