@@ -29,7 +29,7 @@ use skein_common::{
     alert::{AlertConfig, Silence},
     cluster::{ClusterConfig, RebalanceGoal},
     config::ConfigSpec,
-    instance::{DesiredState, PortBinding, Slot},
+    instance::{DesiredState, PortBinding},
     node::{Availability, Liveness, NodeDescription},
     placement::DeviceShare,
     pool::{ManualSize, PoolSpec},
@@ -43,6 +43,7 @@ use crate::workloads::command_runs::StepLaunch;
 use crate::workloads::deployments::{DeployStack, DeploymentVerdict};
 use crate::workloads::handovers::HandoverStep;
 use crate::workloads::images::ImageCommand;
+pub use crate::workloads::lifecycle::NewInstance;
 use crate::workloads::lifecycle::{RemovalVerdict, StackCommand};
 
 use crate::{
@@ -518,30 +519,6 @@ pub enum RolloutVerdict {
     /// The rollout continues in spite of the failure. This is reported once.
     Continue,
     RollBack,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewInstance {
-    pub id: InstanceId,
-    pub service: ServiceId,
-    pub slot: Slot,
-    pub generation: Generation,
-    /// `None` = not placed yet. It is not placed before `not_before`.
-    pub placed: Option<(NodeId, Vec<PortBinding>)>,
-    /// The node's generic resources that are allocated to the instance, when it is placed.
-    #[serde(default)]
-    pub devices: Vec<DeviceShare>,
-    pub not_before: Timestamp,
-    /// See `Instance::failures`.
-    #[serde(default)]
-    pub failures: u32,
-    /// See `Instance::beside`.
-    #[serde(default)]
-    pub beside: Option<InstanceId>,
-    /// See `Instance::moves_to`.
-    #[serde(default)]
-    pub moves_to: Option<NodeId>,
-    pub explanation: String,
 }
 
 /// Assigns an instance to a node.

@@ -11,12 +11,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use skein_common::{
-    Revision, ServiceId, Timestamp, Violations,
-    instance::Slot,
+    InstanceId, NodeId, Revision, ServiceId, Timestamp, Violations,
+    instance::{PortBinding, Slot},
+    placement::DeviceShare,
     service::{Generation, image_reference_error, is_volume_name},
 };
-
-use crate::command::NewInstance;
 
 const MAX_TIMEOUT: Duration = Duration::from_hours(24);
 const MAX_STACK_NAME: usize = 253;
@@ -79,6 +78,30 @@ pub enum StackAction {
     Remove(RemoveOptions),
     /// Adds these instances with [`skein_common::instance::Instance::never_starts`].
     Create(Vec<NewInstance>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewInstance {
+    pub id: InstanceId,
+    pub service: ServiceId,
+    pub slot: Slot,
+    pub generation: Generation,
+    /// `None` = not placed yet. It is not placed before `not_before`.
+    pub placed: Option<(NodeId, Vec<PortBinding>)>,
+    /// The node's generic resources that are allocated to the instance, when it is placed.
+    #[serde(default)]
+    pub devices: Vec<DeviceShare>,
+    pub not_before: Timestamp,
+    /// See `Instance::failures`.
+    #[serde(default)]
+    pub failures: u32,
+    /// See `Instance::beside`.
+    #[serde(default)]
+    pub beside: Option<InstanceId>,
+    /// See `Instance::moves_to`.
+    #[serde(default)]
+    pub moves_to: Option<NodeId>,
+    pub explanation: String,
 }
 
 /// See `StartOptions` in the API.
