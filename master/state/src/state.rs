@@ -21,6 +21,7 @@ mod maintenance;
 mod owners;
 mod past_objects;
 mod pools;
+mod published_ports;
 mod read;
 mod removed_images;
 mod rollback_targets;

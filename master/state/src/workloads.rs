@@ -5,4 +5,3 @@ pub mod deployments;
 pub mod handovers;
 pub mod images;
 pub mod lifecycle;
-mod published_ports;

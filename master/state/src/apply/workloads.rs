@@ -6,6 +6,7 @@ pub(super) mod early_success;
 pub(super) mod generation;
 pub(super) mod history;
 pub(super) mod job_updates;
+pub(super) mod ports;
 pub(super) mod project_homes;
 pub(super) mod rollout;
 pub(super) mod service;

@@ -24,7 +24,8 @@ use crate::{
         workloads::{
             generation,
             job_updates::spec_of_run,
-            service::{changeable, check_no_run, check_start, delete},
+            ports::check_start,
+            service::{changeable, check_no_run, delete},
             stops,
         },
     },

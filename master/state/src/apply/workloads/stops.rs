@@ -11,7 +11,7 @@ use skein_common::{
     service::{JobPhase, ScheduleState},
 };
 
-use super::{early_success, service::check_start};
+use super::{early_success, ports::check_start};
 use crate::{
     apply::ApplyContext,
     command::Rejection,

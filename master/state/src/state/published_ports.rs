@@ -5,10 +5,10 @@
 
 use skein_common::{ServiceId, service::Protocol};
 
-use super::{command_runs::RunPurpose, lifecycle::StopPhase};
+use super::{ClusterState, Service};
 use crate::{
     capability::Capability,
-    state::{ClusterState, Service},
+    workloads::{command_runs::RunPurpose, lifecycle::StopPhase},
 };
 
 impl Service {
