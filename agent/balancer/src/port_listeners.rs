@@ -10,10 +10,7 @@ mod passthrough;
 
 use std::{
     io,
-    net::{
-        Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener as StdListener, TcpStream as StdStream,
-        UdpSocket,
-    },
+    net::{Ipv6Addr, Shutdown, SocketAddr, TcpListener as StdListener, TcpStream as StdStream, UdpSocket},
     rc::Rc,
     sync::Arc,
     thread,
@@ -224,7 +221,7 @@ impl ListenerThreads {
     /// Returns a socket for each thread, or more if the last run had more threads. The token is cancelled when the port
     /// is closed.
     ///
-    /// `::` stands for all addresses of both families. Each family has its own sockets, so that IPv4 works on a machine
+    /// `::` and `::1` stand for both families. Each family has its own sockets, so that IPv4 works on a machine
     /// without IPv6, and IPv4 clients do not appear under mapped addresses.
     fn open(
         &self,
@@ -234,10 +231,10 @@ impl ListenerThreads {
     ) -> io::Result<(Vec<Socket>, OpenPort, CancellationToken)> {
         let key = |address| SocketKey { part: ListeningPart::Balancer, protocol, address };
         let open = |address| self.sockets.open(key(address), self.orders.len(), &bind);
-        let is_dual_stack = address.ip() == Ipv6Addr::UNSPECIFIED;
-        let required = if is_dual_stack { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address };
+        let ipv4 = port_holders::included_ipv4(address.ip());
+        let required = ipv4.map_or(address, |ip| SocketAddr::new(ip, address.port()));
         let (mut sockets, mut keys) = (open(required)?, vec![key(required)]);
-        if is_dual_stack {
+        if ipv4.is_some() {
             match open(address) {
                 Ok(more) => {
                     sockets.extend(more);

@@ -272,14 +272,24 @@ pub struct BalanceTimeouts {
     pub hold: Option<Duration>,
 }
 
+impl PortAddress {
+    #[must_use]
+    pub fn is_ipv6_loopback(&self) -> bool {
+        self.address.is_some_and(|address| address.is_ipv6() && address.is_loopback())
+    }
+}
+
 impl BalancePolicy {
-    /// The only address at which nodes listen on a published port; `None` = all addresses.
+    /// The only address at which nodes listen on a published port; `None` = all addresses. `::1` includes
+    /// 127.0.0.1, and takes precedence over other entries.
     #[must_use]
     pub fn address_of(&self, protocol: Protocol, port: u16) -> Option<IpAddr> {
         if !self.loopback_ports.contains(&port) {
             return None;
         }
-        let exception = self.port_addresses.iter().find(|one| (one.protocol, one.port) == (protocol, port));
+        let exceptions =
+            self.port_addresses.iter().filter(|one| (one.protocol, one.port) == (protocol, port));
+        let exception = exceptions.min_by_key(|one| !one.is_ipv6_loopback());
         exception.map_or(Some(Ipv4Addr::LOCALHOST.into()), |one| one.address)
     }
 

@@ -158,9 +158,19 @@ impl PortHolders {
 }
 
 /// The addresses whose listeners would lose traffic to one at `address`. A more specific listener keeps its traffic.
-fn rivals(address: IpAddr) -> [IpAddr; 2] {
+fn rivals(address: IpAddr) -> Vec<IpAddr> {
     let includes_ipv4 = address.is_ipv4() || address.is_unspecified();
-    [address, if includes_ipv4 { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }]
+    let any: IpAddr = if includes_ipv4 { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    [address, any].into_iter().chain(included_ipv4(address).into_iter().flat_map(rivals)).collect()
+}
+
+/// The address at which a port on `::` or `::1` also listens.
+pub(crate) fn included_ipv4(address: IpAddr) -> Option<IpAddr> {
+    match address {
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Some(Ipv4Addr::UNSPECIFIED.into()),
+        IpAddr::V6(Ipv6Addr::LOCALHOST) => Some(Ipv4Addr::LOCALHOST.into()),
+        _ => None,
+    }
 }
 
 /// An unreadable table counts as empty. The bind then still finds a process without `SO_REUSEPORT`.

@@ -4,7 +4,7 @@
 //! of a project's port. Any other bind address causes a warning.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     net::{IpAddr, Ipv4Addr},
     ops::RangeInclusive,
 };
@@ -30,8 +30,8 @@ const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protoc
 #[derive(Debug, Default)]
 pub struct ServicePorts {
     pub ports: Vec<PortSpec>,
-    /// The published ports that are on a loopback address.
-    pub loopback: BTreeSet<(Protocol, u16)>,
+    /// The published ports that are on a loopback address: 127.0.0.1, or `::1`, which includes it.
+    pub loopback: BTreeMap<(Protocol, u16), IpAddr>,
     /// The ports of a project that are on the address of a private network.
     pub private: Vec<(PortSpec, IpAddr)>,
     /// The container ports that a project lists under `ports`, but only without a published number.
@@ -48,7 +48,7 @@ pub fn read(
     report: &mut DiagnosticReport,
 ) -> ServicePorts {
     let mut found: Vec<(PortSpec, String, SourcePosition)> = Vec::new();
-    let (mut loopback, mut private) = (BTreeSet::new(), Vec::new());
+    let (mut loopback, mut private) = (BTreeMap::new(), Vec::new());
     // The published ports at 127.0.0.1, and the items that ask for one elsewhere.
     let (mut at_localhost, mut elsewhere) = (BTreeSet::new(), Vec::new());
     for item in ports.and_then(|field| field.items(report)).unwrap_or_default() {
@@ -56,7 +56,8 @@ pub fn read(
         let is_loopback = address.is_some_and(|address| address.is_loopback());
         let numbers: Vec<_> =
             ports.iter().filter_map(|port| Some((port.protocol, published(port)?))).collect();
-        if address == Some(Ipv4Addr::LOCALHOST.into()) {
+        let ipv6_loopback = address.filter(|address| is_loopback && address.is_ipv6());
+        if address == Some(Ipv4Addr::LOCALHOST.into()) || ipv6_loopback.is_some() {
             at_localhost.extend(numbers.iter().copied());
         } else {
             elsewhere.push((item.path.clone(), item.node.at, is_loopback, numbers.clone()));
@@ -68,7 +69,10 @@ pub fn read(
                 .for_each(|port| port.publish = PortPublishing::Ingress { port: published(port) });
             // The same port is often listed for 127.0.0.1 and for ::1.
             ports.retain(|port| found.iter().all(|(known, ..)| known != port));
-            loopback.extend(numbers);
+            for number in numbers {
+                let known = loopback.entry(number).or_insert(IpAddr::V4(Ipv4Addr::LOCALHOST));
+                *known = ipv6_loopback.unwrap_or(*known);
+            }
         } else if let Some(address) = address.filter(|address| is_project && is_private(*address)) {
             private.extend(ports.iter().map(|port| (*port, address)));
         } else if let Some(address) = address.filter(|address| !address.is_unspecified()) {
@@ -84,8 +88,9 @@ pub fn read(
         found.extend(ports.into_iter().map(|port| (port, item.path.clone(), item.node.at)));
     }
     for (path, at, is_loopback, numbers) in elsewhere {
-        let is_moved =
-            |port: &(Protocol, u16)| loopback.contains(port) && !(is_loopback && at_localhost.contains(port));
+        let is_moved = |port: &(Protocol, u16)| {
+            loopback.contains_key(port) && !(is_loopback && at_localhost.contains(port))
+        };
         if let Some((_, port)) = numbers.into_iter().find(is_moved) {
             let message = format!("port {port} is open only at 127.0.0.1, which replaces this address");
             report.warn(at, &path, message);
@@ -145,13 +150,13 @@ const fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// Limits the `loopback` ports to 127.0.0.1, except those in [`OPEN_PORTS_LABEL`].
-pub fn limit_to_loopback(loopback: &BTreeSet<(Protocol, u16)>, spec: &mut ServiceSpec) {
+/// Limits the `loopback` ports to their addresses, except those in [`OPEN_PORTS_LABEL`].
+pub fn limit_to_loopback(loopback: &BTreeMap<(Protocol, u16), IpAddr>, spec: &mut ServiceSpec) {
     let open = kept_open(spec);
     let limited = |spec: &PortSpec| {
         let (protocol, port) = (spec.protocol, published(spec)?);
-        let is_local = loopback.contains(&(protocol, port)) && !open.contains(&port);
-        Some(PortAddress { protocol, port, address: is_local.then_some(Ipv4Addr::LOCALHOST.into()) })
+        let address = loopback.get(&(protocol, port)).copied().filter(|_| !open.contains(&port));
+        Some(PortAddress { protocol, port, address })
     };
     spec.balance.set_addresses(spec.ports.iter().filter_map(limited).collect());
 }

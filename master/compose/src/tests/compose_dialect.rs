@@ -458,6 +458,7 @@ fn a_project_opens_no_new_port_that_docker_keeps_private() {
         ),
         ("'1:1'", "back", Some("127.0.0.1"), true),
         ("'127.0.0.1:1:1'", "back", Some("127.0.0.1"), false),
+        ("'[::1]:1:1', '127.0.0.1:1:1'", "default", Some("::1"), false),
         ("'203.0.113.1:1:1'", "default", None, false),
         ("'1:1', '127.0.0.1:1:1/udp'", "default", None, false),
         ("'1:1', '10.0.0.1:1:1/udp'", "default", None, true),
@@ -491,6 +492,7 @@ fn a_port_that_is_moved_to_localhost_is_reported() {
     for (ports, warns) in [
         ("'1:1', '127.0.0.1:1:1/udp'", false),
         ("'127.0.0.2:1:1'", true),
+        ("'[::1]:1:1'", false),
         ("'[::1]:1:1', '127.0.0.1:1:1', '2:2'", false),
     ] {
         let stack = project(&format!("services: {{ db: {{ <<: *a, ports: [{ports}] }} }}"));

@@ -61,6 +61,10 @@ impl ClusterState {
         if ports.iter().any(|one| one.address != policy.address_of(one.protocol, one.port)) {
             policy.set_addresses(ports);
         }
+        // Agents of version 0.5 use the first entry. With `::1`, they would close 127.0.0.1.
+        let both = policy.port_addresses.iter().filter(|one| one.is_ipv6_loopback());
+        let fallbacks = both.map(|one| PortAddress { address: Some(Ipv4Addr::LOCALHOST.into()), ..*one });
+        policy.port_addresses = fallbacks.chain(policy.port_addresses.iter().copied()).collect();
         policy
     }
 
@@ -73,7 +77,7 @@ impl ClusterState {
                     || config.service_addresses().contains(address)
                     || config.instance_addresses().iter().any(|range| range.contains(address))
             }
-            IpAddr::V6(address) => address.is_loopback(),
+            IpAddr::V6(_) => false,
         };
         if is_reserved || address.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { address }
     }

@@ -34,10 +34,12 @@ x-box: &box
   environment: { WHO: $COMPOSE_PROJECT_NAME }
   command: sh -c 'echo $$WHO >/who; httpd -h /; until [ -e /end ]; do sleep 0.2; done'
 services:
-  web: { <<: *box, ports: ["8000:80"], networks: { default: { aliases: [site] } } }
+  web: { <<: *box, ports: ["8000:80", "[::1]:8001:80"], networks: { default: { aliases: [site] } } }
   peer: { <<: *box, ports: ["80"] }
 END
     compose up -d
+    eventually answers 127.0.0.1:8001 shop
+    if ip address show lo | grep -q ::1; then eventually answers '[::1]:8001' shop; fi
     local free
     free=$(compose port peer 80)
     eventually answers "$free" shop
