@@ -86,7 +86,7 @@ pub struct ContainerConfig {
     pub stack: String,
     /// The engine's id of the previous attempt's image; empty = use the image that `container` specifies.
     pub image: String,
-    /// The source of project files is a path on this node, and `network_of` is the engine's id of a container.
+    /// The source of project files is a path on this node, and `network_of` and `processes_of` are container ids.
     pub container: ContainerSpec,
     pub resources: ResourceRequirements,
     pub network: InstanceNetwork,

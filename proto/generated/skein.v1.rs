@@ -7718,6 +7718,9 @@ pub struct ContainerOptions {
     /// Commands that run in each container before it is stopped, for at most stop_grace.
     #[prost(message, repeated, tag = "10")]
     pub pre_stop: ::prost::alloc::vec::Vec<ProcessOverrides>,
+    /// Like `network_of`, for the process namespace. That service must not share the node's. Requires version 0.6.
+    #[prost(string, tag = "11")]
+    pub processes_of: ::prost::alloc::string::String,
 }
 /// A Docker logging driver. Logs are read from the data that Docker keeps locally, so no logs are available with `none`.
 #[derive(Debug)]

@@ -26,7 +26,7 @@ pub enum Interruption {
     Stopped,
     /// The node's address is no longer the one to which the container's ports are bound.
     Moved,
-    /// Its network interface is gone, or the container whose network it shares has exited.
+    /// Its network interface is gone, or the container whose namespace it shares has exited.
     Detached,
 }
 
@@ -79,7 +79,7 @@ impl fmt::Display for Interruption {
         f.write_str(match self {
             Self::Shutdown => "the machine or its container engine was restarted",
             Self::Stopped => "the container was stopped from outside Skein",
-            Self::Detached => "the container has lost its network",
+            Self::Detached => "the container has lost its network or process namespace",
             Self::Moved => "the node's address changed",
         })
     }

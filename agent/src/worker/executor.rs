@@ -144,21 +144,30 @@ impl Executor {
             .unwrap_or_default()
     }
 
-    /// The running container whose network a sidecar joins: that of the replica with its number, or else of the first.
-    async fn network_owner(&self, sidecar: &Assignment) -> Result<String, RuntimeError> {
-        let name = &sidecar.container.options().network_of;
+    /// The running container of `name` that a sidecar joins: that of the replica with its number, or else of the first.
+    async fn namespace_owner(&self, sidecar: &Assignment, name: &str) -> Result<String, RuntimeError> {
+        if name.is_empty() {
+            return Ok(String::new());
+        }
         let all = self.shared.assignments.lock().clone();
         let owners = all.iter().filter(|one| {
-            (&one.service_name, &one.stack, one.desired) == (name, &sidecar.stack, DesiredState::Run)
+            (one.service_name.as_str(), &one.stack, one.desired) == (name, &sidecar.stack, DesiredState::Run)
         });
         // The masters then place the sidecar where that service is now.
         let owner = owners.min_by_key(|one| (one.slot != sidecar.slot, one.slot, Reverse(one.generation)));
         let owner = owner.ok_or_else(|| RuntimeError::Rejected(format!("{name} has left the node")))?;
+        if name == sidecar.container.options().processes_of
+            && owner.container.host_access.as_ref().is_some_and(|access| access.pid)
+        {
+            return Err(RuntimeError::Rejected(format!(
+                "{name} shares the node's processes: use pid: host instead"
+            )));
+        }
         let containers =
             with_timeout(LOOK_LIMIT, self.runtime.list(self.owner, Some(owner.instance))).await?;
         let running = containers.into_iter().find(|one| one.status.is_running()).map(|one| one.id);
         running.ok_or_else(|| {
-            RuntimeError::NetworkPending(format!("waiting for {name}, whose network it shares"))
+            RuntimeError::NetworkPending(format!("waiting for {name}, whose namespace it shares"))
         })
     }
 
@@ -192,10 +201,12 @@ impl Executor {
     ) -> Result<(), RuntimeError> {
         let others = self.shared.assignments.lock().clone();
         self.project.prepare(assignment, &others, config).await?;
-        if !assignment.container.options().network_of.is_empty() {
-            let owner = self.network_owner(assignment).await?;
-            config.container.change_options(|options| options.network_of = owner);
-        }
+        let names = assignment.container.options();
+        let network = self.namespace_owner(assignment, &names.network_of).await?;
+        let processes = self.namespace_owner(assignment, &names.processes_of).await?;
+        config
+            .container
+            .change_options(|options| (options.network_of, options.processes_of) = (network, processes));
         Ok(())
     }
 

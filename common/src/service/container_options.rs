@@ -1,5 +1,7 @@
 //! Container settings that few services have. Most of them come from projects of `docker compose`.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{ContainerSpec, Generation, ProcessOverrides, ServiceSpec};
@@ -23,6 +25,7 @@ static NO_OPTIONS: ContainerOptions = ContainerOptions {
     runtime: String::new(),
     no_network: false,
     network_of: String::new(),
+    processes_of: String::new(),
     project: None,
     post_start: Vec::new(),
     pre_stop: Vec::new(),
@@ -44,6 +47,9 @@ pub struct ContainerOptions {
     pub no_network: bool,
     /// The container joins the network namespace of this service of its stack, and restarts with it.
     pub network_of: String,
+    /// Like `network_of`, for the process namespace.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub processes_of: String,
     /// Set if the container belongs to a Compose project. Otherwise, each generation has its own anonymous volumes.
     #[serde(rename = "volume_epoch")]
     pub project: Option<ProjectMembership>,
@@ -67,13 +73,18 @@ impl ContainerOptions {
         (self != NO_OPTIONS).then(|| Box::new(self))
     }
 
-    /// The rule that places a container on the node whose network it joins.
+    /// Whether the container joins a namespace of this service.
     #[must_use]
-    pub fn required_affinity(&self) -> Option<Affinity> {
-        let (service, key) = (self.network_of.clone(), TopologyKey::Node);
-        (!service.is_empty()).then_some(Affinity {
-            service,
-            key,
+    pub fn is_sidecar_of(&self, service: &str) -> bool {
+        self.network_of == service || self.processes_of == service
+    }
+
+    /// The rules that place a container on the node whose namespaces it joins.
+    pub fn required_affinities(&self) -> impl Iterator<Item = Affinity> {
+        let services = BTreeSet::from([&self.network_of, &self.processes_of]);
+        services.into_iter().filter(|service| !service.is_empty()).map(|service| Affinity {
+            service: service.clone(),
+            key: TopologyKey::Node,
             direction: AffinityKind::Near,
             weight: None,
         })
@@ -158,13 +169,16 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
         matches!(swap, 0 | -1) || u64::try_from(swap).is_ok_and(|swap| (1..=swap).contains(&limit)),
         "includes the memory, so it requires a memory limit that is not larger",
     );
-    require(
-        "network_of",
-        options.required_affinity().is_none_or(|rule| {
-            rule.service != spec.name && !options.no_network && spec.placement.affinities.contains(&rule)
-        }),
-        "must be another service, to which this one has a required affinity",
-    );
+    for rule in options.required_affinities() {
+        let is_network = rule.service == options.network_of;
+        require(
+            if is_network { "network_of" } else { "processes_of" },
+            rule.service != spec.name
+                && !(is_network && options.no_network)
+                && spec.placement.affinities.contains(&rule),
+            "must be another service, to which this one has a required affinity",
+        );
+    }
     require(
         if options.no_network { "no_network" } else { "network_of" },
         !is_isolated || (spec.ports.is_empty() && !spec.networking.host),

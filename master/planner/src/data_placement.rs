@@ -78,7 +78,7 @@ impl<'a> Replica<'a> {
         let (spec, volumes) = (&service.spec, state.volumes());
         let home = spec.placement.home.as_deref()?;
         let stack = state.services_of_stack(spec.stack()).map(AsRef::as_ref);
-        let sidecars = stack.filter(|one: &&Service| one.spec.container.options().network_of == spec.name);
+        let sidecars = stack.filter(|one: &&Service| one.spec.container.options().is_sidecar_of(&spec.name));
         let mut group = [service].into_iter().chain(self.partners()).chain(sidecars);
         let tied = group.find(|one| one.spec.home_tie().is_some())?;
         let node = volumes.node_with_paths(&tied.spec).or_else(|| volumes.node_of(home))?;

@@ -155,6 +155,10 @@ capabilities! {
         ChatReceivers,
     }
     SIXTH {
+        /// A container can join the process namespace of another service.
+        SharedProcesses,
+    }
+    SIXTH {
         /// A move of volumes includes the anonymous ones.
         AnonymousVolumeMoves,
     }

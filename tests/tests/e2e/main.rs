@@ -169,6 +169,7 @@ fn data_tests() -> Vec<MachineTest> {
         deployments::traffic_follows_deployments_and_their_rollbacks,
         projects::containers_see_what_they_see_with_docker_compose,
         projects::containers::a_container_keeps_its_name_files_and_log,
+        projects::containers::a_sidecar_follows_the_processes_of_its_service,
         projects::containers::a_pause_lasts_until_a_user_ends_it,
         projects::containers::watch_applies_edits_and_keeps_other_files,
         projects::project_files_move_and_never_replace_what_a_container_wrote,

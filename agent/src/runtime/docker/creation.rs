@@ -164,6 +164,9 @@ impl DockerRuntime {
         if !options.network_of.is_empty() {
             sidecars::join(&mut body, &options.network_of);
         }
+        if !options.processes_of.is_empty() {
+            sidecars::join_processes(&mut body, &options.processes_of);
+        }
         Ok(body)
     }
 

@@ -83,6 +83,8 @@ impl DockerRuntime {
         stop_grace: Duration,
         stop_signal: Signal,
     ) -> Result<(), RuntimeError> {
+        let was_killed =
+            matches!(view.status, ContainerStatus::Exited { exit_code: 137, oom_killed: false, .. });
         let ContainerStatus::Exited { finished_at, interruption, .. } = &mut view.status else {
             return Ok(());
         };
@@ -108,6 +110,9 @@ impl DockerRuntime {
                 if verdict == Some(Interruption::Shutdown) && Box::pin(self.had_exited(&view.id, end)).await?
                 {
                     verdict = None;
+                }
+                if verdict.is_none() && was_killed && Box::pin(self.has_lost_processes(&view.id)).await? {
+                    verdict = Some(Interruption::Detached);
                 }
                 self.ends.lock().insert(view.id.clone(), CachedExitCause::Known(*finished_at, verdict));
                 verdict

@@ -139,6 +139,20 @@ impl DockerRuntime {
         is_name && view::bound_addresses(container).any(|address| is_local_address(&address))
     }
 
+    /// Whether the container had joined a process namespace that has ended, which kills all of its processes.
+    pub(super) async fn has_lost_processes(&self, id: &str) -> Result<bool, RuntimeError> {
+        let Some(own) = self.inspect_raw(id).await? else { return Ok(false) };
+        let Some(owner) = own.host_config.as_ref().and_then(sidecars::process_owner) else {
+            return Ok(false);
+        };
+        let Some(owner) = self.inspect_raw(owner).await?.filter(view::is_running) else { return Ok(true) };
+        // The engine learns of the owner's exit last. An exiting process has no command line.
+        let pid = owner.state.as_ref().and_then(|state| state.pid).unwrap_or_default();
+        let is_exiting = self.connection.daemon_started_at().is_some()
+            && tokio::fs::read(format!("/proc/{pid}/cmdline")).await.unwrap_or_default().is_empty();
+        Ok(is_exiting || view::started_at(&owner) > view::started_at(&own))
+    }
+
     /// Marks a sidecar whose network is gone. Each start of the owner creates another one.
     async fn check_sidecar(
         &self,

@@ -20,7 +20,7 @@ use skein_common::service::MountKind;
 use tokio::{fs, task};
 
 pub(super) use self::ledger::RunLedger;
-use super::{DockerRuntime, labels, network::routed_address, view};
+use super::{DockerRuntime, labels, network::routed_address, sidecars::process_owner, view};
 use crate::runtime::{ContainerConfig, Owner, RuntimeError};
 
 impl DockerRuntime {
@@ -173,6 +173,7 @@ fn difference(present: &HostConfig, wanted: &HostConfig) -> Option<&'static str>
         ("mounts", mounts(present) == mounts(wanted)),
         ("ports", has_ports(present, wanted)),
         ("network", has_network && present.dns.iter().flatten().eq(wanted.dns.iter().flatten())),
+        ("processes", process_owner(present) == process_owner(wanted)),
         ("devices", devices(present) == devices(wanted)),
     ];
     settings.into_iter().find_map(|(name, is_same)| (!is_same).then_some(name))

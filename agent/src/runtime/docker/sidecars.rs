@@ -1,10 +1,10 @@
-//! Lets a container use the network namespace of another one, and notices when that one is gone.
+//! Lets a container use the network or process namespace of another one, and notices when that one is gone.
 //!
 //! Every start of a container creates a new namespace, so its sidecars must start again as well.
 
 use std::{collections::HashMap, sync::Arc};
 
-use bollard::models::{ContainerCreateBody, ContainerInspectResponse};
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse, HostConfig};
 use parking_lot::Mutex;
 use skein_common::InstanceId;
 
@@ -28,6 +28,15 @@ pub(super) fn join(body: &mut ContainerCreateBody, owner: &str) {
 /// The container whose network this one has.
 pub(super) fn network_owner(container: &ContainerInspectResponse) -> Option<String> {
     Some(container.host_config.as_ref()?.network_mode.as_ref()?.strip_prefix(PREFIX)?.to_owned())
+}
+
+pub(super) fn join_processes(body: &mut ContainerCreateBody, owner: &str) {
+    body.host_config.get_or_insert_default().pid_mode = Some(format!("{PREFIX}{owner}"));
+}
+
+/// The container whose process namespace this one has.
+pub(super) fn process_owner(host: &HostConfig) -> Option<&str> {
+    host.pid_mode.as_ref()?.strip_prefix(PREFIX)
 }
 
 impl Sidecars {

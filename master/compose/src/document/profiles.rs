@@ -75,8 +75,10 @@ fn required_services(service: &YamlNode) -> impl Iterator<Item = &str> {
 fn related_services(service: &YamlNode) -> impl Iterator<Item = &str> {
     let lists = ["links", "volumes_from"].into_iter().filter_map(|key| service.get(key));
     let listed = lists.flat_map(|node| node.field("").one_or_more()).filter_map(|item| item.node.as_str());
-    let network = service.get("network_mode").and_then(|node| node.as_str()?.strip_prefix("service:"));
-    listed.filter_map(|text| text.trim_start_matches("service:").split(':').next()).chain(network)
+    let joined = ["network_mode", "pid"].map(|key| service.get(key)?.as_str()?.strip_prefix("service:"));
+    listed
+        .filter_map(|text| text.trim_start_matches("service:").split(':').next())
+        .chain(joined.into_iter().flatten())
 }
 
 fn check_dependencies(

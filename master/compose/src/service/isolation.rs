@@ -13,6 +13,7 @@ use crate::{
 
 pub fn read(
     section: &Section<'_>,
+    is_project: bool,
     container: &mut ContainerSpec,
     origins: &mut FieldOrigins,
     report: &mut DiagnosticReport,
@@ -25,6 +26,8 @@ pub fn read(
         match key {
             "shm_size" => container.shm_bytes = field.bytes(report).filter(|bytes| *bytes > 0),
             "privileged" => access.privileged = field.boolean(report).unwrap_or_default(),
+            // See `relations`.
+            "pid" if is_project && field.node.as_str().is_some_and(|mode| mode.starts_with("service:")) => {}
             "pid" => access.pid = is_host(&field, report),
             "ipc" => access.ipc = is_host(&field, report),
             "devices" => {
@@ -52,7 +55,7 @@ pub fn read(
 fn is_host(field: &Field<'_>, report: &mut DiagnosticReport) -> bool {
     let mode = field.text(report);
     if !matches!(mode.as_deref(), None | Some("host" | "private")) {
-        field.error(report, "only host is supported, because other containers may run on other nodes");
+        field.error(report, "only host is supported, and pid: service:NAME with skein compose");
     }
     mode.as_deref() == Some("host")
 }

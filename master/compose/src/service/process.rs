@@ -46,7 +46,7 @@ pub fn read(
     container.logging = section.get("logging").and_then(|field| logging(&field, origins, report));
     container.pull =
         section.get("pull_policy").and_then(|field| pull_policy(&field, report)).unwrap_or_default();
-    isolation::read(section, container, origins, report);
+    isolation::read(section, is_project, container, origins, report);
     container.extra_hosts =
         section.get("extra_hosts").map(|field| extra_hosts(&field, report)).unwrap_or_default();
     container.ulimits = section.get("ulimits").map(|field| ulimits(&field, report)).unwrap_or_default();

@@ -43,9 +43,11 @@ pub struct RequiredFacts {
 
 impl Stack {
     pub fn required_facts(&self, deployed: &DeployedSpecs) -> RequiredFacts {
+        let shares_processes =
+            self.services.iter().any(|one| !one.spec.container.options().processes_of.is_empty());
         RequiredFacts {
             node_roles: self.has_role_constraints() || self.mounts_docker_socket(),
-            stored_file: !deployed.is_empty() && self.has_private_ports(),
+            stored_file: !deployed.is_empty() && (self.has_private_ports() || shares_processes),
             has_history: !deployed.is_empty() && self.services.iter().any(may_limit_ports),
             used_ports: self.services.iter().any(|one| !one.unnumbered_ports.is_empty()),
             level: self.is_project || self.services.iter().any(|one| !one.volumes_from.is_empty()),
@@ -72,6 +74,7 @@ impl Stack {
             warnings.extend(self.choose_ports(deployed, used_ports));
         }
         warnings.extend(self.reinterpreted_values(deployed));
+        warnings.extend(self.keep_own_processes(deployed, stored_file, *level));
         self.keep_restarts(deployed);
         warnings.extend(self.complete_restart_policies(deployed, *level));
         self.reserve_names(deployed);

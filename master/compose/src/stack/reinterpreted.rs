@@ -1,11 +1,13 @@
-//! Handles deployed services whose unchanged files version 0.4 read differently.
+//! Handles deployed services whose unchanged files an earlier version read differently.
 //!
 //! Invariant: a warning never contains a value, which may be a password.
 
+use serde_json::Value as Json;
 use skein_common::{
     placement::Affinity,
     service::{ContainerSpec, ServiceSpec},
 };
+use skein_master_state::Capability;
 
 use super::{Stack, image_pins::DeployedSpecs};
 use crate::{
@@ -14,6 +16,43 @@ use crate::{
 };
 
 impl Stack {
+    /// Ignores `pid: service:NAME` where version 0.5 did, because it would replace the containers. Only the
+    /// `stored_file` can show that the key is new. Returns warnings.
+    pub(crate) fn keep_own_processes(
+        &mut self,
+        deployed: &DeployedSpecs,
+        stored_file: &str,
+        level: u32,
+    ) -> Vec<Diagnostic> {
+        let stored: Json = serde_json::from_str(stored_file).unwrap_or_default();
+        let mut ignored = Vec::new();
+        for (position, StackService { key, spec, .. }) in self.services.iter_mut().enumerate() {
+            let (other, before) = (spec.container.options().processes_of.clone(), deployed.get(&spec.name));
+            let is_new =
+                stored["services"][key.as_str()].as_object().is_some_and(|keys| !keys.contains_key("pid"));
+            let applies = is_new || before.is_none_or(|old| !old.container.options().processes_of.is_empty());
+            if other.is_empty() || (applies && Capability::SharedProcesses.is_enabled_at(level)) {
+                continue;
+            }
+            spec.container.change_options(|options| options.processes_of.clear());
+            if let Some(old) = before.filter(|_| !spec.container.options().is_sidecar_of(&other)) {
+                spec.placement
+                    .affinities
+                    .retain(|rule| rule.service != other || old.placement.affinities.contains(rule));
+            }
+            ignored.push(position);
+        }
+        let warning = |service: &StackService| {
+            let message = format!(
+                "ignored, as before version 0.6: once all machines are upgraded, deploy {} once without it",
+                service.key
+            );
+            let found = self.diagnostic_for_field(service, "spec.container.options.processes_of", message);
+            Diagnostic { severity: Severity::Warning, ..found }
+        };
+        ignored.into_iter().filter_map(|position| self.services.get(position)).map(warning).collect()
+    }
+
     /// Keeps the affinity that `volumes_from` used to add, because its removal would replace the running containers.
     pub(crate) fn keep_volume_affinities(&mut self, running: &DeployedSpecs) {
         for StackService { spec, volumes_from, .. } in &mut self.services {

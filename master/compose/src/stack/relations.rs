@@ -1,6 +1,6 @@
 //! Reads the keys that tie a service to another one, and applies them once all services are known.
 //!
-//! Invariant: a service is on the node of, and starts after, every service whose network or volumes it uses.
+//! Invariant: a service is on the node of, and starts after, every service whose namespaces or volumes it uses.
 
 use std::collections::BTreeMap;
 
@@ -89,6 +89,7 @@ impl<'a> Relations<'a> {
                 continue;
             }
             self.network_mode(service, report);
+            self.pid(service, report);
             self.check_name_servers(key, report);
             if let Some(name) = self.text(key, "container_name") {
                 service.spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
@@ -173,6 +174,20 @@ impl<'a> Relations<'a> {
             None => options.no_network = true,
         });
         other.into_iter().for_each(|other| self.follow(service, other, true));
+    }
+
+    fn pid(&self, service: &mut StackService, report: &mut DiagnosticReport) {
+        if let Some(field) = self.field(&service.key, "pid")
+            && field.node.as_str().is_some_and(|mode| mode.starts_with("service:"))
+            && let Some((other, _)) = self.target(&field, report)
+        {
+            service.origins.add("spec.container.options.processes_of", &field.path, field.node.at);
+            service
+                .spec
+                .container
+                .change_options(|options| options.processes_of = service_name(self.stack, other));
+            self.follow(service, other, true);
+        }
     }
 
     fn follow(&self, service: &mut StackService, other: &str, on_its_node: bool) {

@@ -143,6 +143,27 @@ fn related_services_start_in_order_on_one_node() {
 }
 
 #[test]
+fn shared_processes_replace_no_container_of_an_unchanged_file() {
+    let read = |keys: &str| project(&format!("services: {{ db: *a, side: {{ <<: *a, {keys} }} }}"));
+    let (plain, shared) = (read("tty: false"), read("pid: 'service:db'"));
+    assert_eq!(spec(&shared, "side").container.options().processes_of, "shop_db");
+    for (before, file, level, applies) in [
+        (None, &shared, 6, true),
+        (Some(&shared), &shared, 6, true),
+        (Some(&plain), &plain, 6, true),
+        (Some(&plain), &plain, 5, false),
+        (Some(&plain), &shared, 6, false),
+    ] {
+        let deployed = before.map(|before| ("shop_side".to_owned(), spec(before, "side").clone()));
+        let mut stack = shared.clone();
+        let warnings = stack.keep_own_processes(&deployed.into_iter().collect(), &file.export(), level);
+        assert_eq!(warnings.is_empty(), applies);
+        let expected = if applies { &shared } else { &plain };
+        assert!(spec(expected, "side").can_reuse_instances(spec(&stack, "side")));
+    }
+}
+
+#[test]
 fn a_migration_without_replicas_does_not_run() {
     let stack = project(
         "services:

@@ -197,8 +197,8 @@ impl<'a> Classifier<'a> {
             cpu_shares, memory_swap_bytes, runtime,
             // These restrict the container, or take effect inside it.
             cpuset: _, swappiness: _, no_network: _, project: _, post_start: _, pre_stop: _,
-            // Agents accept only a service of the same stack.
-            network_of: _,
+            // Agents accept only a service of the same stack, and never share the node's processes through it.
+            network_of: _, processes_of: _,
         } = options;
         if *cpu_shares > DEFAULT_CPU_SHARES {
             let extent = Extent::UpTo("CPU weight", (*cpu_shares).into());

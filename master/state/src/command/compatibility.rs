@@ -283,7 +283,7 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     if spec.balance.keep_client_address.is_some() || spec.restart != spec.restart.fixed_part() || spec.placement.home.is_some() {
         return FeatureLevel::SIXTH;
     }
-    if spec.backs_up_only_host_paths() {
+    if spec.backs_up_only_host_paths() || !container.options().processes_of.is_empty() {
         return FeatureLevel::SIXTH;
     }
     if container.has_tmpfs_flags() || spec.has_explicit_defaults() || !spec.balance.port_addresses.is_empty() {

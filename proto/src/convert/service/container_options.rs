@@ -9,7 +9,7 @@ use crate::v1;
 
 field!(ProjectMembership, u64, |value| value.volume_epoch, |volume_epoch| Self { volume_epoch });
 mirror!(ContainerOptions <=> v1::ContainerOptions {
-    cpu_shares, cpuset, memory_swap_bytes, swappiness, runtime, no_network, network_of,
+    cpu_shares, cpuset, memory_swap_bytes, swappiness, runtime, no_network, network_of, processes_of,
     project as volume_epoch, post_start, pre_stop,
 });
 mirror!(MountOptions <=> v1::MountOptions {

@@ -42,6 +42,11 @@ pub async fn a_kept_container_passes_every_guard_after_a_reboot() -> Result<()> 
     Ok(())
 }
 
+pub async fn a_sidecar_follows_the_processes_of_its_service() -> Result<()> {
+    start("processes").await?.0.machines.passed();
+    Ok(())
+}
+
 pub async fn a_pause_lasts_until_a_user_ends_it() -> Result<()> {
     start("pauses").await?.0.machines.passed();
     Ok(())

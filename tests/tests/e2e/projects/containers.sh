@@ -213,6 +213,25 @@ END
     [ -z "$(docker ps -q --filter name=shop-app)" ]
 }
 
+processes() {
+    cat >compose.yaml <<'END'
+x-box: &box { image: "box:1", pull_policy: never, init: true, command: sleep 9999 }
+services:
+  app: { <<: *box, command: "sleep ${TIME:-1111}" }
+  side: { <<: *box, pid: "service:app" }
+END
+    sees() { docker exec shop-side-1 cat /proc/1/cmdline | grep -qa "$1"; }
+    compose up -d side
+    sees 1111
+    compose run --rm side cat /proc/1/cmdline | grep -a 1111
+    compose restart app
+    eventually sees 1111
+    TIME=2222 compose up -d
+    eventually sees 2222
+    docker kill shop-side-1
+    eventually shows side '^Exited .137.*without a restart key'
+}
+
 holds() { for n in 1 2; do docker exec "shop-app-$n" sh -c "$1" 2>/dev/null || return 1; done; }
 
 watches() {

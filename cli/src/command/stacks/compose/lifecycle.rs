@@ -148,13 +148,13 @@ fn warn_of_missing_replicas(app: &App, stack: &Stack, deployed: &[Service], star
     }
 }
 
-/// Adds the running sidecars that would otherwise stay down, because they lose their network and are never restarted.
+/// Adds the running sidecars that would otherwise stay down, because they lose a namespace and are never restarted.
 async fn with_sidecars(app: &App, project: &Project, keys: &[String]) -> Result<Vec<String>, Failure> {
     let mut all = keys.to_vec();
     for spec in project.deployed(app, &[]).await?.iter().filter(|one| is_active(one)).filter_map(spec_of) {
-        let loses_network =
-            keys.iter().any(|key| project.service_name(key) == spec.container.options().network_of);
-        if loses_network && spec.restart.condition == RestartCondition::None && !spec.mode.is_job() {
+        let is_sidecar =
+            keys.iter().any(|key| spec.container.options().is_sidecar_of(&project.service_name(key)));
+        if is_sidecar && spec.restart.condition == RestartCondition::None && !spec.mode.is_job() {
             let known = project.all_keys().unwrap_or_else(|| vec![project.key(&spec.name).to_owned()]);
             all.extend(known.into_iter().filter(|key| project.service_name(key) == spec.name));
         }

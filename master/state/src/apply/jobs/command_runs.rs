@@ -135,7 +135,7 @@ fn create(
     // the node of the first replica, so it needs a node that suits the replica.
     if home.is_some() || !has_volumes {
         let PlacementPolicy { constraints, tolerations, home, .. } = spec.placement;
-        let affinities = Vec::from_iter(spec.container.options().required_affinity());
+        let affinities = spec.container.options().required_affinities().collect();
         spec.placement =
             PlacementPolicy { constraints, tolerations, affinities, home, ..PlacementPolicy::default() };
         spec.resources.reservation = Resources::default();
