@@ -21,6 +21,7 @@ mod logging;
 mod mount;
 mod networking;
 mod probe;
+mod replica_ports;
 mod restarts;
 pub mod rollout;
 mod route;
@@ -72,6 +73,7 @@ pub use self::probe::{
     DEFAULT_PROBE_INTERVAL, DEFAULT_PROBE_RETRIES, DEFAULT_PROBE_START_INTERVAL, DEFAULT_PROBE_TIMEOUT,
     Probe, ProbeKind, ProbeTest, Probes,
 };
+pub use self::replica_ports::REPLICA_PORTS_LABEL;
 pub use self::restarts::{CONTAINER_NAME_LABEL, DEFAULT_UNHEALTHY_AFTER};
 pub use self::route::rules::{ForwardAuth, RouteAuth, RouteRateLimit, RouteRules};
 pub use self::route::{

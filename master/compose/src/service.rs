@@ -30,7 +30,7 @@ use skein_common::{
     FieldViolation, placeholder,
     service::{
         ContainerSpec, DEFAULT_STOP_GRACE, HealthTest, Healthcheck, MountKind, MountOptions,
-        RestartCondition, ServiceSpec, image_reference_error,
+        REPLICA_PORTS_LABEL, RestartCondition, ServiceSpec, image_reference_error,
     },
 };
 
@@ -86,13 +86,10 @@ pub fn read(
     }
     let is_project = around.files.variables.is_project;
     let (published, exposed) = (section.get("ports"), section.get("expose"));
-    let ports::ServicePorts { ports, loopback: loopback_ports, private: private_ports, unnumbered } =
+    let ports::ServicePorts { ports, loopback, private: private_ports, unnumbered, ranges } =
         ports::read(published.as_ref(), exposed.as_ref(), is_project, &mut origins, report);
-    let mut spec = ServiceSpec {
-        labels: std::iter::once((STACK_LABEL.to_owned(), around.stack.to_owned())).collect(),
-        ports,
-        ..ServiceSpec::new(service_name(around.stack, key), container)
-    };
+    let mut spec = ServiceSpec { ports, ..ServiceSpec::new(service_name(around.stack, key), container) };
+    spec.labels.insert(STACK_LABEL.to_owned(), around.stack.to_owned());
     if is_project {
         spec.restart.condition = RestartCondition::OnFailure;
     } else {
@@ -122,7 +119,8 @@ pub fn read(
             routes::read(&routes, &mut spec, around.configs, &mut origins, report);
         }
     }
-    ports::limit_to_loopback(&loopback_ports, &mut spec);
+    ports::limit_to_loopback(&loopback, &mut spec);
+    spec.labels.extend((!ranges.is_empty()).then(|| (REPLICA_PORTS_LABEL.to_owned(), ranges.join(","))));
     if report.errors() == errors_before {
         report_violations(&spec, &origins, report);
     }

@@ -157,6 +157,8 @@ capabilities! {
     SIXTH {
         /// A container can join the process namespace of another service.
         SharedProcesses,
+        /// Each port of a range can lead to one replica.
+        ReplicaPorts,
     }
     SIXTH {
         /// A move of volumes includes the anonymous ones.

@@ -21,7 +21,7 @@ use std::{collections::BTreeSet, time::Duration};
 use skein_common::{
     InstanceId, ServiceId,
     endpoint::{BalancedPort, Endpoint, EndpointPlace, ServiceEndpoints},
-    instance::{Instance, InstancePhase},
+    instance::{Instance, InstancePhase, Slot},
     service::{LocalityPreference, PortPublishing, PortSpec, Protocol, Route},
 };
 
@@ -145,6 +145,13 @@ impl ClusterState {
                 ports.push(port);
             }
         }
+        // Balancers prefer an unpublished port for routes and names, which must reach all replicas.
+        for port in service.spec.ports.iter().filter(|port| service.spec.replica_range(port).is_some()) {
+            let shared = PortSpec { publish: PortPublishing::Ingress { port: None }, ..*port };
+            if !ports.contains(&shared) {
+                ports.push(shared);
+            }
+        }
         (ports, routes)
     }
 
@@ -200,7 +207,12 @@ impl ClusterState {
             let mut frontends = published.into_iter().chain(routes.map(Frontend::of_route));
             frontends.find_map(|frontend| handovers::container_port(spec, &frontend))
         };
-        let endpoints = serving.iter().zip(weights).filter_map(|(instance, weight)| {
+        // A scale-down can leave a gap in the numbers.
+        let exists =
+            |slot: &Slot| self.instances_of(service.id).any(|one| one.slot == *slot && one.is_live());
+        let slot = service.spec.replica_behind(&port).map(Slot::Number).filter(exists);
+        let behind = serving.iter().zip(weights).filter(|(one, _)| slot.is_none_or(|slot| one.slot == slot));
+        let endpoints = behind.filter_map(|(instance, weight)| {
             let container_port = own_port(instance).unwrap_or(container_port);
             self.endpoint(PortSpec { container_port, ..port }, instance, *weight)
         });

@@ -36,6 +36,8 @@ pub struct ServicePorts {
     pub private: Vec<(PortSpec, IpAddr)>,
     /// The container ports that a project lists under `ports`, but only without a published number.
     pub unnumbered: BTreeSet<(Protocol, u16)>,
+    /// The ranges that a project publishes for one container port, as `REPLICA_PORTS_LABEL` lists them.
+    pub ranges: Vec<String>,
 }
 
 /// Reads `expose` and `ports`. `expose` lists ports that are reachable only by the name of the service; a port that is
@@ -48,11 +50,12 @@ pub fn read(
     report: &mut DiagnosticReport,
 ) -> ServicePorts {
     let mut found: Vec<(PortSpec, String, SourcePosition)> = Vec::new();
-    let (mut loopback, mut private) = (BTreeMap::new(), Vec::new());
+    let (mut loopback, mut private, mut ranges) = (BTreeMap::new(), Vec::new(), Vec::new());
     // The published ports at 127.0.0.1, and the items that ask for one elsewhere.
     let (mut at_localhost, mut elsewhere) = (BTreeSet::new(), Vec::new());
     for item in ports.and_then(|field| field.items(report)).unwrap_or_default() {
         let Some(AddressedPorts { address, mut ports }) = item_ports(&item, report) else { continue };
+        ranges.extend(replica_range(&ports).filter(|_| is_project));
         let is_loopback = address.is_some_and(|address| address.is_loopback());
         let numbers: Vec<_> =
             ports.iter().filter_map(|port| Some((port.protocol, published(port)?))).collect();
@@ -118,12 +121,14 @@ pub fn read(
     for (position, (_, path, at)) in found.iter().enumerate() {
         origins.add(format!("spec.ports[{position}]"), path, *at);
     }
-    ServicePorts {
-        ports: found.into_iter().map(|(port, _, _)| port).collect(),
-        loopback,
-        private,
-        unnumbered,
-    }
+    let ports = found.into_iter().map(|(port, _, _)| port).collect();
+    ServicePorts { ports, loopback, private, unnumbered, ranges }
+}
+
+fn replica_range(item: &[PortSpec]) -> Option<String> {
+    let [first, .., last] = item else { return None };
+    let (start, end) = (published(first)?, published(last)?);
+    (first.container_port == last.container_port).then(|| format!("{start}-{end}/{}", first.protocol))
 }
 
 fn unnumbered<'a>(ports: impl Iterator<Item = &'a PortSpec>) -> BTreeSet<(Protocol, u16)> {

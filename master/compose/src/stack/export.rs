@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json, json};
-use skein_common::service::{MountKind, ServiceMode, ServiceSpec};
+use skein_common::service::{MountKind, REPLICA_PORTS_LABEL, ServiceMode, ServiceSpec};
 
 use super::{Stack, print::text};
 use crate::{
@@ -55,6 +55,7 @@ fn resolve(service: &mut Map<String, Json>, spec: &ServiceSpec, paths: &[Project
     service.insert("image".to_owned(), text(&spec.container.image));
     let mut labels = spec.labels.clone();
     labels.remove(STACK_LABEL);
+    labels.remove(REPLICA_PORTS_LABEL);
     if !labels.is_empty() {
         let deploy = service.entry("deploy").or_insert(Json::Null);
         // Indexing turns null into an object.

@@ -75,6 +75,7 @@ impl Stack {
         }
         warnings.extend(self.reinterpreted_values(deployed));
         warnings.extend(self.keep_own_processes(deployed, stored_file, *level));
+        self.keep_balanced_ranges(deployed, *level);
         self.keep_restarts(deployed);
         warnings.extend(self.complete_restart_policies(deployed, *level));
         self.reserve_names(deployed);

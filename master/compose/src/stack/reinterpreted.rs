@@ -5,7 +5,7 @@
 use serde_json::Value as Json;
 use skein_common::{
     placement::Affinity,
-    service::{ContainerSpec, ServiceSpec},
+    service::{ContainerSpec, REPLICA_PORTS_LABEL, ServiceSpec},
 };
 use skein_master_state::Capability;
 
@@ -51,6 +51,22 @@ impl Stack {
             Diagnostic { severity: Severity::Warning, ..found }
         };
         ignored.into_iter().filter_map(|position| self.services.get(position)).map(warning).collect()
+    }
+
+    /// Keeps balancing the port ranges that are deployed that way, because clients may use only one of the ports.
+    pub(crate) fn keep_balanced_ranges(&mut self, deployed: &DeployedSpecs, level: u32) {
+        for StackService { spec, .. } in &mut self.services {
+            let was_balanced = deployed.get(&spec.name).is_some_and(|old| {
+                !old.labels.contains_key(REPLICA_PORTS_LABEL)
+                    && spec
+                        .ports
+                        .iter()
+                        .all(|port| spec.replica_range(port).is_none() || old.ports.contains(port))
+            });
+            if was_balanced || !Capability::ReplicaPorts.is_enabled_at(level) {
+                spec.labels.remove(REPLICA_PORTS_LABEL);
+            }
+        }
     }
 
     /// Keeps the affinity that `volumes_from` used to add, because its removal would replace the running containers.

@@ -509,6 +509,19 @@ services: {{ db: {{ <<: *a, ports: [{ports}], networks: [{network}] }} }}"
 }
 
 #[test]
+fn a_port_range_that_is_deployed_balanced_stays_so() {
+    let read =
+        |ports: &str| project(&format!("services: {{ db: {{ <<: *a, scale: 2, ports: [{ports}] }} }}"));
+    for (before, replica) in [("'1:9'", Some(2)), ("'1-2:9'", Some(2)), ("'1:9', '2:9'", None)] {
+        let mut stack = read("'1-2:9'");
+        let deployed = ("shop_db".to_owned(), spec(&read(before), "db").clone());
+        stack.keep_balanced_ranges(&[deployed].into(), 6);
+        let db = spec(&stack, "db");
+        assert_eq!(db.replica_behind(&db.ports[1]), replica, "{before}");
+    }
+}
+
+#[test]
 fn a_port_that_is_moved_to_localhost_is_reported() {
     for (ports, warns) in [
         ("'1:1', '127.0.0.1:1:1/udp'", false),

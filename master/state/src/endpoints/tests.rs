@@ -66,6 +66,24 @@ fn only_ready_instances_are_endpoints() {
 }
 
 #[test]
+fn each_port_of_a_range_leads_to_one_replica_if_all_get_one() {
+    for (replicas, expected) in [(2, [1, 1, 2, 2]), (3, [1, 1, 1, 3]), (4, [4, 4, 4, 4])] {
+        let (mut cluster, mut spec) = (Cluster::new(2), replicated("web", replicas));
+        for port in 8000..=8002 {
+            spec = publishing(spec, 80, PortPublishing::Ingress { port: Some(port) });
+        }
+        spec.labels.insert("skein.replica-ports".to_owned(), "8000-8002/tcp".to_owned());
+        let web = cluster.create(spec);
+        cluster.plan_out();
+        for one in cluster.live(web) {
+            cluster.report(one.id, InstancePhase::Ready);
+        }
+        let counts: Vec<_> = told(&cluster, web).ports.iter().map(|port| port.endpoints.len()).collect();
+        assert_eq!(counts, expected);
+    }
+}
+
+#[test]
 fn stopping_and_lost_instances_are_not_endpoints() {
     let (mut cluster, web) = cluster(2);
     cluster.settle();

@@ -128,14 +128,16 @@ pub async fn volumes(app: &App, project: &Project, args: &VolumesArgs) -> Result
 
 pub async fn port(app: &App, project: &Project, args: &PortArgs) -> Result<(), Failure> {
     let PortArgs { service: key, port, protocol, index } = args;
-    super::containers::running(app, project, key, *index).await?;
+    let slot = super::containers::running(app, project, key, *index).await?.first().map_or(1, |one| one.slot);
     let name = project.service_name(key);
-    let ports = spec_of(&app.api.service(&name).await?).as_ref().map(ps::published_ports).unwrap_or_default();
+    let ports = spec_of(&app.api.service(&name).await?)
+        .map(|spec| ps::published_ports(&spec, slot))
+        .unwrap_or_default();
     let found =
         ports.iter().find(|one| one.target == *port && one.protocol == *protocol).ok_or_else(|| {
             Failure::Failed(format!(
                 "{key} does not publish {port}/{protocol}\nnext: skein port-forward {name} :{port}"
             ))
         })?;
-    Ok(app.terminal.print_line(&format!("{}:{}", found.address, found.published))?)
+    Ok(app.terminal.print_line(&std::net::SocketAddr::new(found.address, found.published).to_string())?)
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an instance whose node does not report is `unknown`, never `running`.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde_json::{Value, json};
 use skein_common::{
@@ -171,8 +171,9 @@ pub struct PublishedPort {
     pub protocol: String,
 }
 
-pub fn published_ports(spec: &ServiceSpec) -> Vec<PublishedPort> {
-    let ports = spec.ports.iter().filter_map(|one| {
+pub fn published_ports(spec: &ServiceSpec, slot: u32) -> Vec<PublishedPort> {
+    let own = spec.ports.iter().filter(|one| spec.replica_behind(one).is_none_or(|only| only == slot));
+    let ports = own.filter_map(|one| {
         let published = match one.publish {
             PortPublishing::Ingress { port } => port?,
             PortPublishing::Host { port } => port,
@@ -225,9 +226,10 @@ fn row(project: &Project, key: &str, service: &Service, one: &Instance) -> Value
         )
     });
     let status = if uses_snapshot { format!("{status} (snapshot)") } else { status };
-    let ports = spec.as_ref().filter(|_| is_up(one)).map(published_ports).unwrap_or_default();
+    let ports =
+        spec.as_ref().filter(|_| is_up(one)).map(|spec| published_ports(spec, one.slot)).unwrap_or_default();
     let (listed, publishers): (Vec<_>, Vec<_>) = ports.iter().map(|PublishedPort { address, published, target, protocol }| (
-        format!("{address}:{published}->{target}/{protocol}"),
+        format!("{}->{target}/{protocol}", SocketAddr::new(*address, *published)),
         json!({ "URL": address, "TargetPort": target, "PublishedPort": published, "Protocol": protocol }),
     )).unzip();
     let name = container_name(service, one);
