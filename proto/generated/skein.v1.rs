@@ -23547,7 +23547,7 @@ pub struct Deployment {
     /// It is in progress, and gets no further until a user acts. The services' reasons say how.
     #[prost(bool, tag = "16")]
     pub needs_user: bool,
-    /// A Compose file that deploys the same services, and refers to configs and secrets as external. Only set with
+    /// A Compose file that deploys the same services, and refers to secrets and most configs as external. Only set with
     /// include_definition, and only if the deployment came with one. Omitted services are taken from earlier files.
     #[prost(string, tag = "17")]
     pub compose_file: ::prost::alloc::string::String,

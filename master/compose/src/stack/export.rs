@@ -1,9 +1,9 @@
 //! Writes the Compose file that a cluster stores with a deployment.
 //!
 //! Invariant: the file yields the same specs without any other file or variable. Every viewer can read it, so it has
-//! nothing that the specs do not show: no content of a secret, no build arguments, and no unused `x-` sections.
+//! only what specs and configs show: no content of a secret, no build arguments, and no unused `x-` sections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value as Json, json};
 use skein_common::service::{MountKind, REPLICA_PORTS_LABEL, ServiceMode, ServiceSpec};
@@ -15,6 +15,9 @@ use crate::{
     stack::project_paths::{EXPORTED, ProjectPath},
 };
 
+/// The total `content` of configs that stays editable in the file. Every entry of the history repeats it.
+const INLINE_BYTES: usize = 32 * 1024;
+
 impl Stack {
     /// Returns the file as JSON, which is also YAML. Call it after the images were pinned.
     pub fn export(&self) -> String {
@@ -25,9 +28,21 @@ impl Stack {
         if let Some(secrets) = top.get_mut("secrets").and_then(Json::as_object_mut) {
             secrets.retain(|key, _| !self.build_secrets.exclusive.contains(key));
         }
+        let mounts = self.services.iter().flat_map(|one| &one.spec.container.configs);
+        let mounted: BTreeSet<_> = mounts.filter(|mount| !mount.secret).map(|mount| &mount.config).collect();
+        let mut spare = INLINE_BYTES;
         for (path, name) in &self.defined {
             let declared = path.split_once('.').and_then(|(kind, key)| top.get_mut(kind)?.get_mut(key));
             if let Some(declared) = declared.and_then(Json::as_object_mut) {
+                let content = declared.get("content").and_then(Json::as_str);
+                if path.starts_with("configs.")
+                    && mounted.contains(name)
+                    && let Some(left) = content.and_then(|content| spare.checked_sub(content.len()))
+                {
+                    spare = left;
+                    declared.retain(|key, _| !key.starts_with("x-"));
+                    continue;
+                }
                 declared.retain(|key, _| key == "template_driver");
                 declared.extend([("external".to_owned(), json!(true)), ("name".to_owned(), text(name))]);
             }

@@ -54,6 +54,18 @@ fn a_secret_that_a_deployment_withholds_is_still_stored_as_external() {
 }
 
 #[test]
+fn only_a_small_mounted_config_keeps_its_content() {
+    let stack = project(&format!(
+        "services: {{ web: {{ <<: *a, configs: [small, large] }} }}
+configs: {{ small: {{ content: $$a }}, large: {{ content: {} }}, unused: {{ content: b }} }}",
+        "c".repeat(40_000)
+    ));
+    let stored = super::stack(&stack.export());
+    assert_eq!(Vec::from_iter(stored.configs.iter().map(|one| one.path.as_str())), ["configs.small"]);
+    assert_eq!(stored.services[0].spec.container.configs, stack.services[0].spec.container.configs);
+}
+
+#[test]
 fn tmpfs_options_that_were_ignored_wait_for_another_change() {
     let read = |settings: &str| project(&format!("services: {{ web: {{ <<: *a, {settings} }} }}"));
     let (mut cluster, mut deployed) = (Cluster::routed(1), read("tmpfs: '/run:exec'"));
