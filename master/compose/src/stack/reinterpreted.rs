@@ -2,6 +2,8 @@
 //!
 //! Invariant: a warning never contains a value, which may be a password.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value as Json;
 use skein_common::{
     placement::Affinity,
@@ -28,8 +30,9 @@ impl Stack {
         let mut ignored = Vec::new();
         for (position, StackService { key, spec, .. }) in self.services.iter_mut().enumerate() {
             let (other, before) = (spec.container.options().processes_of.clone(), deployed.get(&spec.name));
+            let keys = &stored["services"][key.as_str()];
             let is_new =
-                stored["services"][key.as_str()].as_object().is_some_and(|keys| !keys.contains_key("pid"));
+                keys.is_object() && keys["pid"].as_str().is_none_or(|mode| !mode.starts_with("service:"));
             let applies = is_new || before.is_none_or(|old| !old.container.options().processes_of.is_empty());
             if other.is_empty() || (applies && Capability::SharedProcesses.is_enabled_at(level)) {
                 continue;
@@ -56,16 +59,17 @@ impl Stack {
     /// Keeps balancing the port ranges that are deployed that way, because clients may use only one of the ports.
     pub(crate) fn keep_balanced_ranges(&mut self, deployed: &DeployedSpecs, level: u32) {
         for StackService { spec, .. } in &mut self.services {
-            let was_balanced = deployed.get(&spec.name).is_some_and(|old| {
-                !old.labels.contains_key(REPLICA_PORTS_LABEL)
-                    && spec
-                        .ports
-                        .iter()
-                        .all(|port| spec.replica_range(port).is_none() || old.ports.contains(port))
+            let before = deployed.get(&spec.name);
+            let ranges = spec.ports.iter().filter_map(|port| {
+                let range =
+                    spec.replica_range(port).filter(|_| Capability::ReplicaPorts.is_enabled_at(level))?;
+                let was_balanced =
+                    before.is_some_and(|old| old.ports.contains(port) && old.replica_range(port).is_none());
+                (!was_balanced).then(|| format!("{}-{}/{}", range.start(), range.end(), port.protocol))
             });
-            if was_balanced || !Capability::ReplicaPorts.is_enabled_at(level) {
-                spec.labels.remove(REPLICA_PORTS_LABEL);
-            }
+            let list = Vec::from_iter(ranges.collect::<BTreeSet<_>>()).join(",");
+            spec.labels.remove(REPLICA_PORTS_LABEL);
+            spec.labels.extend((!list.is_empty()).then(|| (REPLICA_PORTS_LABEL.to_owned(), list)));
         }
     }
 

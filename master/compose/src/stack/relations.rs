@@ -177,15 +177,16 @@ impl<'a> Relations<'a> {
     }
 
     fn pid(&self, service: &mut StackService, report: &mut DiagnosticReport) {
-        if let Some(field) = self.field(&service.key, "pid")
-            && field.node.as_str().is_some_and(|mode| mode.starts_with("service:"))
-            && let Some((other, _)) = self.target(&field, report)
-        {
+        let Some(field) = self.field(&service.key, "pid") else { return };
+        let Some(other) = field.node.as_str().and_then(|mode| mode.strip_prefix("service:")) else { return };
+        if !self.sections.contains_key(other) {
+            field.warn(report, format!("ignored: {other} is not an active service of this project"));
+        } else if self.text(other, "pid") == Some("host") {
+            field.warn(report, format!("ignored: {other} shares the node's processes, so use pid: host"));
+        } else {
             service.origins.add("spec.container.options.processes_of", &field.path, field.node.at);
-            service
-                .spec
-                .container
-                .change_options(|options| options.processes_of = service_name(self.stack, other));
+            let name = service_name(self.stack, other);
+            service.spec.container.change_options(|options| options.processes_of = name);
             self.follow(service, other, true);
         }
     }

@@ -147,6 +147,10 @@ fn shared_processes_replace_no_container_of_an_unchanged_file() {
     let read = |keys: &str| project(&format!("services: {{ db: *a, side: {{ <<: *a, {keys} }} }}"));
     let (plain, shared) = (read("tty: false"), read("pid: 'service:db'"));
     assert_eq!(spec(&shared, "side").container.options().processes_of, "shop_db");
+    let through = project("services: { db: { <<: *a, pid: host }, side: { <<: *a, pid: 'service:db' } }");
+    for ignored in [through, read("pid: 'service:absent'")] {
+        assert_eq!(spec(&ignored, "side").container.options().processes_of, "");
+    }
     for (before, file, level, applies) in [
         (None, &shared, 6, true),
         (Some(&shared), &shared, 6, true),
