@@ -23,6 +23,8 @@ use crate::{
 pub const NAME: &str = "skein";
 pub(crate) const SOCKET: &str = "/run/docker/plugins/skein.sock";
 const OPTION: &str = "io.skein.endpoint";
+const FOREIGN: &str =
+    "only Skein's instances can join this network; use --network container:NAME with one of them";
 /// A request lists every port that the image exposes.
 const MAX_REQUEST_BYTES: usize = 8 << 20;
 /// libnetwork's route type for a destination without a next hop.
@@ -87,7 +89,7 @@ fn call(path: &str, request: &Value) -> io::Result<Value> {
         "/Plugin.Activate" => Ok(json!({ "Implements": ["NetworkDriver"] })),
         "/NetworkDriver.GetCapabilities" => Ok(json!({ "Scope": "local", "ConnectivityScope": "global" })),
         "/NetworkDriver.CreateEndpoint" => {
-            let foreign = || io::Error::other("only Skein's instances can join this network; use skein run");
+            let foreign = || io::Error::other(FOREIGN);
             let options = serde_json::from_str(request["Options"][OPTION].as_str().ok_or_else(foreign)?)?;
             create_pair(&inner()?, &options)?;
             Ok(json!({ "Interface": { "Address": format!("{}/32", options.address) } }))

@@ -64,6 +64,7 @@ END
     compose start
     eventually answers 127.0.0.1:8000 shop
     eventually peer_sees web shop
+    [ "$(docker run --rm --pull never --network container:shop-peer-1 box:1 wget -qO- http://web/who)" = shop ]
 }
 
 deploy() {
