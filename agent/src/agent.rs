@@ -213,13 +213,17 @@ fn spawn_engine_monitor(
 
 fn spawn_network(
     controller: NetworkController,
-    runtime: &dyn ContainerRuntime,
+    runtime: &Arc<dyn ContainerRuntime>,
     worker: &WorkerHandle,
     connection: &watch::Sender<LeaderSessionStatus>,
     (tracker, stop, span): (&TaskTracker, &CancellationToken, &tracing::Span),
 ) -> NetworkHandle {
+    let (runtime, node) = (Arc::clone(runtime), controller.node);
     let ((task, network), connection) = (NetworkTask::new(controller), connection.subscribe());
     runtime.route_with(network.clone());
+    let data_path = network.clone();
+    let guests = async move { runtime.admit_guests(data_path, node).await };
+    tracker.spawn(stop.clone().run_until_cancelled_owned(guests).instrument(span.clone()).boxed());
     let task =
         task.run(worker.host_ports.clone(), move || connection.borrow().leader.is_some(), stop.clone());
     tracker
@@ -337,7 +341,7 @@ fn spawn_components(
         let cleaner = ImageCleaner::new(Arc::clone(&runtime), pulled, folder, limit, handle.running());
         tracker.spawn(cleaner.run(stop.clone()).instrument(span.clone()).boxed());
     }
-    let network = network.map(|network| spawn_network(network, &*runtime, &handle, &connection, tasks));
+    let network = network.map(|network| spawn_network(network, &runtime, &handle, &connection, tasks));
     let resizer = resizer::run(Arc::clone(&runtime), handle.running(), stop.clone());
     tracker.spawn(resizer.instrument(span.clone()).boxed());
     let usage = spawn_sampler(&config, &runtime, &handle, settings, tasks);

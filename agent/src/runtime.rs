@@ -402,6 +402,9 @@ pub trait ContainerRuntime: VolumeRuntime {
     /// Sets the data path that admits routed containers.
     fn route_with(&self, _network: NetworkHandle) {}
 
+    /// Keeps the networks of this node's projects open to containers that users start. Runs until it is dropped.
+    async fn admit_guests(&self, _data_path: NetworkHandle, _node: NodeId) {}
+
     /// Returns a human-readable name and version, such as `docker 20.10.24`.
     async fn version(&self) -> Result<String, RuntimeError>;
 

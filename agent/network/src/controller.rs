@@ -56,7 +56,7 @@ pub struct NetworkConfig {
 #[derive(Debug)]
 pub struct NetworkController {
     config: NetworkConfig,
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     saved: SavedNetwork,
     /// The instance ranges that this node has last routed.
     claimed: Vec<Ipv4Network>,

@@ -17,6 +17,7 @@ use crate::{
     conntrack,
     firewall::{OtherFirewalls, docker_bridges},
     flows::FlowSweep,
+    guests::endpoint,
     keys::PrivateKey,
     links,
     nft::{self, TableFingerprint, run_nft, table_fingerprint},
@@ -70,6 +71,7 @@ impl DataPath {
         remove_previous_addresses(&plan).map_err(failed_to("remove the node's previous address"))?;
         add_rules_and_addresses(&plan)?;
         routes::remove_rules_around(&plan.settings.instance_addresses)?;
+        endpoint::evict_displaced(&plan.guests)?;
         let bridges = docker_bridges(&BTreeSet::new());
         let mut table = Table::new(&plan, &bridges);
         let mut clients =
@@ -109,6 +111,9 @@ impl DataPath {
         if plan.settings.instance_addresses != self.plan.settings.instance_addresses {
             routes::check_overlap(&plan.settings, &self.plan.settings.instance_addresses)?;
             add_rules_and_addresses(&plan)?;
+        }
+        if plan.guests != self.plan.guests {
+            endpoint::evict_displaced(&plan.guests)?;
         }
         plan.keep_backend_order(&self.plan);
         plan.translates_clients = self.plan.translates_clients;
@@ -153,6 +158,7 @@ impl DataPath {
             .keys()
             .chain([&plan.probe])
             .try_for_each(|address| links::delete(&links::instance_link(*address)))?;
+        endpoint::remove_all()?;
         Tunnel::remove()?;
         routes::replace_all(&BTreeSet::new())?;
         plan.settings.instance_addresses.iter().copied().try_for_each(routes::remove_rules)?;

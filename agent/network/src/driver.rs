@@ -1,6 +1,6 @@
 //! Docker's network driver `skein`: one routed veth pair for each container.
 //!
-//! Invariant: it stores nothing. The agent passes everything as options of the endpoint, and the alias of the node's
+//! Invariant: it stores nothing. The agent passes an instance as options of the endpoint, and the alias of the node's
 //! interface records the owner. It runs in its own socket-activated unit because Docker blocks while a driver is
 //! missing. It speaks libnetwork's remote driver protocol.
 
@@ -15,6 +15,7 @@ use skein_common::{InstanceId, ServiceId, routed::NetworkMember};
 use tokio::net::UnixListener;
 
 use crate::{
+    guests::endpoint,
     links::{self, instance_link},
     veth::VethPair,
 };
@@ -23,8 +24,8 @@ use crate::{
 pub const NAME: &str = "skein";
 pub(crate) const SOCKET: &str = "/run/docker/plugins/skein.sock";
 const OPTION: &str = "io.skein.endpoint";
-const FOREIGN: &str =
-    "only Skein's instances can join this network; use --network container:NAME with one of them";
+const CLOSED: &str = "this network is closed to docker run; use that of a project that runs on this node, \
+                      or --network container:NAME";
 /// A request lists every port that the image exposes.
 const MAX_REQUEST_BYTES: usize = 8 << 20;
 /// libnetwork's route type for a destination without a next hop.
@@ -75,7 +76,11 @@ pub fn serve() -> io::Result<()> {
 async fn respond(request: Request<Incoming>) -> Result<Response<String>, Box<dyn Error + Send + Sync>> {
     let (head, body) = request.into_parts();
     let body = Limited::new(body, MAX_REQUEST_BYTES).collect().await?.to_bytes();
-    let result = call(head.uri.path(), &serde_json::from_slice(&body).unwrap_or_default());
+    let request: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let joins = head.uri.path() == "/NetworkDriver.Join";
+    let run = move || call(head.uri.path(), &request);
+    // A guest's Join runs programs, for which instances must not wait.
+    let result = if joins { tokio::task::spawn_blocking(run).await? } else { run() };
     Ok(Response::new(result.unwrap_or_else(|error| json!({ "Err": error.to_string() })).to_string()))
 }
 
@@ -89,14 +94,19 @@ fn call(path: &str, request: &Value) -> io::Result<Value> {
         "/Plugin.Activate" => Ok(json!({ "Implements": ["NetworkDriver"] })),
         "/NetworkDriver.GetCapabilities" => Ok(json!({ "Scope": "local", "ConnectivityScope": "global" })),
         "/NetworkDriver.CreateEndpoint" => {
-            let foreign = || io::Error::other(FOREIGN);
-            let options = serde_json::from_str(request["Options"][OPTION].as_str().ok_or_else(foreign)?)?;
-            create_pair(&inner()?, &options)?;
-            Ok(json!({ "Interface": { "Address": format!("{}/32", options.address) } }))
+            let address = match request["Options"][OPTION].as_str() {
+                Some(options) => create_pair(&inner()?, &serde_json::from_str(options)?)?,
+                None => create_guest(&inner()?, request)?,
+            };
+            Ok(json!({ "Interface": { "Address": format!("{address}/32") } }))
         }
         "/NetworkDriver.Join" => {
             let missing = || io::Error::other("the endpoint's interface no longer exists");
-            let gateway = links::find(&inner()?)?.ok_or_else(missing)?.alias;
+            let alias = links::find(&inner()?)?.ok_or_else(missing)?.alias;
+            let (gateway, guest) = alias.split_once(' ').unwrap_or((&alias, ""));
+            if !guest.is_empty() {
+                endpoint::redirect_queries(request["SandboxKey"].as_str().unwrap_or_default(), guest)?;
+            }
             Ok(json!({
                 "InterfaceName": { "SrcName": inner()?, "DstPrefix": "eth" },
                 "Gateway": gateway,
@@ -109,13 +119,24 @@ fn call(path: &str, request: &Value) -> io::Result<Value> {
     }
 }
 
-fn create_pair(inner: &str, options: &EndpointOptions) -> io::Result<()> {
+fn create_guest(inner: &str, request: &Value) -> io::Result<Ipv4Addr> {
+    let network =
+        request["NetworkID"].as_str().and_then(endpoint::offered).ok_or_else(|| io::Error::other(CLOSED))?;
+    if request["Options"]["com.docker.network.portmap"].get(0).is_some() {
+        return Err(io::Error::other(
+            "only services can publish ports in a project's network; add the container to the Compose file",
+        ));
+    }
+    endpoint::create(inner, network)
+}
+
+fn create_pair(inner: &str, options: &EndpointOptions) -> io::Result<Ipv4Addr> {
     let &EndpointOptions { instance, replica, address, gateway, mtu, has_host_ports } = options;
     let pair = VethPair { address, gateway, mtu };
     let owner = replica.map_or_else(|| instance.to_string(), replica_alias);
     pair.create(links::message(inner, Vec::new()), owner, has_host_ports)?;
     // Docker does not pass the endpoint's options to Join.
-    links::set_alias(inner, gateway.to_string())
+    links::set_alias(inner, gateway.to_string()).map(|()| address)
 }
 
 fn replica_alias((service, slot): (ServiceId, u32)) -> String {

@@ -17,6 +17,7 @@ mod firewall;
 #[cfg(test)]
 mod fixtures;
 mod flows;
+mod guests;
 mod handle;
 mod host_ports;
 mod journal;
@@ -42,6 +43,7 @@ pub use self::{
     controller::{NetworkConfig, NetworkController, disconnect, uninstall},
     data_path::DataPath,
     docker_user::DockerUserJump,
+    guests::{GuestNetwork, endpoint::offer_to_guests, guest_networks},
     handle::{NetworkHandle, NetworkProgress, NetworkTask},
     host_ports::{HostPorts, is_port_taken},
     keys::PrivateKey,

@@ -94,6 +94,10 @@ pub(crate) fn set_alias(name: &str, alias: String) -> io::Result<()> {
     Netlink::route()?.change(Message::SetLink(message(name, vec![LinkAttribute::IfAlias(alias)])), 0)
 }
 
+pub(crate) fn set_group(name: &str, group: u32) -> io::Result<()> {
+    Netlink::route()?.change(Message::SetLink(message(name, vec![LinkAttribute::Group(group)])), 0)
+}
+
 /// Sets the attributes and brings the interface up, without an IPv6 address. It uses netlink for the interface's
 /// sysctls because the systemd units make `/proc/sys` read-only.
 pub(crate) fn bring_up(

@@ -14,7 +14,10 @@ use skein_common::{
     service::Protocol,
 };
 
-use crate::host_ports::HostPorts;
+use crate::{
+    guests::{GuestNetwork, guest_networks},
+    host_ports::HostPorts,
+};
 
 /// The table sends the probe's packets for this port of the gateway back to it, as for a container's own service.
 pub(crate) const LOOP_PORT: u16 = 7073;
@@ -47,6 +50,8 @@ pub struct NodePlan {
     pub(crate) local: BTreeMap<Ipv4Addr, NetworkMember>,
     /// The instance and service addresses in each network.
     pub(crate) networks: BTreeMap<String, Vec<Ipv4Addr>>,
+    /// By interface group.
+    pub(crate) guests: BTreeMap<u32, GuestNetwork>,
     /// The instances in these networks, sorted by address.
     pub(crate) owners: Vec<(Ipv4Addr, InstanceId)>,
     pub(crate) stopping: BTreeMap<Ipv4Addr, InstanceId>,
@@ -98,6 +103,7 @@ impl NodePlan {
             peers: tunnel_peers(view, node, own.host.is_none(), facts),
             networks: names.map(|name| (name.clone(), Vec::new())).collect(),
             local,
+            guests: guest_networks(view, node),
             owners: Vec::new(),
             stopping: BTreeMap::new(),
             skipping_idle: BTreeSet::new(),

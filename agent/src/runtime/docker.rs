@@ -45,7 +45,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use skein_agent_network::NetworkHandle;
-use skein_common::{InstanceId, instance::assignment::Assignment, signal::Signal};
+use skein_common::{InstanceId, NodeId, instance::assignment::Assignment, signal::Signal};
 use tokio::{
     sync::{Mutex, watch},
     task,
@@ -188,6 +188,10 @@ impl ContainerRuntime for DockerRuntime {
 
     fn route_with(&self, network: NetworkHandle) {
         self.routed.data_path.get_or_init(|| network);
+    }
+
+    async fn admit_guests(&self, data_path: NetworkHandle, node: NodeId) {
+        network::guest_networks::run(&self.connection, &data_path, node).await;
     }
 
     async fn version(&self) -> Result<String, RuntimeError> {

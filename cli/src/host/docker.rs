@@ -58,6 +58,12 @@ impl DockerEndpoint {
         let listed = self.get("/networks").await.unwrap_or_default();
         let own = listed.as_array().into_iter().flatten().filter(|network| network["Driver"] == "skein");
         for id in own.filter_map(|network| network["Id"].as_str()) {
+            let network = self.call(Method::GET, &format!("/networks/{id}")).await?;
+            // Containers from `docker run --network` would prevent the removal.
+            let guests = network["Labels"].get("io.skein.guests").and(network["Containers"].as_object());
+            for (guest, _) in guests.into_iter().flatten() {
+                let _reported_below = self.call(Method::POST, &format!("/containers/{guest}/stop")).await;
+            }
             self.call(Method::DELETE, &format!("/networks/{id}")).await?;
         }
         Ok(())

@@ -10,6 +10,7 @@ use skein_common::{network::Ipv4Network, routed::TUNNEL_PORT};
 
 use super::{ALLOWED, Chain, Element, Set, Table, requests};
 use crate::{
+    guests::{BASE, LINK_PREFIX},
     keys::hex,
     links::TUNNEL,
     plan::{LOOP_PORT, NodePlan},
@@ -42,6 +43,7 @@ impl Table {
         table.balance(plan);
         table.check(plan, &ranges);
         table.networks(plan);
+        table.guests(plan, &ranges);
         table.egress(bridges);
         if plan.translates_clients {
             table.client_addresses();
@@ -60,7 +62,7 @@ impl Table {
         let mut rules = vec![
             format!("iifname \"{TUNNEL}\" accept"),
             "iifname \"lo\" accept".to_owned(),
-            "iifname \"skv*\" iifname . ip saddr != @links counter drop".to_owned(),
+            "iifname \"skv*\" iifname . ip saddr != @links jump guard_guest".to_owned(),
         ];
         if !plan.settings.encrypted {
             // VXLAN authenticates nothing, and a container's packets would leave with the address of its node.
@@ -100,6 +102,7 @@ impl Table {
         let (gateway, probe) = (plan.settings.gateway, plan.probe);
         let rules = format!(
             "iifname \"skv*\" ip daddr {services} goto balance
+             iifname \"{LINK_PREFIX}*\" ip daddr != {cluster} meta l4proto {{ tcp, udp }} th dport 53 dnat to {gateway}
              ip saddr {probe} ip daddr {gateway} udp dport {LOOP_PORT} dnat to {probe}
              {host_ports}"
         );
@@ -109,6 +112,7 @@ impl Table {
         self.hook("translate_own", "nat hook output priority -105", rules);
         let rules = format!(
             "ip saddr . ip daddr @hairpins snat to {gateway}
+             iifname \"{LINK_PREFIX}*\" goto guest_leaves
              ip saddr 127.0.0.0/8 ip daddr {instances} snat to {gateway}
              ip saddr {instances} ip daddr != {cluster} masquerade"
         );
@@ -154,6 +158,8 @@ impl Table {
         self.set("internal", "ipv4_addr", internal.map(|member| Element::Address(member.address)));
         let rules = format!(
             "meta l4proto tcp ct status dnat ct original ip daddr {services} jump note_sender
+             ip daddr {BASE}/24 fib daddr oifname \"{LINK_PREFIX}*\" goto to_guest
+             iifname \"{LINK_PREFIX}*\" goto from_guest
              iifname \"skv*\" goto from_instance
              iifname \"{TUNNEL}\" goto from_tunnel
              udp dport {TUNNEL_PORT} fib daddr type local goto allow
@@ -220,6 +226,47 @@ impl Table {
                 self.chain(&format!("{direction}_{address}"), allowed + "counter goto deny");
             }
         }
+    }
+
+    /// A guest opens connections within its network, with its sponsor's address, and receives only their replies.
+    fn guests(&mut self, plan: &NodePlan, Ranges { services, cluster, .. }: &Ranges) {
+        let (gateway, is_guest) = (plan.settings.gateway, format!("iifname \"{LINK_PREFIX}*\""));
+        self.chain("guard_guest", format!("{is_guest} fib saddr . iif oif exists return\ncounter drop"));
+        let mut checks = vec!["ct state invalid counter drop\nmeta mark set 0".to_owned()];
+        let mut sources = Vec::new();
+        for (group, network) in &plan.guests {
+            let (set, sponsor) = (set_name(&network.name), network.sponsor);
+            let outside = if network.internal {
+                "goto deny".to_owned()
+            } else {
+                format!(
+                    "ct status dnat ct original ip daddr != {services} goto allow
+                     ip daddr {cluster} goto deny
+                     fib daddr type != local goto egress"
+                )
+            };
+            // The first rule ends the connections of a former sponsor, whose address can pass to another network.
+            let rules = format!(
+                "ct reply ip daddr {cluster} ct reply ip daddr != {gateway} ct reply ip daddr != @{set} goto deny
+                 ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 goto allow
+                 ip daddr @{set} goto allow
+                 {outside}"
+            );
+            self.chain(&format!("guest_{group}"), rules);
+            checks.push(format!("iifgroup {group} goto guest_{group}"));
+            sources.push(format!("iifgroup {group} ip daddr {sponsor} snat to {gateway}"));
+            sources.push(format!("iifgroup {group} snat to {sponsor}"));
+        }
+        self.chain("from_guest", checks.join("\n") + "\ngoto deny");
+        let rules = format!(
+            "ct direction reply iifname != \"{TUNNEL}\" goto allow
+             ct direction reply ct reply ip daddr vmap @receivers
+             counter drop"
+        );
+        self.chain("to_guest", rules);
+        self.chain("guest_source", sources.join("\n"));
+        self.chain("guest_leaves", format!("ip daddr {cluster} goto guest_source\nmasquerade"));
+        self.hook("guest_arrives", "nat hook input priority 95", format!("{is_guest} goto guest_source"));
     }
 
     fn set(&mut self, name: &str, data_type: &'static str, elements: impl Iterator<Item = Element>) {

@@ -4,6 +4,7 @@
 //!
 //! See `bind_addresses` for containers with host ports, and `agent/network` for the driver.
 
+pub(super) mod guest_networks;
 pub(super) mod resolv_conf;
 pub(super) mod stack_networks;
 

@@ -57,6 +57,11 @@ pub async fn ports_pass_to_a_run_and_to_another_project() -> Result<()> {
     Ok(())
 }
 
+pub async fn docker_run_joins_exactly_one_network() -> Result<()> {
+    start("guests").await?.0.machines.passed();
+    Ok(())
+}
+
 pub async fn watch_applies_edits_and_keeps_other_files() -> Result<()> {
     start("watches").await?.0.machines.passed();
     Ok(())

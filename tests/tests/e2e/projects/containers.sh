@@ -67,6 +67,34 @@ END
     [ "$(docker run --rm --pull never --network container:shop-peer-1 box:1 wget -qO- http://web/who)" = shop ]
 }
 
+guest() { docker run --rm --pull never --init --network "$1" box:1 timeout 3 "${@:2}"; }
+guest_sees() { [ "$(guest "$1" wget -qO- "http://$2/etc/hostname")" = "$3" ]; }
+lacks_network() { ! docker network inspect "$1" >/dev/null 2>&1; }
+
+guests() {
+    cat >compose.yaml <<'END'
+x-box: &box { image: "box:1", pull_policy: never, init: true, command: httpd -f -h / }
+services:
+  web: { <<: *box, hostname: one, networks: [default, back, taken] }
+  db: { <<: *box, hostname: two, networks: [back] }
+networks: { back: { name: private, internal: true }, taken: {} }
+END
+    local taken db
+    taken=$(docker network create shop_taken)
+    compose up -d
+    db=$(docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' shop-db-1)
+    eventually guest_sees shop_default web one
+    eventually guest_sees private web one
+    eventually guest_sees private "$db" two
+    # This guest has the address of web, which does reach db.
+    guest_sees shop_default "$db" ''
+    docker run --rm --pull never --network private -p 80 box:1 true 2>&1 | grep 'only services can publish'
+    compose down
+    eventually lacks_network shop_default
+    eventually lacks_network private
+    docker network rm "$taken"
+}
+
 deploy() {
     echo hidden >key
     echo first >settings

@@ -64,17 +64,23 @@ impl StackNetworks {
             None => {}
         }
         for network in listed.into_iter().filter(is_ours).filter_map(|network| network.name) {
-            if !requested.contains_key(&network)
+            if is_routed(&network)
+                && !requested.contains_key(&network)
                 && let Err(error) = remove_if_unused(connection, &network).await
             {
                 tracing::debug!(network, %error, "failed to remove an unused Docker network");
             }
         }
-        create(connection, &name).await
+        create(connection, &name, None).await.map(drop)
     }
 }
 
-async fn create(connection: &EngineConnection, name: &str) -> Result<(), RuntimeError> {
+/// Returns the network's ID.
+pub(super) async fn create(
+    connection: &EngineConnection,
+    name: &str,
+    label: Option<&str>,
+) -> Result<String, RuntimeError> {
     let engine =
         connection.call(connection.limits.read, |docker| async move { docker.version().await }).await;
     let version = engine.map_err(|error| error.on_read("version"))?.version.unwrap_or_default();
@@ -86,12 +92,13 @@ async fn create(connection: &EngineConnection, name: &str) -> Result<(), Runtime
     let request = NetworkCreateRequest {
         name: name.to_owned(),
         driver: Some(DRIVER.to_owned()),
+        labels: label.map(|label| [(label.to_owned(), String::new())].into()),
         ipam: Some(Ipam { driver: Some("null".to_owned()), ..Ipam::default() }),
         ..NetworkCreateRequest::default()
     };
     let created = connection
         .call(connection.limits.change, |docker| async move { docker.create_network(request).await });
-    created.await.map(drop).map_err(|error| error.on_change(name))
+    created.await.map(|network| network.id).map_err(|error| error.on_change(name))
 }
 
 /// Docker itself protects only the networks of running containers.
