@@ -162,9 +162,43 @@ fn comes_from_registry(lookup: &ResolveImageResponse, runs_tag: bool) -> bool {
 
 /// Whether Docker's times for an image all precede a push. Unknown times do not.
 fn predates(times: &[&str], pushed_at: Option<Timestamp>) -> bool {
-    let latest =
-        times.iter().filter_map(|time| time.parse::<Timestamp>().ok()).map(|time| time.seconds).max();
-    latest.zip(pushed_at).is_some_and(|(latest, pushed)| latest < pushed.seconds)
+    let order = |time: Timestamp| (time.seconds, time.nanos);
+    let latest = times.iter().filter_map(|time| time.parse::<Timestamp>().ok()).map(order).max();
+    latest.zip(pushed_at).is_some_and(|(latest, pushed)| latest < order(pushed))
+}
+
+/// Pushes the image of a service with `build` if the user has moved its name since the last push, as with `docker tag`.
+///
+/// # Errors
+/// When the push fails.
+pub async fn follow_tag(app: &App, service: &ServiceSpec) -> Result<(), Failure> {
+    let (stack, name) = (service.stack(), with_tag(&service.container.image));
+    let Some(local) = docker::inspect(&name).await else { return Ok(()) };
+    let Some(current) = push::current(app, stack, &name).await else { return Ok(()) };
+    if local.id.as_ref() == Some(&current.id) || predates(&local.times(), current.pushed_at) {
+        return Ok(());
+    }
+    let is_meant = match docker::inspect(&current.reference).await {
+        Some(on_node) if on_node.id == local.id => return Ok(()),
+        Some(_) => true,
+        // Elsewhere, it may be a development build, or a release of a user who has never had the current one.
+        None => {
+            let pushed = app.api.images(Some(stack)).await?;
+            pushed.iter().any(|one| local.id.as_ref() == Some(&one.id)) && docker::inspect(&current.id).await.is_some()
+        }
+    };
+    if !is_meant {
+        warn_of_unsent(app, stack, &name, "it may be a development build or outdated");
+    } else if Box::pin(offer(app, service, &name, Unresolved::Pushed)).await?.is_some() {
+        app.terminal.note(&format!("using the local {name}, which was tagged after the last push"));
+    }
+    Ok(())
+}
+
+fn warn_of_unsent(app: &App, stack: &str, name: &str, why: &str) {
+    app.terminal.print_stderr(&printable(&format!(
+        "warning: not sending the local {name}, because {why}; to use it anyway, run: skein image push --stack {stack} {name}"
+    )));
 }
 
 /// Whether a service works with its node's image of this name, from which the local one may differ, and the IDs
@@ -211,11 +245,7 @@ pub async fn offer(
 ) -> Result<Option<String>, Failure> {
     let stack = service.stack();
     let Some(local) = docker::inspect(name).await else { return Ok(None) };
-    let decline = |why: &str| {
-        app.terminal.print_stderr(&printable(&format!(
-            "warning: not sending the local {name}, because {why}; to use it anyway, run: skein image push --stack {stack} {name}"
-        )));
-    };
+    let decline = |why: &str| warn_of_unsent(app, stack, name, why);
     if !cause.allows_push(name, local.is_published(name)) {
         decline("it might replace the registry's image");
         return Ok(None);
