@@ -28,6 +28,9 @@ pub enum Interruption {
     Moved,
     /// Its network interface is gone, or the container whose namespace it shares has exited.
     Detached,
+    /// It exited with code 0 soon after a signal other than its stop signal. This is never stored: it counts as
+    /// [`Self::Stopped`] or as a normal exit.
+    Signalled,
 }
 
 /// What the engine knows about a container's exit. Times are by the engine's clock.
@@ -78,7 +81,7 @@ impl fmt::Display for Interruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Shutdown => "the machine or its container engine was restarted",
-            Self::Stopped => "the container was stopped from outside Skein",
+            Self::Stopped | Self::Signalled => "the container was stopped from outside Skein",
             Self::Detached => "the container has lost its network or process namespace",
             Self::Moved => "the node's address changed",
         })

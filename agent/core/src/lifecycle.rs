@@ -305,14 +305,18 @@ fn has_ended(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Opt
             None
         }
         Some(ContainerStatus::Exited { exit_code, oom_killed, finished_at, message, interruption }) => {
+            let interruption = match interruption {
+                Some(Interruption::Signalled) => reuse::may_retire(situation).then_some(Interruption::Stopped),
+                other => *other,
+            };
             let ending = known.unwrap_or_else(|| AttemptTermination {
                 exit_code: None,
                 // An OOM-killed child process does not matter if the main process handles it.
                 failure: *exit_code != 0,
-                cause: exit_cause(*exit_code, *oom_killed, message, *interruption),
+                cause: exit_cause(*exit_code, *oom_killed, message, interruption),
                 cause_kind: Some(exit_kind(*oom_killed && interruption.is_none())),
                 finished_at: None,
-                interruption: *interruption,
+                interruption,
                 out_of_memory: false,
             });
             let (exit_code, finished_at) = (Some(*exit_code), Some(*finished_at));

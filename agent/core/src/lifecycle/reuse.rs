@@ -102,6 +102,12 @@ pub(super) fn awaited_restart(
     period.contains(&situation.now).then_some(period.end)
 }
 
+/// Whether a clean exit after any signal counts as `docker stop`. Under other policies, the work is complete.
+pub(super) fn may_retire(situation: &LifecycleInput<'_>) -> bool {
+    matches!(situation.goal, InstanceGoal::Run(own)
+        if own.container_name.is_some() && own.restart.condition == RestartCondition::Any)
+}
+
 /// Whether a user has stopped the container, for example to copy its data. A restart of the engine ends that, because its
 /// shutdown sends the same signal.
 pub(super) fn is_left_stopped(
@@ -116,7 +122,7 @@ pub(super) fn is_left_stopped(
         && situation.kept.is_some_and(|kept| {
             matches!(
                 kept.status,
-                ContainerStatus::Exited { interruption: None | Some(Interruption::Stopped), .. }
+                ContainerStatus::Exited { interruption: None | Some(Interruption::Stopped | Interruption::Signalled), .. }
             )
         })
 }

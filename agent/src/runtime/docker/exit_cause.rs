@@ -85,28 +85,33 @@ impl DockerRuntime {
     ) -> Result<(), RuntimeError> {
         let was_killed =
             matches!(view.status, ContainerStatus::Exited { exit_code: 137, oom_killed: false, .. });
-        let ContainerStatus::Exited { finished_at, interruption, .. } = &mut view.status else {
+        let ContainerStatus::Exited { exit_code, finished_at, interruption, .. } = &mut view.status else {
             return Ok(());
         };
         let known = self.ends.lock().get(&view.id).copied();
         *interruption = match known {
             Some(CachedExitCause::Ours) => None,
-            Some(CachedExitCause::Known(at, Some(Interruption::Stopped))) if at == *finished_at => {
+            Some(CachedExitCause::Known(at, Some(stop @ (Interruption::Stopped | Interruption::Signalled)))) if at == *finished_at => {
                 let has_restarted =
                     engine_started_at(&self.connection).await?.is_some_and(|started| at <= started);
-                Some(if has_restarted { Interruption::Shutdown } else { Interruption::Stopped })
+                Some(if has_restarted { Interruption::Shutdown } else { stop })
             }
             Some(CachedExitCause::Known(at, verdict)) if at == *finished_at => verdict,
             Some(CachedExitCause::Known(..)) | None => {
+                let engine_started_at = engine_started_at(&self.connection).await?;
+                let mut signals = sent_signals(&self.connection, &view.id).await?;
+                signals.retain(|(_, at)| *at >= started_at);
                 let end = ExitEvidence {
                     finished_at: *finished_at,
-                    engine_started_at: engine_started_at(&self.connection).await?,
-                    signalled_at: signalled_at(&self.connection, &view.id, stop_signal)
-                        .await?
-                        .filter(|at| *at >= started_at),
+                    engine_started_at,
+                    signalled_at: signals.iter().filter(|(signal, _)| *signal == stop_signal).map(|(_, at)| *at).max(),
                     stop_grace,
                 };
                 let mut verdict = Interruption::of(end);
+                if verdict.is_none() && *exit_code == 0 {
+                    let signalled_at = signals.iter().map(|(_, at)| *at).max();
+                    verdict = Interruption::of(ExitEvidence { signalled_at, ..end }).and(Some(Interruption::Signalled));
+                }
                 if verdict == Some(Interruption::Shutdown) && Box::pin(self.had_exited(&view.id, end)).await?
                 {
                     verdict = None;
@@ -148,12 +153,8 @@ async fn started_without_bridge(connection: &EngineConnection) -> Result<Option<
     Ok(daemon.max(connection.machine_started_at()))
 }
 
-/// When the engine last asked this container to stop.
-async fn signalled_at(
-    connection: &EngineConnection,
-    id: &str,
-    stop_signal: Signal,
-) -> Result<Option<Timestamp>, RuntimeError> {
+/// The signals that the engine has sent to this container, except SIGKILL.
+async fn sent_signals(connection: &EngineConnection, id: &str) -> Result<Vec<(Signal, Timestamp)>, RuntimeError> {
     let filter = |name: &str, value: &str| (name.to_owned(), vec![value.to_owned()]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let options = EventsOptions {
@@ -177,13 +178,12 @@ async fn signalled_at(
         })
         .await;
     let signals = answer.map_err(|error| error.on_read(id))?;
-    Ok(signals.iter().filter_map(|event| stop_request_time(event, stop_signal)).max())
+    Ok(signals.iter().filter_map(catchable_signal).collect())
 }
 
 /// After SIGKILL, the restart policy decides. As an interruption, it would repeat a script that a user has killed.
-fn stop_request_time(event: &EventMessage, stop_signal: Signal) -> Option<Timestamp> {
+fn catchable_signal(event: &EventMessage) -> Option<(Signal, Timestamp)> {
     let signal = event.actor.as_ref()?.attributes.as_ref()?.get("signal")?;
     let millis = u64::try_from(event.time_nano? / 1_000_000).ok()?;
-    (Signal::parse(signal) == Some(stop_signal) && stop_signal != Signal::KILL)
-        .then(|| Timestamp::from_unix_ms(millis))
+    Some((Signal::parse(signal).filter(|one| *one != Signal::KILL)?, Timestamp::from_unix_ms(millis)))
 }
