@@ -66,6 +66,8 @@ pub struct Project {
     is_behind_link: bool,
     environment: BTreeMap<String, String>,
     env_files: Vec<PathBuf>,
+    /// See [`ProjectOptions::allows_unset_content`].
+    pub allows_unset_content: bool,
 }
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
@@ -131,6 +133,7 @@ impl Project {
             folder,
             environment,
             env_files,
+            allows_unset_content: false,
         };
         let variables = project::variables(&project.input(None), &project.options(&[]));
         let mut files = or_listed(&args.file, variables.get("COMPOSE_FILE"), ':');
@@ -184,7 +187,7 @@ impl Project {
     }
 
     fn options(&self, services: &[String]) -> ProjectOptions {
-        ProjectOptions { env_files: self.env_files.clone(), services: services.to_vec() }
+        ProjectOptions { env_files: self.env_files.clone(), services: services.to_vec(), allows_unset_content: self.allows_unset_content }
     }
 
     /// Reads these services, or all active ones if there are none, and prints the warnings.

@@ -41,4 +41,6 @@ pub struct ProjectOptions {
     pub env_files: Vec<PathBuf>,
     /// Services that are active whatever their profiles are.
     pub services: Vec<String>,
+    /// Nothing is deployed, so a secret or config whose variable is not set counts as external.
+    pub allows_unset_content: bool,
 }

@@ -159,6 +159,7 @@ pub(crate) fn read_as(
         Some(options) => VariableResolver::of_project(input, &options.env_files, &mut report),
         None => VariableResolver::read(input, budget),
     };
+    variables.allows_unset_content = project.is_some_and(|options| options.allows_unset_content);
     let stack = document::load(input, &variables, &mut report).and_then(|mut document| {
         variables.is_project |= document.get(project_paths::EXPORTED).is_some();
         let named = project.map(|options| options.services.as_slice()).unwrap_or_default();

@@ -177,6 +177,12 @@ impl ComposeCommand {
     }
 }
 
+async fn find_project(app: &App, selection: &ProjectArgs, effect: CommandEffect) -> Result<Project, Failure> {
+    let mut project = Project::find(app, selection)?;
+    project.allows_unset_content = effect != CommandEffect::Deploys;
+    earlier_name::settle(app, project, effect).await
+}
+
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
@@ -197,7 +203,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         Some(command) => command,
     };
     let effect = command.effect();
-    let project = async || Box::pin(earlier_name::settle(app, Project::find(app, &selection)?, effect)).await;
+    let project = async || Box::pin(find_project(app, &selection, effect)).await;
     if let Some((action, keys)) = command.skipped_by_dry_run().filter(|_| dry_run) {
         let project = project().await?;
         project.existing(app, keys).await?;

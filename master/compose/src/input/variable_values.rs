@@ -26,6 +26,8 @@ use crate::{
 pub struct VariableResolver {
     /// The files have the meaning that `docker compose` gives them.
     pub is_project: bool,
+    /// See [`super::ProjectOptions::allows_unset_content`].
+    pub allows_unset_content: bool,
     pub budget: Budget,
     process: BTreeMap<String, String>,
     dotenv: BTreeMap<String, String>,

@@ -306,7 +306,7 @@ fn content(
         "content" => Some(text.into_bytes()),
         "environment" => {
             let value = files.variables.lookup_and_record(&text).cloned();
-            if value.is_none() {
+            if value.is_none() && !files.variables.allows_unset_content {
                 from.error(report, format!("the variable {text} is not set"));
             }
             value.map(String::into_bytes)
