@@ -23,13 +23,15 @@ use skein_proto::v1::{LocalFile, LocateProjectRequest, LocateProjectResponse, Se
 
 pub use self::notices::{tie_notice, warn_of_snapshots};
 use self::plan::{HomeFacts, PathUse};
-use super::local_node;
+use super::{local_node, renamed_directory};
 use crate::{app::App, failure::Failure, images::spec_of};
 
 /// The flags of a deployment that concern its home.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HomeOptions {
     pub moves: bool,
+    /// The deployment updates all services, so the home may follow its directory.
+    pub follows: bool,
     pub accepts_change: bool,
 }
 
@@ -53,9 +55,15 @@ pub async fn settle_home(
     if !stack.is_project {
         return Ok(SettledHome::default());
     }
-    let settled = SettledHome::find(app, stack, known, options.moves).await?;
+    let mut settled = SettledHome::find(app, stack, known, options.moves).await?;
     if options.moves {
         settled.check_move(stack, known)?;
+    } else if options.follows && settled.has_moved_here(app, stack) {
+        settled = SettledHome::find(app, stack, known, true).await?;
+        settled.check_move(stack, known)?;
+    }
+    if let Some(home) = &settled.here {
+        renamed_directory::record_home(app, Path::new(&home.directory));
     }
     let doubts = settled.uses.iter().filter_map(|(path, how)| settled.doubt(stack, path, *how));
     let doubts: Vec<_> = doubts.map(|doubt| printable(&doubt)).collect();
@@ -227,6 +235,25 @@ impl SettledHome {
         }
         let uses = facts.uses(stack).into_iter().map(|(path, how)| (path.clone(), how)).collect();
         Ok(Self { here: facts.home_here(stack), uses, facts, deployed })
+    }
+
+    /// Whether this checkout is the home's own directory after `mv`, and each path still leads to its data.
+    fn has_moved_here(&self, app: &App, stack: &Stack) -> bool {
+        let LocateProjectResponse { home: Some(home), checkout: Some(checkout), paths, .. } = &self.facts.cluster else {
+            return false;
+        };
+        let (old, new) = (Path::new(&home.directory), Path::new(&checkout.directory));
+        let has_followed = |path: &ProjectPath| {
+            self.facts.known(path).is_none_or(|known| {
+                let (before, now) = (Path::new(&known.path), PhysicalPath::of(&path.local).path);
+                before.strip_prefix(old).map_or_else(|_| now == before, |rest| now == new.join(rest))
+            })
+        };
+        home.node_id == checkout.node_id
+            && is_missing(old)
+            && renamed_directory::was_home(app, old, new)
+            && paths.values().all(|one| !one.in_volume)
+            && stack.paths.iter().chain(&stack.inactive_paths).all(has_followed)
     }
 
     /// Adds what only the local files show to [`HomeFacts::doubt`].

@@ -1,11 +1,12 @@
 //! Recognizes a project's directory after a rename, which gives the project another name and new volumes.
 //!
 //! The masters cannot tell a renamed project from a similar one, so this computer remembers each directory's names.
+//! It also remembers the directory at each home, to tell a moved one from a copy.
 
 use std::{
     fs::{self, DirBuilder},
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
-    path::Path,
+    path::{Path, PathBuf},
     time::UNIX_EPOCH,
 };
 
@@ -64,15 +65,45 @@ fn name_with_volume<'a>(
     earlier.iter().find(|name| volumes.contains(&format!("{name}{key}")))
 }
 
-/// Records the name of the project in `directory`, and returns its other names. `None` = they are unknown.
-fn record_name(records: &Path, directory: &Path, name: &str) -> Option<Vec<String>> {
-    // A rename keeps both. The time distinguishes a later directory that reuses the inode.
+/// A rename keeps it. The time distinguishes a later directory that reuses the inode.
+fn identity(directory: &Path) -> Option<String> {
     let found = fs::metadata(directory).ok()?;
     let created = found.created().ok()?.duration_since(UNIX_EPOCH).ok().filter(|age| !age.is_zero())?;
-    let names = records.join(format!("{}-{}", found.ino(), created.as_nanos()));
-    // With `sudo -E`, root must not create directories in a user's home.
-    let owner = names.ancestors().find_map(|one| fs::metadata(one).ok())?.uid();
-    if owner == rustix::process::geteuid().as_raw() {
+    Some(format!("{}-{}", found.ino(), created.as_nanos()))
+}
+
+/// With `sudo -E`, root must not create directories in a user's home.
+fn is_own(record: &Path) -> bool {
+    let nearest = record.ancestors().find_map(|one| fs::metadata(one).ok());
+    nearest.is_some_and(|found| found.uid() == rustix::process::geteuid().as_raw())
+}
+
+fn home_record(app: &App, home: &Path) -> Option<PathBuf> {
+    Some(cache_directory(app)?.with_file_name("homes").join(home.strip_prefix("/").ok()?).join(".identity"))
+}
+
+/// Includes the device, because a snapshot of a file system has the same inodes and times.
+fn home_identity(directory: &Path) -> Option<String> {
+    Some(format!("{}-{}", fs::metadata(directory).ok()?.dev(), identity(directory)?))
+}
+
+/// Records which directory is at the path of a home. `None` = that has failed.
+pub(super) fn record_home(app: &App, home: &Path) -> Option<()> {
+    let record = home_record(app, home).filter(|record| is_own(record))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(record.parent()?).ok()?;
+    fs::write(record, home_identity(home)?).ok()
+}
+
+/// Whether `directory` is the one that was last seen at `home`, and not a copy of it.
+pub(super) fn was_home(app: &App, home: &Path, directory: &Path) -> bool {
+    let recorded = home_record(app, home).and_then(|record| fs::read_to_string(record).ok());
+    recorded.is_some() && recorded == home_identity(directory)
+}
+
+/// Records the name of the project in `directory`, and returns its other names. `None` = they are unknown.
+fn record_name(records: &Path, directory: &Path, name: &str) -> Option<Vec<String>> {
+    let names = records.join(identity(directory)?);
+    if is_own(&names) {
         DirBuilder::new().recursive(true).mode(0o700).create(names.join(name)).ok()?;
     }
     let all = fs::read_dir(names).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());

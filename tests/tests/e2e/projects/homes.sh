@@ -151,9 +151,11 @@ moves() {
     prints '^c$' cat data/rows
 
     skein compose down
-    mv ../shop ../store && cd ../store
+    cp -a ../shop ../copy && mv ../shop ../store && cd ../copy
     refuses 'add --move-home' up
-    up --move-home
+    up --move-home --dry-run
+    cd ../store
+    prints "data are in $PWD on" up
     store d
     prints '^d$' cat data/rows
 

@@ -88,6 +88,8 @@ pub struct DeployArgs {
     pub acme_agree: bool,
     #[arg(long, hide = true, aliases = ["no-color", "quiet-build", "yes"], short = 'y')]
     pub quiet_pull: bool,
+    #[arg(skip)]
+    pub is_for_run: bool,
 }
 
 impl DeployArgs {
@@ -169,7 +171,8 @@ pub async fn prepare(
     dry_run: bool,
 ) -> Result<Vec<Service>, Failure> {
     let known = apply::adapt(app, stack).await?;
-    let options = HomeOptions { moves: args.move_home, accepts_change: args.accept_storage_change };
+    let follows = args.names.is_empty() && !args.no_recreate && !args.is_for_run;
+    let options = HomeOptions { moves: args.move_home, follows, accepts_change: args.accept_storage_change };
     let home = Box::pin(transfer::settle_home(app, stack, &known, options)).await?;
     Box::pin(transfer::check_paths(app, stack, &known, args.remove_orphans, args.accept_storage_change))
         .await?;
