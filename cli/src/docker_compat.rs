@@ -98,7 +98,20 @@ pub fn check_build_masters(masters: &[String]) -> Result<(), String> {
     Err(format!("-m {size} is not supported: {}", compose::hint(&["build", "--memory"]).unwrap_or_default()))
 }
 
-/// Renames the `-o FILE` of `docker compose config`, which parses as the global `-o FORMAT`.
+/// Renames the `-m TEXT` of `docker compose commit`, which parses as `--master`.
+pub fn with_message(arguments: &[OsString]) -> impl Iterator<Item = OsString> {
+    let mut is_after_command = false;
+    arguments.iter().map(move |word| {
+        is_after_command |= word == "commit";
+        match word.to_str().and_then(|text| text.strip_prefix("-m")).filter(|_| is_after_command) {
+            Some("") => "--message".into(),
+            Some(text) => format!("--message={}", text.trim_start_matches('=')).into(),
+            None => word.clone(),
+        }
+    })
+}
+
+/// Renames the `-o FILE` of `docker compose config` and `export`, which parses as the global `-o FORMAT`.
 pub fn with_output_file(arguments: &[OsString]) -> impl Iterator<Item = OsString> {
     arguments.iter().map(|word| match word.to_str() {
         Some("-o" | "--output") => "--output-file".into(),

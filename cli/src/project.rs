@@ -187,7 +187,11 @@ impl Project {
     }
 
     fn options(&self, services: &[String]) -> ProjectOptions {
-        ProjectOptions { env_files: self.env_files.clone(), services: services.to_vec(), allows_unset_content: self.allows_unset_content }
+        ProjectOptions {
+            env_files: self.env_files.clone(),
+            services: services.to_vec(),
+            allows_unset_content: self.allows_unset_content,
+        }
     }
 
     /// Reads these services, or all active ones if there are none, and prints the warnings.

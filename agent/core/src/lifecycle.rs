@@ -306,7 +306,9 @@ fn has_ended(record: &mut InstanceRecord, situation: &LifecycleInput<'_>) -> Opt
         }
         Some(ContainerStatus::Exited { exit_code, oom_killed, finished_at, message, interruption }) => {
             let interruption = match interruption {
-                Some(Interruption::Signalled) => reuse::may_retire(situation).then_some(Interruption::Stopped),
+                Some(Interruption::Signalled) => {
+                    reuse::may_retire(situation).then_some(Interruption::Stopped)
+                }
                 other => *other,
             };
             let ending = known.unwrap_or_else(|| AttemptTermination {

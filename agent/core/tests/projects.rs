@@ -227,7 +227,8 @@ fn a_worker_with_one_try_waits_for_its_dependency_after_a_reboot_but_not_forever
 fn a_clean_exit_after_a_signal_stops_a_server_and_completes_a_script() {
     for (condition, is_server) in [(RestartCondition::Any, true), (RestartCondition::OnFailure, false)] {
         let restart = RestartPolicy { condition, ..RestartPolicy::default() };
-        let mut node = started(Assignment { container_name: Some("db".to_owned()), restart, ..member(1, Run) });
+        let mut node =
+            started(Assignment { container_name: Some("db".to_owned()), restart, ..member(1, Run) });
         node.set_status(1, interrupted(0, node.now, Some(Interruption::Signalled)));
         node.pass_time(MINUTE);
         assert_eq!(node.shown(1), ["1:exited"]);

@@ -8,13 +8,7 @@ const LOCAL: &str = "this does not involve the cluster";
 const REJECTED: &[Rejected] = &[
     ("bridge", &[], LOCAL, "docker compose bridge"),
     ("publish", &[], LOCAL, "docker compose publish"),
-    (
-        "commit",
-        &[],
-        "containers run on the nodes",
-        "run docker commit on the node that skein compose ps shows",
-    ),
-    ("export", &[], "containers run on the nodes", "skein compose cp SERVICE:/ - > FILE.tar"),
+    ("commit", &["-p", "--pause"], "the container is always paused", "docker commit"),
     ("watch", &["--prune"], "skein does not remove local images", "docker image prune"),
     ("attach", &["--detach-keys"], "the keys cannot be changed", "detach with Ctrl-P Ctrl-Q"),
     ("attach", &["--sig-proxy"], "signals are not forwarded", "skein compose kill"),

@@ -137,7 +137,7 @@ pub async fn inspect_network(name: &str) -> Option<serde_json::Value> {
 }
 
 /// The IDs of the images of those containers that the local Docker has.
-pub(super) async fn images_of(containers: &[String]) -> Vec<String> {
+pub async fn images_of(containers: &[String]) -> Vec<String> {
     let mut command = Command::new("docker");
     command.args(["container", "inspect", "--format={{.Image}}", "--"]).args(containers);
     // The command fails if a container is on another machine, but still prints the others.

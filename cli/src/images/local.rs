@@ -184,7 +184,8 @@ pub async fn follow_tag(app: &App, service: &ServiceSpec) -> Result<(), Failure>
         // Elsewhere, it may be a development build, or a release of a user who has never had the current one.
         None => {
             let pushed = app.api.images(Some(stack)).await?;
-            pushed.iter().any(|one| local.id.as_ref() == Some(&one.id)) && docker::inspect(&current.id).await.is_some()
+            pushed.iter().any(|one| local.id.as_ref() == Some(&one.id))
+                && docker::inspect(&current.id).await.is_some()
         }
     };
     if !is_meant {

@@ -239,7 +239,9 @@ impl SettledHome {
 
     /// Whether this checkout is the home's own directory after `mv`, and each path still leads to its data.
     fn has_moved_here(&self, app: &App, stack: &Stack) -> bool {
-        let LocateProjectResponse { home: Some(home), checkout: Some(checkout), paths, .. } = &self.facts.cluster else {
+        let LocateProjectResponse { home: Some(home), checkout: Some(checkout), paths, .. } =
+            &self.facts.cluster
+        else {
             return false;
         };
         let (old, new) = (Path::new(&home.directory), Path::new(&checkout.directory));

@@ -49,7 +49,10 @@ pub async fn images(
     .await?;
     let mut seen = BTreeSet::new();
     for spec in stack.services.iter().filter(|one| one.build.is_some()).map(|one| &one.spec) {
-        if pinned_name(spec).is_none() && spec.container.pull != PullPolicy::Always && seen.insert(with_tag(&spec.container.image)) {
+        if pinned_name(spec).is_none()
+            && spec.container.pull != PullPolicy::Always
+            && seen.insert(with_tag(&spec.container.image))
+        {
             Box::pin(local::follow_tag(app, spec)).await?;
         }
     }

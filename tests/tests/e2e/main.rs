@@ -208,6 +208,7 @@ fn slow_project_tests() -> Vec<MachineTest> {
         projects::containers::ports_pass_to_a_run_and_to_another_project,
         projects::containers::docker_run_joins_exactly_one_network,
         projects::containers::a_kept_container_passes_every_guard_after_a_reboot,
+        projects::containers::a_release_is_retagged_committed_and_retired,
         projects::containers::files_copied_after_create_are_there_at_the_start,
         projects::gitea::docker_compose_does_the_chores,
         projects::traefik::traefik_discovers_every_replica_and_docker_compose_none,

@@ -122,7 +122,10 @@ pub(super) fn is_left_stopped(
         && situation.kept.is_some_and(|kept| {
             matches!(
                 kept.status,
-                ContainerStatus::Exited { interruption: None | Some(Interruption::Stopped | Interruption::Signalled), .. }
+                ContainerStatus::Exited {
+                    interruption: None | Some(Interruption::Stopped | Interruption::Signalled),
+                    ..
+                }
             )
         })
 }

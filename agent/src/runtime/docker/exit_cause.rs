@@ -91,7 +91,10 @@ impl DockerRuntime {
         let known = self.ends.lock().get(&view.id).copied();
         *interruption = match known {
             Some(CachedExitCause::Ours) => None,
-            Some(CachedExitCause::Known(at, Some(stop @ (Interruption::Stopped | Interruption::Signalled)))) if at == *finished_at => {
+            Some(CachedExitCause::Known(
+                at,
+                Some(stop @ (Interruption::Stopped | Interruption::Signalled)),
+            )) if at == *finished_at => {
                 let has_restarted =
                     engine_started_at(&self.connection).await?.is_some_and(|started| at <= started);
                 Some(if has_restarted { Interruption::Shutdown } else { stop })
@@ -104,13 +107,18 @@ impl DockerRuntime {
                 let end = ExitEvidence {
                     finished_at: *finished_at,
                     engine_started_at,
-                    signalled_at: signals.iter().filter(|(signal, _)| *signal == stop_signal).map(|(_, at)| *at).max(),
+                    signalled_at: signals
+                        .iter()
+                        .filter(|(signal, _)| *signal == stop_signal)
+                        .map(|(_, at)| *at)
+                        .max(),
                     stop_grace,
                 };
                 let mut verdict = Interruption::of(end);
                 if verdict.is_none() && *exit_code == 0 {
                     let signalled_at = signals.iter().map(|(_, at)| *at).max();
-                    verdict = Interruption::of(ExitEvidence { signalled_at, ..end }).and(Some(Interruption::Signalled));
+                    verdict = Interruption::of(ExitEvidence { signalled_at, ..end })
+                        .and(Some(Interruption::Signalled));
                 }
                 if verdict == Some(Interruption::Shutdown) && Box::pin(self.had_exited(&view.id, end)).await?
                 {
@@ -154,7 +162,10 @@ async fn started_without_bridge(connection: &EngineConnection) -> Result<Option<
 }
 
 /// The signals that the engine has sent to this container, except SIGKILL.
-async fn sent_signals(connection: &EngineConnection, id: &str) -> Result<Vec<(Signal, Timestamp)>, RuntimeError> {
+async fn sent_signals(
+    connection: &EngineConnection,
+    id: &str,
+) -> Result<Vec<(Signal, Timestamp)>, RuntimeError> {
     let filter = |name: &str, value: &str| (name.to_owned(), vec![value.to_owned()]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let options = EventsOptions {

@@ -176,6 +176,7 @@ async fn download(app: &App, target: &str, source: CopySource, to: Option<PathBu
     });
     let carried = stream.copy_both_ways(empty(), pipe::Sender::from_owned_fd(writer.into())?).await;
     match (carried, unpacked.await) {
+        (_, Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(Failure::Output(error)),
         // The archive reader stopped early, so its error is the cause.
         (Ok(()) | Err(Failure::Output(_)), Err(error)) => Err(Failure::Failed(error.to_string())),
         (carried, unpacked) => carried.map(|()| unpacked.unwrap_or_default()),

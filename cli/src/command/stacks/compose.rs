@@ -15,6 +15,7 @@ mod logs;
 mod one_off;
 mod ps;
 mod pull;
+mod snapshot;
 mod stats;
 mod up;
 mod version;
@@ -105,6 +106,8 @@ pub enum ComposeCommand {
     Exec(containers::ExecArgs),
     Attach(containers::AttachArgs),
     Cp(containers::CpArgs),
+    Commit(snapshot::CommitArgs),
+    Export(snapshot::ContainerExportArgs),
     Build(build::BuildArgs),
     Watch(watch::WatchArgs),
     Pull(pull::PullArgs),
@@ -141,6 +144,8 @@ impl ComposeCommand {
             Self::Run(args) => ("run a new container of", args.keys()),
             Self::Exec(args) => ("run a command in", slice::from_ref(&args.replica.service)),
             Self::Attach(args) => ("attach to", slice::from_ref(&args.replica.service)),
+            Self::Commit(args) => ("commit", slice::from_ref(&args.replica.service)),
+            Self::Export(args) => ("export", slice::from_ref(&args.replica.service)),
             Self::Cp(_) => ("copy files to or from", &[]),
             Self::Watch(args) => ("watch the files of", &args.names),
             Self::Pull(args) => ("pull the images of", &args.names),
@@ -191,14 +196,12 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
     let command = match command {
         None if version => ComposeCommand::Version(version::InterfaceVersionArgs::default()),
         None => {
-            return Ok(app.terminal.print(
-                &ComposeArgs::augment_args(clap::Command::new("skein compose")).render_help().to_string(),
-            )?);
+            let help = ComposeArgs::augment_args(clap::Command::new("skein compose")).render_help();
+            return Ok(app.terminal.print(&help.to_string())?);
         }
         Some(_) if version => {
-            return Err(Failure::Usage(
-                "-v before a command means --version: put it after the command".to_owned(),
-            ));
+            let problem = "-v before a command means --version: put it after the command";
+            return Err(Failure::Usage(problem.to_owned()));
         }
         Some(command) => command,
     };
@@ -232,6 +235,8 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Exec(args) => Box::pin(containers::exec(app, &project().await?, args)).await,
         ComposeCommand::Attach(args) => Box::pin(containers::attach(app, &project().await?, &args)).await,
         ComposeCommand::Cp(args) => Box::pin(containers::cp(app, &project().await?, &args)).await,
+        ComposeCommand::Commit(args) => Box::pin(snapshot::commit(app, &project().await?, &args)).await,
+        ComposeCommand::Export(args) => Box::pin(snapshot::export(app, &project().await?, &args)).await,
         ComposeCommand::Build(args) => Box::pin(build::run(app, &project().await?, &args, dry_run)).await,
         ComposeCommand::Pull(args) => {
             pull::pull(app, &project().await?.read(app, &args.names, args.include_deps)?, &args).await

@@ -67,6 +67,11 @@ pub async fn watch_applies_edits_and_keeps_other_files() -> Result<()> {
     Ok(())
 }
 
+pub async fn a_release_is_retagged_committed_and_retired() -> Result<()> {
+    start("releases").await?.0.machines.passed();
+    Ok(())
+}
+
 pub async fn files_copied_after_create_are_there_at_the_start() -> Result<()> {
     start("restores").await?.0.machines.passed();
     Ok(())

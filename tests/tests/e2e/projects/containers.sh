@@ -345,4 +345,46 @@ END
     compose create
 }
 
+releases() {
+    cat >compose.yaml <<'END'
+services:
+  app:
+    image: site
+    build: { dockerfile_inline: "FROM box:1\nENV V=${V:-1}" }
+    restart: unless-stopped
+    command: sh -c 'trap "exit 0" USR2 TERM; touch /ready; while sleep 0.2; do true; done'
+    secrets: [key]
+secrets: { key: { environment: KEY } }
+END
+    deploys() { KEY=hidden compose up -d "${@:2}" && [ "$(compose exec -T app sh -c 'echo $V')" = "$1" ]; }
+    deploys 1
+    docker tag site site:old
+    V=2 deploys 2 --build
+    docker tag site:old site
+    deploys 1
+    # A colleague's Docker, whose image has a new tag time, but which has never had the current one.
+    mkdir colleague
+    docker image inspect site | sed 's/"LastTagTime": "..../"LastTagTime": "2999/' >colleague/image
+    printf '#!/bin/sh\n[ "$4" = site:latest ] && cat colleague/image\n' >colleague/docker
+    chmod +x colleague/docker
+    V=2 deploys 2 --build
+    PATH=$PWD/colleague:$PATH deploys 2 2>said
+    grep 'not sending the local site' said
+    PATH=$PWD/colleague:$PATH fails_with 'next: run this on' export app
+
+    eventually compose exec -T app test -e /ready
+    compose commit -m 'a fix' app hot:1
+    [ "$(docker inspect -f '{{.Comment}}' hot:1)" = 'a fix' ]
+    compose export -o files.tar app
+    tar -tf files.tar ready
+    compose cp app:/ - 2>said | head -c 1
+    [ ! -s said ]
+
+    compose kill -s USR2 app
+    eventually shows app '^Exited .0.*stopped in Docker'
+    fails_with 'KEY is not set' up -d
+    compose restart
+    [ "$(compose exec -T app cat /run/secrets/key)" = hidden ]
+}
+
 "$part"

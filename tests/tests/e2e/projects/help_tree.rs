@@ -23,8 +23,8 @@ const COSMETIC: &[(&str, &str)] = &[
     ("stats", "--no-trunc"),
     ("up", "--menu --no-color --quiet-build --quiet-pull -y --yes"),
 ];
-/// Another name of `--no-prefix`; and `--master`, which rejects a memory size once it is parsed.
-const OTHER_NAMES: &[(&str, &str)] = &[("logs", "--no-log-prefix"), ("build", "-m")];
+/// Other names of `--no-prefix` and `--message`; and `--master`, which rejects a memory size once it is parsed.
+const OTHER_NAMES: &[(&str, &str)] = &[("logs", "--no-log-prefix"), ("commit", "-m"), ("build", "-m")];
 
 fn run(program: &Path, line: &str) -> Result<Output> {
     Ok(Command::new(program).args(line.split_whitespace()).env_clear().output()?)

@@ -33,7 +33,7 @@ pub struct ReplicaArgs {
     pub service: String,
     /// Number of the replica [default: the first that is running]
     #[arg(long, value_name = "N")]
-    index: Option<u32>,
+    pub index: Option<u32>,
 }
 
 #[derive(Debug, clap::Args)]
