@@ -144,14 +144,17 @@ async fn ctrl_c() {
 
 fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     use ComposeCommand::{Commit, Config, Down, Export, Restart, Stop, Up};
+    if arguments.iter().any(|word| word == "commit")
+        && let Ok(cli) = Cli::try_parse_from(docker_compat::with_message(arguments))
+        && matches!(compose_command(&cli), Some(Commit(_)))
+    {
+        return Ok(cli);
+    }
     let stops_containers =
         |cli: &Cli| matches!(compose_command(cli), Some(Stop(_) | Restart(_) | Down(_) | Up(_)));
     let rewritten =
         stop_timeout::with_short_flag(arguments).and_then(|words| Cli::try_parse_from(words).ok());
     let parsed = rewritten.filter(stops_containers).map_or_else(|| Cli::try_parse_from(arguments), Ok);
-    if parsed.as_ref().is_ok_and(|cli| matches!(compose_command(cli), Some(Commit(_)))) {
-        return Cli::try_parse_from(docker_compat::with_message(arguments));
-    }
     parsed.or_else(|error| {
         let renamed = Cli::try_parse_from(docker_compat::with_output_file(arguments)).ok();
         renamed.filter(|cli| matches!(compose_command(cli), Some(Config(_) | Export(_)))).ok_or(error)

@@ -13,14 +13,14 @@ use skein_common::{
 };
 use skein_compose::{
     Stack,
-    stack::image_pins::{DeployedSpecs, ResolveWhen, ResolvedImage},
+    stack::image_pins::{DeployedSpecs, ResolveWhen, ResolvedImage, pinned_name},
 };
 use skein_output::{
     instance::is_wanted,
     service::{is_run, state},
     text::printable,
 };
-use skein_proto::v1::{Instance, ResolveImageRequest, ResolveImageResponse, RunState, Service};
+use skein_proto::v1::{Image, Instance, ResolveImageRequest, ResolveImageResponse, RunState, Service};
 
 use super::{docker, platform, push, spec_of};
 use crate::{app::App, failure::Failure};
@@ -167,29 +167,51 @@ fn predates(times: &[&str], pushed_at: Option<Timestamp>) -> bool {
     latest.zip(pushed_at).is_some_and(|(latest, pushed)| latest < order(pushed))
 }
 
-/// Pushes the image of a service with `build` if the user has moved its name since the last push, as with `docker tag`.
+/// Pushes the image of each service with `build` whose name the user has moved back to an earlier release of the stack.
+/// Any other image may be a development build, or that of another project.
 ///
 /// # Errors
 /// When the push fails.
-pub async fn follow_tag(app: &App, service: &ServiceSpec) -> Result<(), Failure> {
+pub async fn follow_tags(app: &App, stack: &Stack, dry_run: bool) -> Result<(), Failure> {
+    let mut seen = BTreeSet::new();
+    for spec in stack.services.iter().filter(|one| one.build.is_some()).map(|one| &one.spec) {
+        if pinned_name(spec).is_none()
+            && spec.container.pull != PullPolicy::Always
+            && seen.insert(with_tag(&spec.container.image))
+        {
+            Box::pin(follow_tag(app, spec, dry_run)).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn follow_tag(app: &App, service: &ServiceSpec, dry_run: bool) -> Result<(), Failure> {
     let (stack, name) = (service.stack(), with_tag(&service.container.image));
     let Some(local) = docker::inspect(&name).await else { return Ok(()) };
     let Some(current) = push::current(app, stack, &name).await else { return Ok(()) };
     if local.id.as_ref() == Some(&current.id) || predates(&local.times(), current.pushed_at) {
         return Ok(());
     }
-    let is_meant = match docker::inspect(&current.reference).await {
-        Some(on_node) if on_node.id == local.id => return Ok(()),
-        Some(_) => true,
-        // Elsewhere, it may be a development build, or a release of a user who has never had the current one.
-        None => {
-            let pushed = app.api.images(Some(stack)).await?;
-            pushed.iter().any(|one| local.id.as_ref() == Some(&one.id))
-                && docker::inspect(&current.id).await.is_some()
-        }
+    // The IDs of the containerd image store differ from the cluster's, but a node also has the references.
+    let find = async |one: &Image| match docker::inspect(&one.reference).await {
+        Some(found) => found.id,
+        None => docker::inspect(&one.id).await.and_then(|found| found.id),
     };
-    if !is_meant {
-        warn_of_unsent(app, stack, &name, "it may be a development build or outdated");
+    let current_id = Box::pin(find(&current)).await;
+    if current_id == local.id {
+        return Ok(());
+    }
+    // A user who has never had the current image does not mean to replace it.
+    let releases = if current_id.is_some() { app.api.images(Some(stack)).await? } else { Vec::new() };
+    let mut is_release = false;
+    for one in releases.iter().filter(|one| one.name == current.name) {
+        is_release = is_release || Box::pin(find(one)).await == local.id;
+    }
+    if !is_release {
+        warn_of_unsent(app, stack, &name, "it may be outdated, or built for another purpose");
+    } else if dry_run {
+        app.terminal
+            .print_line(&format!("the local {name} would be sent, which may update {}", service.name))?;
     } else if Box::pin(offer(app, service, &name, Unresolved::Pushed)).await?.is_some() {
         app.terminal.note(&format!("using the local {name}, which was tagged after the last push"));
     }

@@ -59,8 +59,10 @@ pub async fn settle_home(
     if options.moves {
         settled.check_move(stack, known)?;
     } else if options.follows && settled.has_moved_here(app, stack) {
-        settled = SettledHome::find(app, stack, known, true).await?;
-        settled.check_move(stack, known)?;
+        let moved = SettledHome::find(app, stack, known, true).await?;
+        if moved.check_move(stack, known).is_ok() {
+            settled = moved;
+        }
     }
     if let Some(home) = &settled.here {
         renamed_directory::record_home(app, Path::new(&home.directory));

@@ -47,15 +47,7 @@ pub async fn images(
         false,
     )
     .await?;
-    let mut seen = BTreeSet::new();
-    for spec in stack.services.iter().filter(|one| one.build.is_some()).map(|one| &one.spec) {
-        if pinned_name(spec).is_none()
-            && spec.container.pull != PullPolicy::Always
-            && seen.insert(with_tag(&spec.container.image))
-        {
-            Box::pin(local::follow_tag(app, spec)).await?;
-        }
-    }
+    local::follow_tags(app, stack, false).await?;
     let (mut notices, results) = images::pin(app, stack, known, resolve).await?;
     let deployed = images::deployed_specs(known);
     let unresolved = |service: &StackService| find_unresolved(service, &results, &deployed);

@@ -82,6 +82,7 @@ impl DockerRuntime {
         started_at: Timestamp,
         stop_grace: Duration,
         stop_signal: Signal,
+        declares_signal: bool,
     ) -> Result<(), RuntimeError> {
         let was_killed =
             matches!(view.status, ContainerStatus::Exited { exit_code: 137, oom_killed: false, .. });
@@ -115,7 +116,8 @@ impl DockerRuntime {
                     stop_grace,
                 };
                 let mut verdict = Interruption::of(end);
-                if verdict.is_none() && *exit_code == 0 {
+                // Docker takes any signal for a stop, unless the container declares one.
+                if verdict.is_none() && *exit_code == 0 && !declares_signal {
                     let signalled_at = signals.iter().map(|(_, at)| *at).max();
                     verdict = Interruption::of(ExitEvidence { signalled_at, ..end })
                         .and(Some(Interruption::Signalled));

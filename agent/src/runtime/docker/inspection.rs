@@ -95,6 +95,11 @@ impl DockerRuntime {
         let stop_grace = stop_grace.and_then(|seconds| u64::try_from(seconds).ok()).map(Duration::from_secs);
         let (stop_signal, routed_at) = (view::stop_signal(&container), network::routed_address(&container));
         let reached_at = self.reached_at.borrow().filter(|_| !self.is_bound_to_hostname_alias(&container));
+        let declares_signal = container
+            .config
+            .iter()
+            .filter_map(|config| config.stop_signal.as_deref())
+            .any(|name| !name.is_empty());
         let is_paused = self.paused.is_by_user(&container);
         let name = container.name.clone().unwrap_or_default();
         let Some(mut view) = view::view(owner, reached_at, container) else { return Ok(None) };
@@ -108,7 +113,7 @@ impl DockerRuntime {
             *health = ContainerHealth::Paused;
         }
         let stop_grace = stop_grace.unwrap_or(DEFAULT_STOP_GRACE);
-        self.fill_in_interruption(&mut view, started_at, stop_grace, stop_signal).await?;
+        self.fill_in_interruption(&mut view, started_at, stop_grace, stop_signal, declares_signal).await?;
         if let Some(watch) = &self.volume_watch {
             view.volumes = watch.observe(&self.connection, &view, mounted).await?;
         }

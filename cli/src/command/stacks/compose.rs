@@ -182,10 +182,10 @@ impl ComposeCommand {
     }
 }
 
-async fn find_project(app: &App, selection: &ProjectArgs, effect: CommandEffect) -> Result<Project, Failure> {
+fn find(app: &App, selection: &ProjectArgs, effect: CommandEffect) -> Result<Project, Failure> {
     let mut project = Project::find(app, selection)?;
     project.allows_unset_content = effect != CommandEffect::Deploys;
-    earlier_name::settle(app, project, effect).await
+    Ok(project)
 }
 
 /// # Errors
@@ -206,7 +206,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         Some(command) => command,
     };
     let effect = command.effect();
-    let project = async || Box::pin(find_project(app, &selection, effect)).await;
+    let project = async || Box::pin(earlier_name::settle(app, find(app, &selection, effect)?, effect)).await;
     if let Some((action, keys)) = command.skipped_by_dry_run().filter(|_| dry_run) {
         let project = project().await?;
         project.existing(app, keys).await?;
@@ -241,9 +241,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Pull(args) => {
             pull::pull(app, &project().await?.read(app, &args.names, args.include_deps)?, &args).await
         }
-        ComposeCommand::Push(args) => {
-            build::push(app, &Project::find(app, &selection)?, &args, dry_run).await
-        }
+        ComposeCommand::Push(args) => build::push(app, &find(app, &selection, effect)?, &args, dry_run).await,
         ComposeCommand::Watch(args) => Box::pin(watch::run(app, &project().await?, args)).await,
         ComposeCommand::Ps(args) => ps::run(app, &project().await?, &args).await,
         ComposeCommand::Logs(args) => Box::pin(logs::run(app, &project().await?, args)).await,

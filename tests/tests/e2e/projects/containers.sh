@@ -360,7 +360,10 @@ END
     deploys 1
     docker tag site site:old
     V=2 deploys 2 --build
+    printf 'FROM box:1\nENV V=staging\n' | docker build -q -t site -
+    deploys 2
     docker tag site:old site
+    deploys 2 --dry-run | grep 'would be sent'
     deploys 1
     # A colleague's Docker, whose image has a new tag time, but which has never had the current one.
     mkdir colleague

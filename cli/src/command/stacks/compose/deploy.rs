@@ -223,6 +223,9 @@ async fn preview_images(
     build: BuildWhen,
     resolve: ResolveWhen,
 ) -> Result<(), Failure> {
+    if build != BuildWhen::Always {
+        images::local::follow_tags(app, stack, true).await?;
+    }
     images::report(app, images::pin(app, stack, known, resolve).await?.0);
     let deployed = images::deployed_specs(known);
     let always_pulled = Box::pin(images::local::always_pulled(app, stack, &deployed, resolve)).await?;
