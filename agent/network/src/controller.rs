@@ -25,6 +25,7 @@ use crate::{
     command::{self, failed_to},
     data_path::DataPath,
     driver,
+    guests::endpoint,
     host_ports::is_port_taken,
     journal::{Journal, ViewChanges},
     keys::TunnelKeys,
@@ -225,6 +226,7 @@ impl NetworkController {
                 self.mtu = route_mtu(Some(&plan));
             }
             let evict = || {
+                endpoint::evict_stale(&self.saved.view, &plan.guests)?;
                 let mut members = self.reassigned.iter().filter_map(|address| plan.local.get(address));
                 members.try_for_each(driver::evict_other_owner)
             };

@@ -17,7 +17,7 @@ use crate::{
     conntrack,
     firewall::{OtherFirewalls, docker_bridges},
     flows::FlowSweep,
-    guests::endpoint,
+    guests::{self, endpoint},
     keys::PrivateKey,
     links,
     nft::{self, TableFingerprint, run_nft, table_fingerprint},
@@ -71,7 +71,6 @@ impl DataPath {
         remove_previous_addresses(&plan).map_err(failed_to("remove the node's previous address"))?;
         add_rules_and_addresses(&plan)?;
         routes::remove_rules_around(&plan.settings.instance_addresses)?;
-        endpoint::evict_displaced(&plan.guests)?;
         let bridges = docker_bridges(&BTreeSet::new());
         let mut table = Table::new(&plan, &bridges);
         let mut clients =
@@ -111,9 +110,6 @@ impl DataPath {
         if plan.settings.instance_addresses != self.plan.settings.instance_addresses {
             routes::check_overlap(&plan.settings, &self.plan.settings.instance_addresses)?;
             add_rules_and_addresses(&plan)?;
-        }
-        if plan.guests != self.plan.guests {
-            endpoint::evict_displaced(&plan.guests)?;
         }
         plan.keep_backend_order(&self.plan);
         plan.translates_clients = self.plan.translates_clients;
@@ -159,6 +155,7 @@ impl DataPath {
             .chain([&plan.probe])
             .try_for_each(|address| links::delete(&links::instance_link(*address)))?;
         endpoint::remove_all()?;
+        routes::remove_rules(guests::range())?;
         Tunnel::remove()?;
         routes::replace_all(&BTreeSet::new())?;
         plan.settings.instance_addresses.iter().copied().try_for_each(routes::remove_rules)?;
@@ -253,7 +250,7 @@ fn remove_previous_addresses(plan: &NodePlan) -> io::Result<()> {
 }
 
 fn add_rules_and_addresses(plan: &NodePlan) -> io::Result<()> {
-    let mut ranges = plan.settings.instance_addresses.iter().copied();
+    let mut ranges = plan.settings.instance_addresses.iter().copied().chain([guests::range()]);
     ranges.try_for_each(routes::add_rules).map_err(failed_to("add routing rules"))?;
     let mut addresses = [plan.settings.gateway, plan.address].into_iter();
     addresses.try_for_each(links::add_to_loopback).map_err(failed_to("add the node's addresses"))

@@ -9,7 +9,10 @@ use std::{
 
 use skein_common::{InstanceId, service::Protocol};
 
-use crate::plan::{NodePlan, difference};
+use crate::{
+    guests,
+    plan::{NodePlan, difference},
+};
 
 /// A conntrack entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,9 +72,10 @@ impl FlowSweep {
 
     pub(crate) fn action(&self, plan: &NodePlan, flow: Flow) -> Option<FlowAction> {
         let Flow { state, client, dialed, server, is_idle } = flow;
+        let is_local =
+            |end: SocketAddrV4| plan.local.contains_key(end.ip()) || guests::range().contains(*end.ip());
         if self.released.contains(client.ip()) || self.released.contains(server.ip()) {
-            let survives =
-                |end: SocketAddrV4| plan.local.contains_key(end.ip()) && !self.released.contains(end.ip());
+            let survives = |end: SocketAddrV4| is_local(end) && !self.released.contains(end.ip());
             return Some(match state {
                 FlowState::Established if survives(client) => {
                     FlowAction::Reset { local: client, remote: dialed }
@@ -82,7 +86,7 @@ impl FlowSweep {
                 _ => FlowAction::Forget,
             });
         }
-        if !plan.settings.service_addresses.contains(*dialed.ip()) || !plan.local.contains_key(client.ip()) {
+        if !plan.settings.service_addresses.contains(*dialed.ip()) || !is_local(client) {
             let is_stale =
                 state == FlowState::Udp && self.new_host_ports.contains(&(Protocol::Udp, dialed.port()));
             return is_stale.then_some(FlowAction::Forget);

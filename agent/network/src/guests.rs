@@ -4,12 +4,16 @@
 
 pub(crate) mod endpoint;
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use skein_common::{
     NodeId,
+    network::Ipv4Network,
     routed::{NetworkView, SHARED_NETWORK},
 };
 
@@ -18,10 +22,16 @@ pub(crate) const BASE: Ipv4Addr = Ipv4Addr::new(169, 254, 115, 0);
 /// What the interface names of those addresses start with.
 pub(crate) const LINK_PREFIX: &str = "skva9fe73";
 
+pub(crate) fn range() -> Ipv4Network {
+    Ipv4Network::cut(BASE, 24)
+}
+
 /// A network in which a project has an instance on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestNetwork {
     pub name: String,
+    /// The sponsor's project.
+    stack: String,
     pub(crate) sponsor: Ipv4Addr,
     pub(crate) internal: bool,
     gateway: Ipv4Addr,
@@ -37,18 +47,37 @@ pub fn guest_networks(view: &NetworkView, node: NodeId) -> BTreeMap<u32, GuestNe
         member.node == node && view.services.get(&member.service).is_some_and(|service| service.in_project)
     }));
     sponsors.sort_by_key(|member| (member.state, member.networks.len()));
+    let public = if sponsors.is_empty() { BTreeSet::new() } else { public_networks(view) };
     for sponsor in sponsors {
         for name in sponsor.networks.iter().filter(|name| *name != SHARED_NETWORK) {
             networks.entry(group(name)).or_insert_with(|| GuestNetwork {
                 name: name.clone(),
+                stack: view.services[&sponsor.service].stack.clone(),
                 sponsor: sponsor.address,
-                internal: view.members.values().any(|one| one.internal && one.networks.contains(name)),
+                internal: !public.contains(name),
                 gateway: settings.gateway,
                 mtu: settings.mtu,
             });
         }
     }
     networks
+}
+
+/// The networks that are certainly not internal, because each is some member's only way out.
+fn public_networks(view: &NetworkView) -> BTreeSet<&String> {
+    let (closed, open): (Vec<_>, Vec<_>) = view.members.values().partition(|member| member.internal);
+    let internal = BTreeSet::from_iter(closed.into_iter().flat_map(|member| member.networks.iter()));
+    let ways_out = open.into_iter().filter_map(|member| {
+        let mut others = member.networks.iter().filter(|name| !internal.contains(name));
+        others.next().filter(|_| others.next().is_none())
+    });
+    ways_out.collect()
+}
+
+/// Whether a guest may keep its interface. Once its project has left the network, the name can pass to another owner.
+fn may_stay(view: &NetworkView, open: &BTreeMap<u32, GuestNetwork>, network: &str, stack: &str) -> bool {
+    view.services.values().any(|service| service.stack == stack && service.networks.contains_key(network))
+        && open.get(&group(network)).is_none_or(|owner| owner.name == network)
 }
 
 /// Never 0, which is the default group, and within the 31 bits that `ip` accepts.
@@ -78,5 +107,9 @@ mod tests {
             BTreeMap::from_iter(open.values().map(|one| (one.name.as_str(), (one.sponsor, one.internal)))),
             [("back", (address(1, 4), true)), ("front", (address(1, 3), false))].into()
         );
+        assert_eq!(["", "other"].map(|stack| may_stay(&view, &open, "back", stack)), [true, false]);
+        view.members.remove(&address(1, 2));
+        view.members.remove(&address(1, 4));
+        assert!(guest_networks(&view, node(1))[&group("back")].internal);
     }
 }

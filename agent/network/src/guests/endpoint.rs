@@ -1,10 +1,12 @@
 //! The interfaces of guests, and the rules in their namespaces. All calls block.
 //!
-//! Invariant: the alias of the node's end is the guest's network, and its group never selects the rules of another.
+//! Invariant: the alias of the node's end names the guest's network and project, and its group selects no other's rules.
 
 use std::{collections::BTreeMap, fs, io, net::Ipv4Addr, path::Path};
 
-use super::{BASE, GuestNetwork, LINK_PREFIX, group};
+use skein_common::routed::NetworkView;
+
+use super::{BASE, GuestNetwork, LINK_PREFIX, group, may_stay};
 use crate::{
     command,
     links::{self, instance_link},
@@ -30,15 +32,18 @@ pub(crate) fn offered(id: &str) -> Option<GuestNetwork> {
 
 /// Returns the guest's address. It is random, because the previous guest's connections may still be tracked.
 pub(crate) fn create(inner: &str, network: GuestNetwork) -> io::Result<Ipv4Addr> {
-    let GuestNetwork { name, gateway, mtu, .. } = network;
+    let GuestNetwork { name, stack, gateway, mtu, .. } = network;
     let start = u32::from(rand::random::<u8>());
     let address = (start..start + 254)
         .map(|index| Ipv4Addr::from_bits(BASE.to_bits() + 1 + index % 254))
         .find(|address| matches!(links::find(&instance_link(*address)), Ok(None)))
         .ok_or_else(|| io::Error::other("this node has no free address for docker run; stop a container"))?;
-    let group = group(&name);
-    VethPair { address, gateway, mtu }.create(links::message(inner, Vec::new()), name, false)?;
-    links::set_group(&instance_link(address), group)?;
+    VethPair { address, gateway, mtu }.create(
+        links::message(inner, Vec::new()),
+        format!("{name} {stack}"),
+        false,
+    )?;
+    links::set_group(&instance_link(address), group(&name))?;
     links::set_alias(inner, format!("{gateway} {address}"))?;
     Ok(address)
 }
@@ -75,9 +80,9 @@ pub(crate) fn redirect_queries(namespace: &str, address: &str) -> io::Result<()>
     command::run("nsenter", &[&enter, "nft", "-f", "-"], &script).map(drop)
 }
 
-/// Disconnects the guests whose group is about to mean another network.
-pub(crate) fn evict_displaced(open: &BTreeMap<u32, GuestNetwork>) -> io::Result<()> {
-    evict(|network| open.get(&group(network)).is_some_and(|owner| owner.name != network))
+/// Call this before the rules for `open` are loaded.
+pub(crate) fn evict_stale(view: &NetworkView, open: &BTreeMap<u32, GuestNetwork>) -> io::Result<()> {
+    evict(|alias| alias.split_once(' ').is_some_and(|(network, stack)| !may_stay(view, open, network, stack)))
 }
 
 pub(crate) fn remove_all() -> io::Result<()> {

@@ -87,8 +87,10 @@ END
     eventually guest_sees private web one
     eventually guest_sees private "$db" two
     # This guest has the address of web, which does reach db.
-    guest_sees shop_default "$db" ''
+    guest shop_default sh -c "echo started; wget -qO- http://$db/etc/hostname" >said || true
+    [ "$(cat said)" = started ]
     docker run --rm --pull never --network private -p 80 box:1 true 2>&1 | grep 'only services can publish'
+    docker run -d --pull never --init --network private box:1 sleep 9999
     compose down
     eventually lacks_network shop_default
     eventually lacks_network private

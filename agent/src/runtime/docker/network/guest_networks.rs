@@ -4,10 +4,11 @@
 
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
+use bollard::models::NetworkDisconnectRequest;
 use skein_agent_network::{
     GuestNetwork, NetworkHandle, driver::NAME as DRIVER, guest_networks, offer_to_guests,
 };
-use skein_common::NodeId;
+use skein_common::{NodeId, routed::NetworkView};
 use tokio::{task, time};
 
 use super::stack_networks;
@@ -39,7 +40,7 @@ pub(in crate::runtime::docker) async fn run(
         let mut wanted = Vec::from_iter(guest_networks(&view, node).into_values());
         wanted.retain(|network| !stack_networks::is_routed(&network.name));
         if is_due || wanted != known {
-            is_idle = reconcile(connection, &wanted).await.unwrap_or_else(|error| {
+            is_idle = reconcile(connection, &view, &wanted).await.unwrap_or_else(|error| {
                 tracing::debug!(%error, "failed to update the networks for docker run");
                 false
             });
@@ -51,6 +52,7 @@ pub(in crate::runtime::docker) async fn run(
 /// Returns whether no network is wanted or left.
 async fn reconcile(
     connection: &EngineConnection,
+    view: &NetworkView,
     wanted: &[GuestNetwork],
 ) -> Result<bool, Box<dyn Error + Send + Sync>> {
     let listed =
@@ -64,9 +66,20 @@ async fn reconcile(
         if let Some(network) = wanted.iter().find(|network| found.name.as_ref() == Some(&network.name)) {
             offers.insert(id.clone(), network.clone());
         } else {
-            // Docker refuses while a guest runs.
-            let removal = connection
-                .call(connection.limits.change, |docker| async move { docker.remove_network(id).await });
+            let name = found.name.as_deref().unwrap_or_default();
+            let is_gone = view.services.values().all(|service| !service.networks.contains_key(name));
+            let removal = connection.call(connection.limits.change, |docker| async move {
+                // Guests prevent the removal. They outlast a restart, but after `down` Docker Compose may need the name.
+                if is_gone {
+                    let guests = docker.inspect_network(id, None).await?.containers.unwrap_or_default();
+                    for container in guests.into_keys() {
+                        docker
+                            .disconnect_network(id, NetworkDisconnectRequest { container, force: Some(true) })
+                            .await?;
+                    }
+                }
+                docker.remove_network(id).await
+            });
             is_idle &= removal.await.is_ok();
         }
     }
