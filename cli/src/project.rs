@@ -104,18 +104,22 @@ fn logical_directory(app: &App, args: &ProjectArgs, files: &[PathBuf]) -> Option
     Some(above.map_or_else(|| paths::normalize(&current.join(directory)), Path::to_owned))
 }
 
+/// The given paths, or else those that a variable lists.
+fn or_listed(given: &[PathBuf], list: Option<&String>, separator: char) -> Vec<PathBuf> {
+    match list {
+        Some(list) if given.is_empty() && !list.is_empty() => {
+            list.split(separator).map(PathBuf::from).collect()
+        }
+        _ => given.to_vec(),
+    }
+}
+
 impl Project {
     pub fn find(app: &App, args: &ProjectArgs) -> Result<Self, Failure> {
         let mut environment = app.environment.clone();
         if !args.profiles.profile.is_empty() {
             environment.insert(PROFILES_VARIABLE.to_owned(), args.profiles.profile.join(","));
         }
-        let or_listed = |given: &[PathBuf], list: Option<&String>, separator: char| match list {
-            Some(list) if given.is_empty() && !list.is_empty() => {
-                list.split(separator).map(PathBuf::from).collect()
-            }
-            _ => given.to_vec(),
-        };
         let env_files = or_listed(&args.env_file, environment.get("COMPOSE_ENV_FILES"), ',');
         let env_files: Vec<_> = env_files.iter().map(|file| app.folder.join(file)).collect();
         if let Some(missing) = env_files.iter().find(|file| !file.exists()) {

@@ -368,6 +368,20 @@ fn running(state: &ClusterState, instance: Arc<Instance>) -> Result<Arc<Instance
     Err(ExecError::NotRunning { name: state.instance_name(&instance), phase }.into())
 }
 
+/// What the agent must support, and what it cannot do otherwise.
+const fn required_capability(start: &v1::ExecStart) -> Option<(AgentCapability, &'static str)> {
+    match start.connect_to {
+        Some(ConnectTo::Processes(_) | ConnectTo::Detached(_)) => {
+            Some((AgentCapability::ProcessControl, "list or detach processes: upgrade it to 0.5"))
+        }
+        Some(ConnectTo::Paused(_)) => {
+            Some((AgentCapability::Signals, "pause or unpause containers: upgrade it to 0.6"))
+        }
+        Some(ConnectTo::Signal(_)) => Some((AgentCapability::Signals, "send signals: upgrade it to 0.6")),
+        _ => None,
+    }
+}
+
 /// Waits until the command has started, then relays its streams in a leader task.
 async fn start_command(
     state: &ClusterState,
@@ -392,17 +406,7 @@ async fn start_command(
         );
         return Err(ExecError::Refused(why).into());
     }
-    let required = match start.connect_to {
-        Some(ConnectTo::Processes(_) | ConnectTo::Detached(_)) => {
-            Some((AgentCapability::ProcessControl, "list or detach processes: upgrade it to 0.5"))
-        }
-        Some(ConnectTo::Paused(_)) => {
-            Some((AgentCapability::Signals, "pause or unpause containers: upgrade it to 0.6"))
-        }
-        Some(ConnectTo::Signal(_)) => Some((AgentCapability::Signals, "send signals: upgrade it to 0.6")),
-        _ => None,
-    };
-    if let Some((capability, problem)) = required
+    if let Some((capability, problem)) = required_capability(&start)
         && instance.node.and_then(|id| state.node(id)).is_some_and(|one| legacy::agent_lacks(one, capability))
     {
         let why = format!("the agent on {node} cannot {problem}");

@@ -261,11 +261,8 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     let mut spec = args.overrides.spec_in(app, &stack, &args.words[0]).await?;
     if let Some(mut overridden) = overridden {
         let known = apply::adapt(app, &mut overridden).await?;
-        let flags = transfer::HomeOptions {
-            moves: false,
-            follows: false,
-            accepts_change: args.accept_storage_change,
-        };
+        let flags =
+            transfer::HomeOptions { accepts_change: args.accept_storage_change, ..Default::default() };
         Box::pin(transfer::settle_home(app, &mut overridden, &known, flags)).await?;
         transfer::files(app, &mut overridden).await?;
         let (image, labels) = (spec.container.image, spec.labels);

@@ -119,7 +119,7 @@ pub async fn run(app: &App, one: &Instance, process: ProcessOverrides) -> Result
     while let Some(response) = responses.message().await? {
         match response.message {
             Some(Message::Stdout(bytes) | Message::Stderr(bytes)) => {
-                output.push_str(&String::from_utf8_lossy(&bytes))
+                output.push_str(&String::from_utf8_lossy(&bytes));
             }
             Some(Message::Exit(exit)) if exit.code == 0 => return Ok(output),
             Some(Message::Exit(_)) => break,
