@@ -173,7 +173,7 @@ fn a_backup_does_not_stop_a_paused_container() {
     let db = leader.deploy(nightly("db", "data"));
     let id = leader.0.live(db)[0].id;
     leader.0.report_change(id, |own| {
-        (own.readiness, own.reported_cause) = (own.readiness.with(false), Some(InstanceCause::Paused))
+        (own.readiness, own.reported_cause) = (own.readiness.with(false), Some(InstanceCause::Paused));
     });
     assert!(leader.complete(TaskStep::Opening).is_empty());
     assert_eq!(leader.0.live(db)[0].id, id);
