@@ -32,6 +32,7 @@ pub use self::balance::BalanceCase;
 use self::results::ResultTable;
 use crate::{
     deployment::{Deployment, DeploymentSetup},
+    machines::Machine,
     wait,
 };
 
@@ -50,14 +51,20 @@ pub enum BenchmarkKind {
     Instances,
     /// Recovery from the loss of the leader or of a machine.
     Failover,
-    /// Deployments beside Docker Compose, Swarm and `docker run`.
+    /// Deployments beside Docker Compose and `docker run`.
     Deploy,
+    /// A rolling update beside Swarm.
+    Rollout,
     /// The reaction to sudden load, beside a model of Kubernetes' autoscaler.
     Autoscale,
     /// A large cluster of hollow agents: filled in one burst, then a failover.
     Scale,
+    /// The same with five times the nodes and 1.5 times the instances.
+    LargeScale,
     /// Memory of idle processes.
     Memory,
+    /// Memory of a cluster of one machine with 20 idle services.
+    SingleMachine,
     /// The balancer beside HAProxy and nginx.
     Balance,
     /// The balancing algorithms among uneven backends.
@@ -129,9 +136,15 @@ impl BenchmarkKind {
             Self::Instances => Box::pin(instances::measure(plan)).await,
             Self::Failover => Box::pin(failover::measure(plan)).await,
             Self::Deploy => return Box::pin(deploy::measure(plan)).await,
+            Self::Rollout => Box::pin(deploy::rollouts(plan)).await,
             Self::Autoscale => return Box::pin(autoscale::measure(plan)).await,
             Self::Backups => Box::pin(backups::measure(plan)).await,
             Self::Scale => Box::pin(scale::measure(plan)).await,
+            Self::LargeScale => {
+                let (nodes, instances) = (plan.nodes * 5, plan.instances * 3 / 2);
+                Box::pin(scale::measure(&BenchSettings { nodes, instances, kills: 1, ..plan.clone() })).await
+            }
+            Self::SingleMachine => Box::pin(footprint::single_machine(plan)).await,
             Self::Memory => Box::pin(footprint::measure(plan)).await,
             Self::Algorithms => Box::pin(balance::uneven::measure(plan)).await,
             Self::Endpoints => Box::pin(balance::spread::measure(plan)).await,
@@ -147,6 +160,11 @@ impl BenchmarkKind {
 /// Returns the options of a secured, routed cluster whose syncs take as long as they do for users.
 fn options() -> DeploymentSetup {
     DeploymentSetup { host_disk: true, ..DeploymentSetup::default() }
+}
+
+/// Returns the name and version of the machine's engine, which includes Swarm.
+async fn docker_version(node: &Machine) -> Result<String> {
+    Ok(node.run("docker version --format 'Docker {{.Server.Version}}'").await?.trim().to_owned())
 }
 
 /// Deletes a service, and waits until none of its instances is left.

@@ -37,7 +37,6 @@ struct Contender {
     /// The prefix of its projects.
     name: &'static str,
     first_port: u16,
-    /// Both use the builder that needs no plugin.
     compose: &'static str,
     stack: &'static str,
 }
@@ -45,13 +44,13 @@ struct Contender {
 const SKEIN: Contender = Contender {
     name: "skein",
     first_port: 8100,
-    compose: "DOCKER_BUILDKIT=0 skein compose",
+    compose: "skein compose",
     stack: "skein stack deploy --resolve-image never",
 };
 const DOCKER: Contender = Contender {
     name: "docker",
     first_port: 8200,
-    compose: "DOCKER_BUILDKIT=0 docker-compose",
+    compose: "docker-compose",
     stack: "docker stack deploy --resolve-image never",
 };
 
@@ -83,22 +82,25 @@ impl Turns {
 pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
     let cluster = start(1).await?;
     let node = &cluster.agents[0].machine;
-    let mut compose = ResultTable::new("Projects", node.run("docker-compose version").await?.trim());
-    Box::pin(projects::measure(node, plan.rounds, &mut compose)).await?;
-
-    let mut run = ResultTable::new("Scaling from zero", "docker run");
+    let engine = super::docker_version(node).await?;
+    let mut run = ResultTable::new("Scaling from zero", format!("docker run, {engine}"));
     let [ours, theirs] =
         take_turns(plan.rounds, async |side, round| wake(node, side, round).await).await?.response;
     run.add("first request", ours, Some(theirs), None);
 
-    let swarm = Box::pin(rollouts(node, plan.rounds.div_ceil(2))).await?;
+    let mut compose =
+        ResultTable::new(format!("Projects on {engine}"), node.run("docker-compose version").await?.trim());
+    let measured = Box::pin(projects::measure(node, plan.rounds, &mut compose)).await;
+    measured.with_context(|| format!("after these results:{run}{compose}"))?;
     cluster.machines.passed();
     drop(cluster);
 
     let cluster = start(3).await?;
-    Box::pin(projects::measure_large_image(&cluster.agents[0].machine, plan.rounds, &mut compose)).await?;
+    let measured =
+        Box::pin(projects::measure_large_image(&cluster.agents[0].machine, plan.rounds, &mut compose)).await;
+    measured.with_context(|| format!("after these results:{run}{compose}"))?;
     cluster.machines.passed();
-    Ok(vec![compose, run, swarm])
+    Ok(vec![run, compose])
 }
 
 /// The first node also has Docker Compose.
@@ -190,15 +192,20 @@ async fn wake(node: &Machine, side: Contender, round: usize) -> Result<Turn> {
     node.run("skein stack rm zero").await.map(|_| time)
 }
 
-async fn rollouts(node: &Machine, rounds: usize) -> Result<ResultTable> {
+/// # Errors
+/// When a rollout fails.
+pub async fn rollouts(plan: &BenchSettings) -> Result<ResultTable> {
+    let cluster = Deployment::start(1, 1, &super::options()).await?;
+    let node = &cluster.agents[0].machine;
     // The default pool contains the machine's own network.
     node.run(&format!(
         "docker swarm init --advertise-addr {} --default-addr-pool 10.100.0.0/16",
         node.address()
     ))
     .await?;
-    let (mut table, failed) = (ResultTable::new("Rollouts", "Swarm"), Cell::new(0));
-    let turns = take_turns(rounds, async |side, round| {
+    let swarm = format!("Swarm of {}", super::docker_version(node).await?);
+    let (mut table, failed) = (ResultTable::new("Rollouts", swarm), Cell::new(0));
+    let turns = take_turns(plan.rounds.div_ceil(2), async |side, round| {
         let address = [format!("{}:{}", node.address(), side.first_port + 40)];
         let traffic = (side == SKEIN && round > 0)
             .then(|| Traffic::start_with_timeout(&address, ROLLOUT_TRAFFIC, OUTAGE_TIMEOUT));
@@ -214,6 +221,7 @@ async fn rollouts(node: &Machine, rounds: usize) -> Result<ResultTable> {
     let mut lost = BenchMeasurement::new(MeasurementUnit::Count);
     lost.add(failed.get() as f64);
     table.add("failed requests", lost, None, Some(BenchTarget::AtMost(0.0)));
+    cluster.machines.passed();
     Ok(table)
 }
 

@@ -20,6 +20,14 @@ use crate::{client::spec, deployment::Deployment, process};
 /// Time until memory that is needed only at startup has been released.
 const SETTLE: Duration = Duration::from_secs(10);
 const CONTAINERS: usize = 50;
+const SERVICES: u16 = 20;
+/// Each row has a pattern for the names of its systemd services.
+const UNITS: [(&str, &str); 4] = [
+    ("master", "skein-master"),
+    ("agent", "skein-agent"),
+    ("helpers", "skein-(network|tunnel|probe@.*)"),
+    ("total", "skein-[^/]*"),
+];
 const START_LIMIT: Duration = Duration::from_secs(120);
 /// The agent's usual measuring interval, so that each measurement covers one round.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -27,9 +35,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// # Errors
 /// When the cluster does not form.
 pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
-    for program in ["skein-master", "skein-agent"] {
-        evict(program).with_context(|| format!("removing {program} from the page cache"))?;
-    }
+    evict_binaries()?;
     let skein = Deployment::start(3, 1, &crate::bench::options()).await?;
     time::sleep(SETTLE).await; // polls: nothing, the periodic tasks have run by then
     let mut figures = [MeasurementUnit::Megabytes; 3].map(BenchMeasurement::new);
@@ -57,13 +63,48 @@ pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     Ok(table)
 }
 
-/// Evicts a binary from the page cache. With each page that a process uses, the kernel maps the cached pages around it.
+/// Measures all of Skein's processes on a machine that runs a project alone. Docker and the containers do not count.
+///
+/// # Errors
+/// When the project does not start.
+pub async fn single_machine(plan: &BenchSettings) -> Result<ResultTable> {
+    evict_binaries()?;
+    let skein = Deployment::start(1, 1, &super::options()).await?;
+    let node = &skein.agents[0].machine;
+    let service = |port| format!("web{port}: {{ image: '{}', ports: ['{port}:8080'] }}", spec::SAMPLE_IMAGE);
+    let services = Vec::from_iter((8100..8100 + SERVICES).map(service)).join(", ");
+    node.write("compose.yaml", format!("services: {{ {services} }}"))?;
+    node.run("skein compose -p idle up -d").await?;
+    let mut figures = UNITS.map(|_| BenchMeasurement::new(MeasurementUnit::Megabytes));
+    for _ in 0..plan.rounds {
+        time::sleep(INTERVAL).await; // polls: nothing, measures what idle processes hold
+        for ((_, units), figure) in UNITS.iter().zip(&mut figures) {
+            let megabytes = format!(
+                r"grep -lE '/{units}\.service$' /proc/[0-9]*/cgroup | sed s/cgroup/smaps_rollup/ | xargs cat |
+                  awk '/^Pss:/ {{ kib += $2 }} END {{ print kib * 1024 / 1e6 }}'"
+            );
+            figure.add(node.run(&megabytes).await?.trim().parse()?);
+        }
+    }
+    let mut table =
+        ResultTable::new(format!("Memory (PSS) of one machine with {SERVICES} idle services"), "");
+    for ((what, _), figure) in UNITS.into_iter().zip(figures) {
+        table.add(what, figure, None, None);
+    }
+    skein.machines.passed();
+    Ok(table)
+}
+
+/// Evicts the daemons from the page cache. With each page that a process uses, the kernel maps the cached pages around it.
 /// A binary that was just built is cached completely, and would seem up to a third larger than after a reboot.
-fn evict(program: &str) -> Result<()> {
-    let file = File::open(process::binary(program)?)?;
-    // Only pages that are on the disk can be removed.
-    file.sync_all()?;
-    Ok(fadvise(&file, 0, None, Advice::DontNeed)?)
+fn evict_binaries() -> Result<()> {
+    for program in ["skein-master", "skein-agent"] {
+        let file = File::open(process::binary(program)?)?;
+        // Only pages that are on the disk can be removed.
+        file.sync_all()?;
+        fadvise(&file, 0, None, Advice::DontNeed).with_context(|| format!("evict {program}"))?;
+    }
+    Ok(())
 }
 
 /// Returns the CPU of an agent that only monitors its containers, and its memory above `idle`.

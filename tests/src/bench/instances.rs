@@ -33,7 +33,8 @@ const LABEL: &str = "io.skein.test";
 /// When the cluster or the engine does not work.
 pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let skein = Deployment::start(3, 1, &crate::bench::options()).await?;
-    let mut table = ResultTable::new("Instances: apply → running, one node", "bare engine, 8-way");
+    let engine = super::docker_version(&skein.agents[0].machine).await?;
+    let mut table = ResultTable::new("Instances: apply → running, one node", format!("{engine}, 8-way"));
     let docker = skein.agents[0].machine.docker().await?;
     skein.agents[0].machine.run(&format!("docker network create {OWN_NETWORK}")).await?;
     let mut bare_start = None;

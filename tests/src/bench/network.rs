@@ -46,22 +46,26 @@ pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
     };
 
     let tunnel = wait_for_tunnel(&cluster, &["wireguard", "wireguard-go"]).await?;
-    let encrypted =
-        |by: &str| ResultTable::new(format!("Between two nodes, encrypted by {by}"), "plain overlay");
-    let mut tables = vec![compare(encrypted(&tunnel), direct(), plan).await?];
+    let overlay = format!("plain overlay of {}", super::docker_version(one).await?);
+    let encrypted = async || {
+        let version = if tunnel == "wireguard-go" { "wireguard-go --version" } else { "uname -sr" };
+        let by = one.run(&format!("{version} | head -1")).await?;
+        anyhow::Ok(ResultTable::new(format!("Between two nodes, encrypted by {}", by.trim()), &overlay))
+    };
+    let mut tables = vec![compare(encrypted().await?, direct(), plan).await?];
     if tunnel == "wireguard-go" {
         for node in [one, two] {
             let current = tools::unpacked("current-wireguard/usr/bin/wireguard-go", "rivals")?;
             fs::copy(current, node.path("/usr/local/bin/wireguard-go"))?;
             node.run("systemctl restart skein-tunnel").await?;
         }
-        tables.push(compare(encrypted("Debian unstable's wireguard-go"), direct(), plan).await?);
+        tables.push(compare(encrypted().await?, direct(), plan).await?);
     }
 
     cluster.skein(&["cluster", "config", "--set", "networking.encryption=off"]).await?;
     wait_for_tunnel(&cluster, &["vxlan"]).await?;
     let mut plain =
-        compare(ResultTable::new("Between two nodes, not encrypted", "overlay"), direct(), plan).await?;
+        compare(ResultTable::new("Between two nodes, not encrypted", &overlay), direct(), plan).await?;
     plain.lines[0].target = Some(BenchTarget::TimesBeside(0.8));
 
     let address_of =

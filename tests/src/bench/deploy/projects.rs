@@ -2,12 +2,12 @@
 
 use std::{cell::Cell, fs, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Contender, DOCKER, LIMIT, POLL_EVERY, Turn, label, responds, sample, serves, take_turns, time_until,
-    wait_for_version,
+    Contender, DOCKER, LIMIT, POLL_EVERY, SKEIN, Turn, label, responds, sample, serves, take_turns,
+    time_until, wait_for_version,
 };
 use crate::{
     bench::results::{BenchTarget, ResultTable},
@@ -16,6 +16,7 @@ use crate::{
 };
 
 const SERVICES: u16 = 10;
+const MOUNTED: &str = "/srv/mounted";
 const MOUNTED_FILES: usize = 30_000;
 const IMAGE_MEGABYTES: usize = 500;
 const RESPONDS: &str = "ports respond";
@@ -27,7 +28,13 @@ pub(super) async fn measure(node: &Machine, rounds: usize, table: &mut ResultTab
     turns.add_to(table, &format!("first up of {SERVICES} services"), RESPONDS, [Some(DAILY); 2]);
 
     let turns = take_turns(rounds, async |side, round| rebuild(node, side, round).await).await?;
-    turns.add_to(table, "up --build after a one-line change", RESPONDS, [Some(DAILY); 2]);
+    let (ours, theirs) = (builder(node, SKEIN, rounds).await?, builder(node, DOCKER, rounds).await?);
+    turns.add_to(
+        table,
+        &format!("up --build after a one-line change ({ours} beside {theirs})"),
+        RESPONDS,
+        [Some(DAILY); 2],
+    );
 
     let turns = take_turns(rounds, async |side, round| {
         let turn = up_with_database(node, side, round).await?;
@@ -44,20 +51,27 @@ pub(super) async fn measure(node: &Machine, rounds: usize, table: &mut ResultTab
     let turns = take_turns(rounds, async |side, round| restart_database(node, side, round).await).await?;
     let targets = [BenchTarget::AtMostBesidePlus(2_000.0), BenchTarget::AtMostTimesBesidePlus(1.25, 2_500.0)];
     turns.add_to(table, "restart of a database", "unavailable", targets.map(Some));
-    for side in [super::SKEIN, DOCKER] {
+    for side in [SKEIN, DOCKER] {
         node.run(&format!("{} down -v", shop(side, 0))).await?;
     }
 
     // The machine's disk has too few inodes. Skein does not cache files that have just changed.
     node.run(&format!(
-        "mkdir -p /tmp/mounted/files; cd /tmp/mounted/files; seq {MOUNTED_FILES} | split -l 1 -a 5; sleep 3"
+        "mount --mkdir -t tmpfs -o mode=755 tmpfs {MOUNTED}; mkdir {MOUNTED}/files; cd {MOUNTED}/files
+         seq {MOUNTED_FILES} | split -l 1 -a 5; sleep 3"
     ))
     .await?;
-    let [ours, theirs] = take_turns(rounds, async |side, _| unchanged_up(node, side).await).await?.returned;
-    let case = format!("unchanged up with {MOUNTED_FILES} mounted files: command returns");
-    table.add(case, ours, Some(theirs), Some(BenchTarget::AtMostBesidePlus(1_000.0)));
-    for side in [super::SKEIN, DOCKER] {
-        node.run(&format!("{} down", mounted(side))).await?;
+    for (place, is_copied) in [("copied", true), ("at home", false)] {
+        let [ours, theirs] =
+            take_turns(rounds, async |side, _| unchanged_up(node, side, is_copied).await).await?.returned;
+        let case = format!("unchanged up with {MOUNTED_FILES} mounted files, {place}: command returns");
+        table.add(case, ours, Some(theirs), Some(BenchTarget::AtMostBesidePlus(1_000.0)));
+        let container = format!("$({} ps -q)", mounted(SKEIN, is_copied));
+        let mounts = node.run(&format!("docker inspect -f '{{{{.Mounts}}}}' {container}")).await?;
+        ensure!(mounts.contains(MOUNTED) != is_copied, "the files are not {place}: {mounts}");
+        for side in [SKEIN, DOCKER] {
+            node.run(&format!("{} down", mounted(side, is_copied))).await?;
+        }
     }
     Ok(())
 }
@@ -71,7 +85,7 @@ pub(super) async fn measure_large_image(
     node.run(&format!(
         "mkdir /tmp/base; cd /tmp/base; head -c {IMAGE_MEGABYTES}M /dev/urandom >libraries
          printf 'FROM {SAMPLE_IMAGE}\\nCOPY libraries /\\n' >Dockerfile
-         DOCKER_BUILDKIT=0 docker build -q -t large:1 .; rm libraries"
+         docker build -q -t large:1 .; rm libraries"
     ))
     .await?;
     let turns = take_turns(rounds, async |side, round| {
@@ -119,6 +133,13 @@ async fn rebuild(node: &Machine, side: Contender, round: usize) -> Result<Turn> 
     let web = format!("web: {{ build: ., ports: ['{port}:8080'] }}");
     let command = write_project(node, side, round, (SAMPLE_IMAGE, port), &web)?;
     time_until(node, &command, serves(node, port..port + 1, round)).await
+}
+
+/// Returns the builder of the image from [`rebuild`]. Each side chooses one, depending on Docker's version and plugins.
+async fn builder(node: &Machine, side: Contender, round: usize) -> Result<&'static str> {
+    let image = format!("$(docker images -qf label={} | head -1)", label(side.first_port + 20, round));
+    let comments = node.run(&format!("docker history --format '{{{{.Comment}}}}' {image}")).await?;
+    Ok(if comments.starts_with("buildkit") { "BuildKit" } else { "classic builder" })
 }
 
 /// Returns the command that builds and deploys it. The changed line differs between the sides, so that neither finds
@@ -200,13 +221,14 @@ async fn restart_database(node: &Machine, side: Contender, round: usize) -> Resu
     Ok(Turn { response, returned })
 }
 
-fn mounted(side: Contender) -> String {
-    format!("cd /tmp/mounted; {0} -f {1}.yaml -p {1}-mounted", side.compose, side.name)
+fn mounted(side: Contender, is_copied: bool) -> String {
+    let project = if is_copied { "copied" } else { "home" };
+    format!("cd {MOUNTED}; {0} -f {1}.yaml -p {1}-{project}", side.compose, side.name)
 }
 
-async fn unchanged_up(node: &Machine, side: Contender) -> Result<Turn> {
-    let web = format!("{}, volumes: ['./files:/files']", sample(side.first_port + 60, 0));
-    node.run(&format!("cat >/tmp/mounted/{}.yaml <<'END'\nservices: {{ web: {{ {web} }} }}\nEND", side.name))
-        .await?;
-    time_until(node, &format!("{} up -d", mounted(side)), async { Ok(()) }).await
+async fn unchanged_up(node: &Machine, side: Contender, is_copied: bool) -> Result<Turn> {
+    let extension = if is_copied { ", x-skein: { send_files: true }" } else { "" };
+    let web = format!("{}, volumes: ['./files:/files']{extension}", sample(side.first_port + 60, 0));
+    node.write(&format!("{MOUNTED}/{}.yaml", side.name), format!("services: {{ web: {{ {web} }} }}"))?;
+    time_until(node, &format!("{} up -d", mounted(side, is_copied)), async { Ok(()) }).await
 }

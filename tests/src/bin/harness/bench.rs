@@ -3,8 +3,9 @@
 //! Invariant: the exit code is 0 if everything could be measured, whatever the results are, and otherwise 1.
 //! `tests/bench.sh` builds the measured binaries.
 
-use std::process::ExitCode;
+use std::{panic, process::ExitCode, time::Instant};
 
+use anyhow::anyhow;
 use clap::{Args, ValueEnum as _};
 use skein_tests::{
     bench::{BalanceCase, BenchSettings, BenchmarkKind},
@@ -50,16 +51,23 @@ pub fn run(arguments: &BenchArgs) -> ExitCode {
         [] => BenchmarkKind::value_variants(),
         named => named,
     };
-    let mut failed = false;
+    let mut failed = Vec::new();
     for bench in benches {
         eprintln!("measuring {bench:?} ...");
-        match machines::isolated(async || bench.measure(&plan).await) {
+        let begin = Instant::now();
+        let measured = panic::catch_unwind(|| machines::isolated(async || bench.measure(&plan).await));
+        match measured.unwrap_or_else(|_| Err(anyhow!("it panicked"))) {
             Ok(tables) => tables.iter().for_each(|table| print!("{table}")),
             Err(error) => {
-                failed = true;
+                failed.push(bench);
                 eprintln!("{bench:?} could not be measured: {error:?}");
             }
         }
+        eprintln!("{bench:?} took {:.0?}", begin.elapsed());
     }
-    if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    if failed.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    eprintln!("not measured: {failed:?}");
+    ExitCode::FAILURE
 }
