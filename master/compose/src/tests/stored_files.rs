@@ -66,6 +66,19 @@ configs: {{ small: {{ content: $$a }}, large: {{ content: {} }}, unused: {{ cont
 }
 
 #[test]
+fn viewers_get_the_variables_of_a_config_but_not_of_a_secret() {
+    let stack = project(
+        "services: { web: { <<: *a, configs: [key], secrets: [key] } }
+configs: { key: { content: v$TAG, x-note: $OUTSIDE } }
+secrets: { key: { environment: OUTSIDE } }",
+    );
+    let stored = stack.export();
+    // `GetConfig` returns this spec to every viewer of the stack.
+    assert_eq!(super::stack(&stored).configs[0].spec, stack.configs[0].spec);
+    assert!(stored.contains("v1.27") && !stored.contains("from outside"), "{stored}");
+}
+
+#[test]
 fn tmpfs_options_that_were_ignored_wait_for_another_change() {
     let read = |settings: &str| project(&format!("services: {{ web: {{ <<: *a, {settings} }} }}"));
     let (mut cluster, mut deployed) = (Cluster::routed(1), read("tmpfs: '/run:exec'"));
