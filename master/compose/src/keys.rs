@@ -516,7 +516,7 @@ pub fn support(keys: KeyTable, key: &str) -> Option<KeySupport> {
     keys.iter().find(|(name, _)| *name == key).map(|(_, support)| *support)
 }
 
-fn is_without_effect(node: &YamlNode) -> bool {
+pub fn is_without_effect(node: &YamlNode) -> bool {
     match &node.value {
         YamlValue::List(items) => items.is_empty(),
         YamlValue::Map(entries) => entries.is_empty(),

@@ -256,6 +256,7 @@ fn read_into(
         .filter_map(|(key, field)| service::read(key, &field, &around, report))
         .collect();
     relations.connect(&mut services, report);
+    relations.share_processes(&mut services, report);
     relations.make_jobs(&mut services);
     depends_on::check(&services, report);
     crate::service::routes::access::resolve(&mut services, report);

@@ -2,6 +2,7 @@
 
 use crate::{
     diagnostic::DiagnosticReport,
+    keys::is_without_effect,
     service::environment::{self, FileContext},
     yaml::{YamlEntry, YamlNode, YamlValue},
 };
@@ -11,7 +12,10 @@ pub fn inline(root: &mut YamlNode, files: &FileContext<'_>, report: &mut Diagnos
     for YamlEntry { key, value: service, .. } in root.objects_mut("services") {
         let Some(paths) = service.take("label_file") else { continue };
         let (field, at) = (paths.field(format!("services.{key}.label_file")), paths.at);
-        let mut labels = environment::of_project(&field.one_or_more(), &[], files, report).values;
+        let mut items = field.one_or_more();
+        // Version 0.5 accepted an empty value, as of an unset variable.
+        items.retain(|item| !is_without_effect(item.node));
+        let mut labels = environment::of_project(&items, &[], files, report).values;
         if let Some(own) = service.take("labels") {
             labels.extend(own.field(format!("services.{key}.labels")).labels(report));
         }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a service is on the node of, and starts after, every service whose namespaces or volumes it uses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     image::name_component,
@@ -89,7 +89,6 @@ impl<'a> Relations<'a> {
                 continue;
             }
             self.network_mode(service, report);
-            self.pid(service, report);
             self.check_name_servers(key, report);
             if let Some(name) = self.text(key, "container_name") {
                 service.spec.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
@@ -176,18 +175,32 @@ impl<'a> Relations<'a> {
         other.into_iter().for_each(|other| self.follow(service, other, true));
     }
 
-    fn pid(&self, service: &mut StackService, report: &mut DiagnosticReport) {
-        let Some(field) = self.field(&service.key, "pid") else { return };
-        let Some(other) = field.node.as_str().and_then(|mode| mode.strip_prefix("service:")) else { return };
-        if !self.sections.contains_key(other) {
-            field.warn(report, format!("ignored: {other} is not an active service of this project"));
-        } else if self.text(other, "pid") == Some("host") {
-            field.warn(report, format!("ignored: {other} shares the node's processes, so use pid: host"));
-        } else {
-            service.origins.add("spec.container.options.processes_of", &field.path, field.node.at);
-            let name = service_name(self.stack, other);
-            service.spec.container.change_options(|options| options.processes_of = name);
-            self.follow(service, other, true);
+    /// Applies `pid: service:NAME`. Version 0.5 ignored the key, so a value that cannot work is only a warning, and
+    /// yields to the dependencies of [`Self::connect`].
+    pub fn share_processes(&self, services: &mut [StackService], report: &mut DiagnosticReport) {
+        let positions: BTreeMap<_, _> = services.iter().map(|one| one.key.clone()).zip(0..).collect();
+        for position in (0..services.len()).filter(|_| self.is_project) {
+            let key = &services[position].key;
+            let Some(field) = self.field(key, "pid") else { continue };
+            let Some(other) = field.node.as_str().and_then(|mode| mode.strip_prefix("service:")) else {
+                continue;
+            };
+            if !self.sections.contains_key(other) {
+                field.warn(report, format!("ignored: {other} is not an active service of this project"));
+            } else if self.text(other, "pid") == Some("host") {
+                field.warn(report, format!("ignored: {other} shares the node's processes, so use pid: host"));
+            } else if required_by(other, services, &positions, &report.budget).contains(key.as_str()) {
+                field.warn(
+                    report,
+                    format!("ignored: {other} would have to start first, but it depends on {key}"),
+                );
+            } else {
+                let service = &mut services[position];
+                service.origins.add("spec.container.options.processes_of", &field.path, field.node.at);
+                let name = service_name(self.stack, other);
+                service.spec.container.change_options(|options| options.processes_of = name);
+                self.follow(service, other, true);
+            }
         }
     }
 
@@ -270,6 +283,24 @@ impl<'a> Relations<'a> {
             }
         }
     }
+}
+
+/// The key itself, and the keys of its direct and indirect dependencies.
+fn required_by<'s>(
+    key: &'s str,
+    services: &'s [StackService],
+    positions: &BTreeMap<String, usize>,
+    budget: &Budget,
+) -> BTreeSet<&'s str> {
+    let (mut found, mut open) = (BTreeSet::new(), vec![key]);
+    while let Some(key) = open.pop()
+        && budget.charge(size_of::<&str>()).is_some()
+    {
+        if let Some(position) = positions.get(key).filter(|_| found.insert(key)) {
+            open.extend(services[*position].depends_on.iter().map(|one| one.service.as_str()));
+        }
+    }
+    found
 }
 
 const fn on_node_of(service: String) -> Affinity {

@@ -168,6 +168,34 @@ fn shared_processes_replace_no_container_of_an_unchanged_file() {
 }
 
 #[test]
+fn shared_processes_yield_to_a_dependency_on_the_sidecar() {
+    for services in [
+        "app: { <<: *a, depends_on: [side] }, side: { <<: *a, pid: 'service:app' }",
+        "side: { <<: *a, pid: 'service:app' }, app: { <<: *a, depends_on: [side] }",
+        "side: { <<: *a, pid: 'service:app' }, app: { <<: *a, network_mode: 'service:side' }",
+        "side: { <<: *a, pid: 'service:app' }, app: { <<: *a, links: [db] }, db: { <<: *a, depends_on: [side] }",
+        "app: { <<: *a, pid: 'service:side' }, side: { <<: *a, pid: 'service:app' }",
+        "app: { <<: *a, pid: 'service:app' }",
+    ] {
+        let file = format!("services: {{ {services} }}");
+        let (stack, plain) = (project(&file), project(&file.replace(", pid: 'service:app'", "")));
+        for service in &plain.services {
+            assert_eq!(spec(&stack, &service.key), &service.spec, "{services}");
+        }
+        assert!(lines(&stack.warnings).contains("pid: ignored: app would have to start first"), "{services}");
+    }
+}
+
+#[test]
+fn an_empty_label_file_is_ignored() {
+    for value in ["$EMPTY", "null", "false", "[]", "{}"] {
+        let stack =
+            project(&format!("services: {{ a: {{ <<: *a, label_file: {value}, labels: [C=own] }} }}"));
+        assert_eq!(spec(&stack, "a").container.labels["C"], "own");
+    }
+}
+
+#[test]
 fn a_migration_without_replicas_does_not_run() {
     let stack = project(
         "services:
