@@ -6,6 +6,7 @@
 mod api;
 mod app;
 mod args;
+mod cache;
 mod command;
 mod completion;
 mod compose_files;

@@ -10,7 +10,7 @@ mod renamed_directory;
 mod stale_copies;
 mod withheld_source;
 
-use std::{collections::BTreeSet, io, path::PathBuf};
+use std::{collections::BTreeSet, io};
 
 use skein_common::{
     image::with_tag,
@@ -34,6 +34,7 @@ pub use self::{
 };
 use crate::{
     app::App,
+    cache,
     failure::Failure,
     images::{self, docker, push},
 };
@@ -169,13 +170,6 @@ async fn settle_path(
     }
 }
 
-fn cache_directory(app: &App) -> Option<PathBuf> {
-    let variable =
-        |name: &str| app.environment.get(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let base = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")))?;
-    Some(base.join("skein/files"))
-}
-
 async fn pack(
     app: &App,
     path: &ProjectPath,
@@ -183,7 +177,7 @@ async fn pack(
     reads_all: bool,
 ) -> io::Result<PackedFiles> {
     let (local, mount_points) = (path.local.clone(), path.mount_points.clone());
-    let (out, directory) = (docker::large_file(app)?, cache_directory(app));
+    let (out, directory) = (docker::large_file(app)?, cache::directory(app, "files"));
     let pack = move || {
         let mut cache = directory.map(|one| PackCache::open(&one, &local, &mount_points)).unwrap_or_default();
         if reads_all {

@@ -200,7 +200,7 @@ pub(super) async fn open(
     local: Option<ImageProvenance>,
     platforms: &BTreeSet<String>,
 ) -> Result<SavedImage, Failure> {
-    app.terminal.note(&format!("{image}: packing the local image"));
+    app.terminal.note(&format!("{image}: reading the local image"));
     if let Some((local, file)) = local.zip(large_file(app).ok())
         && let Ok(Ok(found)) = task::spawn_blocking(move || SavedImage::in_engine(&local, file)).await
     {

@@ -201,8 +201,9 @@ async fn follow_tag(app: &App, service: &ServiceSpec, dry_run: bool) -> Result<(
     if current_id == local.id {
         return Ok(());
     }
-    // A user who has never had the current image does not mean to replace it.
-    let releases = if current_id.is_some() { app.api.images(Some(stack)).await? } else { Vec::new() };
+    // Any new tag renews an image's tag time. The name has moved only if it has referred to the current image here.
+    let has_moved = current_id.is_some() && push::was_pushed_here(app, &current);
+    let releases = if has_moved { app.api.images(Some(stack)).await? } else { Vec::new() };
     let mut is_release = false;
     for one in releases.iter().filter(|one| one.name == current.name) {
         is_release = is_release || Box::pin(find(one)).await == local.id;

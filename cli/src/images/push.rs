@@ -3,19 +3,21 @@
 //! Invariant: the cluster reports what is missing, so a retry and a second run resume in the same way.
 
 use std::{
+    fs,
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures_util::{StreamExt as _, stream::FuturesOrdered};
-use skein_common::image::{CHUNK_BYTES, ImageBlob, with_tag};
+use skein_common::image::{CHUNK_BYTES, ImageBlob, name_component, with_tag};
 use skein_images::{ImageProvenance, SavedImage};
 use skein_output::text::bytes;
 use skein_proto::v1;
 use tokio::{task, time::sleep};
 
 use super::{docker, platform, upload_pace::UploadPace};
-use crate::{app::App, failure::Failure, terminal::meter::ProgressMeter};
+use crate::{app::App, cache, failure::Failure, terminal::meter::ProgressMeter};
 
 /// After a node has failed, the cluster chooses another one.
 const MAX_RETRIES: u32 = 8;
@@ -58,12 +60,30 @@ pub(super) async fn current(app: &App, stack: &str, name: &str) -> Option<v1::Im
     app.api.images(Some(stack)).await.ok()?.into_iter().find(|image| image.reference == reference)
 }
 
+/// The file with the last image of this name that the user has pushed from this computer.
+fn last_push(app: &App, image: &v1::Image) -> Option<PathBuf> {
+    Some(
+        cache::directory(app, "pushes")?.join(name_component(&image.stack)).join(name_component(&image.name)),
+    )
+}
+
+fn record_push(app: &App, image: &v1::Image) -> Option<()> {
+    cache::write(&last_push(app, image)?, &image.reference)
+}
+
+/// Whether the name referred to this image in the local Docker when the user last pushed it.
+pub(super) fn was_pushed_here(app: &App, image: &v1::Image) -> bool {
+    last_push(app, image)
+        .is_some_and(|record| fs::read_to_string(record).is_ok_and(|last| last == image.reference))
+}
+
 /// The reference under which the stack already runs the image with this `id`.
 pub(super) async fn unchanged(app: &App, stack: &str, name: &str, id: &str) -> Option<String> {
     let latest = current(app, stack, name).await;
     let image =
         latest.filter(|image| image.id == id && !image.nodes.is_empty() && !image.services.is_empty())?;
     app.terminal.note(&format!("{name}: unchanged"));
+    record_push(app, &image);
     Some(image.reference)
 }
 
@@ -103,9 +123,13 @@ pub(super) async fn push_saved(
             None => saved = Box::pin(docker::save(app, name, &platforms)).await?,
         }
     };
-    let (sent, size) = (bytes(sent), bytes(image.size_bytes));
-    let only = if image.nodes.len() == 1 { "only " } else { "" };
-    app.terminal.note(&format!("{name}: sent {sent} of {size}; stored {only}on {}", image.nodes.join(", ")));
+    record_push(app, &image);
+    let outcome = match sent {
+        0 => "already in the cluster".to_owned(),
+        _ => format!("sent {} that the cluster lacked", bytes(sent)),
+    };
+    let (size, nodes) = (bytes(image.size_bytes), image.nodes.join(", "));
+    app.terminal.note(&format!("{name}: {size}; {outcome}; any node can get it from {nodes}"));
     Ok(image)
 }
 

@@ -13,16 +13,15 @@ use std::{
 use skein_compose::{ProjectPath, STACK_LABEL, Stack, stack::name_of_folder};
 use tonic::Code;
 
-use super::cache_directory;
-use crate::{app::App, failure::Failure};
+use crate::{app::App, cache, failure::Failure};
 
 /// Returns a sentence for each of the `new` volumes that the cluster has only under an earlier name of the project.
 pub(super) async fn find(app: &App, stack: &Stack, new: &[&ProjectPath]) -> Result<Vec<String>, Failure> {
     let is_named_after =
         |path: &&ProjectPath| path.holds_data && name_of_folder(&path.project).as_ref() == Some(&stack.name);
-    let known = stack.paths.iter().find(is_named_after).zip(cache_directory(app));
+    let known = stack.paths.iter().find(is_named_after).zip(cache::directory(app, "projects"));
     let earlier = known
-        .and_then(|(path, cache)| record_name(&cache.with_file_name("projects"), &path.project, &stack.name))
+        .and_then(|(path, records)| record_name(&records, &path.project, &stack.name))
         .unwrap_or_default();
     if earlier.is_empty() || new.is_empty() {
         return Ok(Vec::new());
@@ -72,14 +71,8 @@ fn identity(directory: &Path) -> Option<String> {
     Some(format!("{}-{}", found.ino(), created.as_nanos()))
 }
 
-/// With `sudo -E`, root must not create directories in a user's home.
-fn is_own(record: &Path) -> bool {
-    let nearest = record.ancestors().find_map(|one| fs::metadata(one).ok());
-    nearest.is_some_and(|found| found.uid() == rustix::process::geteuid().as_raw())
-}
-
 fn home_record(app: &App, home: &Path) -> Option<PathBuf> {
-    Some(cache_directory(app)?.with_file_name("homes").join(home.strip_prefix("/").ok()?).join(".identity"))
+    Some(cache::directory(app, "homes")?.join(home.strip_prefix("/").ok()?).join(".identity"))
 }
 
 /// Includes the device, because a snapshot of a file system has the same inodes and times.
@@ -89,9 +82,7 @@ fn home_identity(directory: &Path) -> Option<String> {
 
 /// Records which directory is at the path of a home. `None` = that has failed.
 pub(super) fn record_home(app: &App, home: &Path) -> Option<()> {
-    let record = home_record(app, home).filter(|record| is_own(record))?;
-    DirBuilder::new().recursive(true).mode(0o700).create(record.parent()?).ok()?;
-    fs::write(record, home_identity(home)?).ok()
+    cache::write(&home_record(app, home)?, &home_identity(home)?)
 }
 
 /// Whether `directory` is the one that was last seen at `home`, and not a copy of it.
@@ -103,7 +94,7 @@ pub(super) fn was_home(app: &App, home: &Path, directory: &Path) -> bool {
 /// Records the name of the project in `directory`, and returns its other names. `None` = they are unknown.
 fn record_name(records: &Path, directory: &Path, name: &str) -> Option<Vec<String>> {
     let names = records.join(identity(directory)?);
-    if is_own(&names) {
+    if cache::is_own(&names) {
         DirBuilder::new().recursive(true).mode(0o700).create(names.join(name)).ok()?;
     }
     let all = fs::read_dir(names).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());

@@ -53,7 +53,9 @@ async fn independent_images_are_built_concurrently() -> Result<()> {
     fs::set_permissions(directory.path().join("docker"), fs::Permissions::from_mode(0o755))?;
     let output = compose(&cluster, directory.path(), "build").await?;
     ensure!(output.contains("\nother | step of other\n"), "{output}");
-    ensure!((output.matches("sent 10M").count(), output.matches("sent 0B").count()) == (1, 2), "{output}");
+    let outcomes =
+        ["10M; sent 10M that the cluster lacked; any node", "10M; already in the cluster; any node"];
+    ensure!(outcomes.map(|text| output.matches(text).count()) == [1, 2], "{output}");
     cluster.stop().await
 }
 

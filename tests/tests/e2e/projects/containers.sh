@@ -367,6 +367,12 @@ END
     docker tag site:old site
     deploys 2 --dry-run | grep 'would be sent'
     deploys 1
+    # A colleague deploys, so this node gets the current image while its own name stays at the earlier one.
+    XDG_CACHE_HOME=/tmp/colleague V=2 deploys 2 --build
+    docker tag site:old site
+    docker tag site site:backup
+    deploys 2 2>said
+    grep 'not sending the local site' said
     # A colleague's Docker, whose image has a new tag time, but which has never had the current one.
     mkdir colleague
     docker image inspect site | sed 's/"LastTagTime": "..../"LastTagTime": "2999/' >colleague/image
