@@ -4,13 +4,14 @@ import { create } from '@bufbuild/protobuf';
 import { expect, test } from '@playwright/test';
 import { ChangeType } from '$proto/api_pb';
 import { AutoscaleDecisionSchema } from '$proto/autoscale_pb';
-import { type ServiceSpec, ServiceSpecSchema } from '$proto/service_pb';
+import { Protocol, type ServiceSpec, ServiceSpecSchema } from '$proto/service_pb';
 import { DeploymentSchema, GetDeploymentResponseSchema } from '$proto/stack_pb';
 import { Mirror } from '../src/api/mirror';
 import { type Span, plainText, spansOf } from '../src/model/ansi';
 import { finding, imagesOf, projectPaths, warning } from '../src/model/deployment';
 import { difference } from '../src/model/difference';
 import { quote, sortedBy } from '../src/model/format';
+import { listenersOf } from '../src/model/objects';
 import { encodePeriod, parsePeriod } from '../src/model/period';
 import { describeDecision } from '../src/model/scaling';
 import { toYaml } from '../src/screens/stack/yaml';
@@ -21,6 +22,27 @@ test('a shell reads every quoted argument back unchanged', () => {
   const words = alphabet.flatMap((a) => alphabet.flatMap((b) => alphabet.map((c) => a + b + c)));
   const output = execFileSync('sh', { input: `printf '%s\\0' ${words.map(quote).join(' ')}`, encoding: 'utf8' });
   expect(output.split('\0').slice(0, -1)).toEqual(words);
+});
+
+test('a port that is limited to an address shows it', () => {
+  const spec = create(ServiceSpecSchema, {
+    ports: [...[1, 2, 3, 4].map((publishedPort) => ({ publishedPort })), { publishedPort: 2, protocol: Protocol.UDP }],
+    balance: {
+      loopbackPorts: [2, 3, 4],
+      portAddresses: [
+        { port: 2, udp: true },
+        { port: 3, address: '10.0.0.1' },
+        { port: 4, address: '::1' },
+      ],
+    },
+  });
+  expect(spec.ports.map((port) => listenersOf({ spec }, port))).toEqual([
+    'Every node',
+    'Only 127.0.0.1',
+    'Only 10.0.0.1',
+    'Only 127.0.0.1 and ::1',
+    'Every node',
+  ]);
 });
 
 test('a mirror shows only complete snapshots and ignores older lists', () => {

@@ -2,7 +2,7 @@
 import { type Alert, AlertPhase } from '$proto/alert_pb';
 import { Desired, type Instance, Phase } from '$proto/instance_pb';
 import type { Node } from '$proto/node_pb';
-import { MountKind, RolloutPhase, type Service } from '$proto/service_pb';
+import { MountKind, type PortSpec, Protocol, PublishMode, RolloutPhase, type Service } from '$proto/service_pb';
 import type { HostUsage } from '$proto/usage_pb';
 import { pairs, sum } from './format';
 
@@ -41,6 +41,17 @@ export function entrancesOf({ spec }: Service): string[] {
     ...routes,
     ...(spec?.ports ?? []).filter((port) => port.publishedPort).map((port) => `:${port.publishedPort}`),
   ];
+}
+
+/** Where a published port is open. Follows `BalancePolicy::address_of`. */
+export function listenersOf({ spec }: Pick<Service, 'spec'>, { publishedPort, protocol, mode }: PortSpec): string {
+  const nodes = mode === PublishMode.HOST ? 'Nodes with an instance' : 'Every node';
+  if (!spec?.balance?.loopbackPorts.includes(publishedPort)) return nodes;
+  const exceptions = spec.balance.portAddresses
+    .filter(({ port, udp }) => port === publishedPort && udp === (protocol === Protocol.UDP))
+    .map(({ address }) => address);
+  const address = exceptions.includes('::1') ? '127.0.0.1 and ::1' : (exceptions[0] ?? '127.0.0.1');
+  return address ? `Only ${address}` : nodes;
 }
 
 /** `web` for `web.3`. */

@@ -1,14 +1,14 @@
 <!-- @component Routes, certificates and published ports. -->
 <script lang="ts">
   import { CertificateService } from '$proto/certificate_pb';
-  import { Protocol, PublishMode, type Route } from '$proto/service_pb';
+  import { Protocol, type Route } from '$proto/service_pb';
   import { offered } from '../actions/action';
   import { renewCertificate } from '../actions/cluster';
   import { cluster } from '../api/cluster.svelte';
   import { query } from '../api/query.svelte';
   import { words } from '../model/format';
   import { certificateState } from '../model/infrastructure';
-  import { serviceName } from '../model/objects';
+  import { listenersOf, serviceName } from '../model/objects';
   import { serviceState } from '../model/state';
   import { linkTo, mono } from '../ui/cell';
   import Filter from '../ui/Filter.svelte';
@@ -88,10 +88,6 @@
     },
     { title: 'Service', cell: ({ service }) => linkTo('services', serviceName(service)) },
     { title: 'State', cell: ({ service }) => serviceState(service) },
-    {
-      title: 'Listens on',
-      cell: ({ port }) => (port.mode === PublishMode.HOST ? 'Nodes with an instance' : 'Every node'),
-      minor: true,
-    },
+    { title: 'Listens on', cell: ({ service, port }) => listenersOf(service, port), minor: true },
   ]}
 />
