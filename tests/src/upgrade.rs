@@ -5,6 +5,7 @@
 //! those that the manual allows: a node's published ports refuse connections while its agent is stopped.
 //! `tests/upgrade.sh` builds the earlier version.
 
+mod home;
 pub mod network_switch;
 pub mod project;
 

@@ -1,19 +1,21 @@
 //! Upgrades a cluster that runs a `skein compose` project under load, and then manages the project with the earlier CLI.
 //!
 //! Invariant: no row is lost, and only `up` repeats the migration, as with Docker Compose. Neither the upgrade nor an
-//! unchanged `up` touches a container, except one with a writable single file, which the two CLIs mount differently.
+//! unchanged `up` touches a container, except one with a writable single file, which version 0.4 mounts differently.
 
 use std::{path::Path, time::Instant};
 
 use anyhow::{Result, ensure};
 
-use super::{LIMIT, PORT, REPLICAS, UPGRADE_DELAY, UpgradeReport, UpgradeRun};
+use super::{LIMIT, PORT, REPLICAS, UPGRADE_DELAY, UpgradeReport, UpgradeRun, home};
 use crate::{
     deployment::{Deployment, DeploymentSetup, EARLIER_BINARIES},
     machines::BINARIES,
 };
 
 const WEB: &str = "shop_web";
+/// The feature level of version 0.5, since which a writable single file is a volume.
+const SINGLE_FILES_LEVEL: u32 = 5;
 /// A service and a file for each kind of storage that a project can have.
 const ROWS: [(&str, &str); 4] =
     [("db", "/named/rows"), ("db", "/data/rows"), ("db", "/anonymous/rows"), ("notes", "/single.db")];
@@ -53,6 +55,7 @@ secrets: {{ password: {{ file: password.txt }} }}
 pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
     let setup = DeploymentSetup { earlier: Some(earlier.to_owned()), ..DeploymentSetup::default() };
     let cluster = Deployment::start(3, 2, &setup).await?;
+    let mounts_files_alike = cluster.client.status(0).await?.supported_level >= SINGLE_FILES_LEVEL;
     let server = &cluster.masters[0].machine;
     server.import_busybox().await?;
     let files = "touch single.db; echo first >site.conf; echo MODE=live >.env; echo example >password.txt";
@@ -80,7 +83,9 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
         let (began, before) = (Instant::now(), upgrade.counts());
         compose(&upgrade.cluster, binaries, "up -d --wait").await?;
         upgrade.record(format!("unchanged: {version} CLI"), began, &before, None).await?;
-        upgrade.containers.retain(|container| container.label("io.skein.service-name") != "shop_notes");
+        upgrade
+            .containers
+            .retain(|one| mounts_files_alike || one.label("io.skein.service-name") != "shop_notes");
         check_data(&upgrade.cluster, "first", &mut rows).await?;
     }
 
@@ -89,6 +94,9 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
         traffic.stop().await;
     }
     manage_with_earlier_cli(&cluster, rows).await?;
+    if mounts_files_alike {
+        home::run(&cluster).await?;
+    }
     if report.is_clean() {
         cluster.machines.passed();
     }
