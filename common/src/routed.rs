@@ -3,6 +3,7 @@
 //! See `service::ServiceNetworking` for the networks of a service, and `networks` in `master/state` for how addresses
 //! are assigned.
 
+mod ipv6;
 mod network_names;
 mod node;
 mod shard;
@@ -13,6 +14,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    ipv6::Ipv6Prefix,
     network_names::NetworkNames,
     node::{HostFault, LARGE_PACKETS_LOST, NetworkStatus, NodeNetwork, TUNNEL_PORT, TunnelKey},
     shard::{Shard, ShardSums},

@@ -3998,6 +3998,9 @@ pub struct NetworkPeer {
     /// Asks the node to report a new key.
     #[prost(bool, tag = "8")]
     pub replace_key: bool,
+    /// The node can give its instances IPv6 addresses.
+    #[prost(bool, tag = "9")]
+    pub ipv6: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4077,6 +4080,9 @@ pub struct NetworkMember {
     /// Default: unready.
     #[prost(enumeration = "MemberState", tag = "9")]
     pub state: i32,
+    /// Its spec asks for an IPv6 address.
+    #[prost(bool, tag = "10")]
+    pub ipv6: bool,
 }
 /// A node's end of the tunnel, as its agent reports it.
 #[derive(Debug)]
@@ -4098,6 +4104,9 @@ pub struct NetworkStatus {
     /// Why the node cannot run routed instances. Empty if it can.
     #[prost(string, tag = "5")]
     pub error: ::prost::alloc::string::String,
+    /// The node can give its instances IPv6 addresses.
+    #[prost(bool, tag = "6")]
+    pub ipv6: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8163,6 +8172,9 @@ pub struct ServiceNetworking {
     /// Default: the proxy if the service has balance or autoscale settings, otherwise the kernel.
     #[prost(enumeration = "ServicePath", tag = "4")]
     pub path: i32,
+    /// Also give instances an IPv6 address, on nodes that have IPv6. A change replaces them. Requires version 0.6.
+    #[prost(bool, tag = "5")]
+    pub ipv6: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

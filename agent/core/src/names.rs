@@ -8,7 +8,13 @@
 
 mod routed;
 
-use std::{collections::BTreeSet, net::Ipv4Addr, slice, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{Ipv4Addr, Ipv6Addr},
+    slice,
+    sync::Arc,
+    time::Duration,
+};
 
 use imbl::{OrdMap, OrdSet};
 use skein_common::{
@@ -33,13 +39,15 @@ const GONE_MAX: usize = 16_384;
 pub enum ZoneQueryType {
     /// An IPv4 address.
     A,
+    /// An IPv6 address.
+    Aaaa,
     /// The ports of a service.
     Srv,
     /// The name for an address.
     Ptr,
     /// Everything that is known.
     Any,
-    /// A type that services never have, such as AAAA. This zone may still be authoritative for the name.
+    /// A type that services never have, such as MX. This zone may still be authoritative for the name.
     Nothing,
     /// Like [`Self::Nothing`], except that an alias or hostname with a dot does not hide the public records.
     Txt,
@@ -51,6 +59,7 @@ pub enum ZoneQueryType {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DnsRecord {
     Address(Ipv4Addr),
+    Ipv6Address(Ipv6Addr),
     /// The name that an address belongs to.
     Name(String),
     /// `target` serves the port at its address.
@@ -301,6 +310,7 @@ fn select_records(all: Vec<DnsRecord>, asked: &ParsedName<'_>, kind: ZoneQueryTy
     let is_srv_only = asked.protocol.is_some();
     let wanted = all.into_iter().filter(|fact| match fact {
         DnsRecord::Address(_) => matches!(kind, ZoneQueryType::A | ZoneQueryType::Any) && !is_srv_only,
+        DnsRecord::Ipv6Address(_) => kind == ZoneQueryType::Aaaa && !is_srv_only,
         DnsRecord::Port { .. } => matches!(kind, ZoneQueryType::Srv | ZoneQueryType::Any),
         DnsRecord::Name(_) => matches!(kind, ZoneQueryType::Ptr),
     });
@@ -491,7 +501,7 @@ mod tests {
         };
         let ports = facts.iter().filter_map(|fact| match fact {
             DnsRecord::Port { port, target, .. } => Some((*port, target.clone())),
-            DnsRecord::Address(_) | DnsRecord::Name(_) => None,
+            DnsRecord::Address(_) | DnsRecord::Name(_) | DnsRecord::Ipv6Address(_) => None,
         });
         let ports: Vec<_> = ports.collect();
         assert_eq!(ports.iter().map(|(port, _)| *port).collect::<Vec<_>>(), [20_080, 21_080]);

@@ -3,20 +3,21 @@
 use std::{
     collections::BTreeSet,
     fs, io,
-    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
 };
 
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_netfilter::{
-    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
+    NetfilterHeader, NetfilterMessage, NetfilterMessageInner,
     conntrack::{
         ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol, Tuple,
     },
 };
 use rustix::io::Errno;
-use skein_common::InstanceId;
+use skein_common::{InstanceId, network::Ipv4Network};
 
 use crate::{
+    family::{IpFamily, in_plan},
     flows::{Flow, FlowAction, FlowState},
     netlink::{Netlink, unless},
     table::ANSWERED,
@@ -36,23 +37,35 @@ const IDLE_SECONDS: u32 = 2;
 const UNACKNOWLEDGED_SECONDS: u32 = 300;
 
 /// Returns the instances that are still draining.
-pub(crate) fn sweep(decide: impl Fn(Flow) -> Option<FlowAction>) -> io::Result<BTreeSet<InstanceId>> {
+pub(crate) fn sweep(
+    family: IpFamily,
+    services: Ipv4Network,
+    decide: impl Fn(Flow) -> Option<FlowAction>,
+) -> io::Result<BTreeSet<InstanceId>> {
     let netlink = Netlink::netfilter()?;
     let full_timeout = fs::read_to_string(ESTABLISHED_TIMEOUT).ok().and_then(|text| text.trim().parse().ok());
     let (mut draining, mut stale) = (BTreeSet::new(), Vec::new());
-    netlink.for_each(request(ConntrackMessage::Get(Vec::new())), NLM_F_DUMP, |entry: NetfilterMessage| {
-        let Some((flow, key)) = read(entry, full_timeout) else { return };
-        match decide(flow) {
-            Some(FlowAction::Drain(instance)) => drop(draining.insert(instance)),
-            Some(action) => stale.push((key, action)),
-            None => {}
-        }
-    })?;
+    netlink.for_each(
+        request(family, ConntrackMessage::Get(Vec::new())),
+        NLM_F_DUMP,
+        |entry: NetfilterMessage| {
+            let Some((flow, key)) = read(entry, full_timeout) else { return };
+            match decide(flow) {
+                Some(FlowAction::Drain(instance)) => drop(draining.insert(instance)),
+                Some(action) => stale.push((key, action)),
+                None => {}
+            }
+        },
+    )?;
+    let on_wire = |end: SocketAddrV4| {
+        let convert = if services.contains(*end.ip()) { IpFamily::service } else { IpFamily::instance };
+        SocketAddr::new(convert(family, *end.ip()), end.port())
+    };
     for (key, action) in stale {
         let delete = ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(key)]);
-        unless(Errno::NOENT, netlink.change(request(delete), 0))?;
+        unless(Errno::NOENT, netlink.change(request(family, delete), 0))?;
         if let FlowAction::Reset { local, remote } = action
-            && let Err(error) = tcp_reset::provoke(local, remote)
+            && let Err(error) = tcp_reset::provoke(on_wire(local), on_wire(remote))
         {
             tracing::debug!(%error, %local, %remote, "failed to reset a connection");
         }
@@ -60,8 +73,8 @@ pub(crate) fn sweep(decide: impl Fn(Flow) -> Option<FlowAction>) -> io::Result<B
     Ok(draining)
 }
 
-fn request(message: ConntrackMessage) -> NetfilterMessage {
-    NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0), message)
+fn request(family: IpFamily, message: ConntrackMessage) -> NetfilterMessage {
+    NetfilterMessage::new(NetfilterHeader::new(family.netfilter(), 0, 0), message)
 }
 
 /// Returns the flow, and the tuple that identifies its entry.
@@ -107,8 +120,8 @@ fn ends(tuple: &[Tuple]) -> [SocketAddrV4; 2] {
     for part in tuple {
         match part {
             Tuple::Ip(fields) => fields.iter().for_each(|field| match *field {
-                IPTuple::SourceAddress(IpAddr::V4(address)) => from.set_ip(address),
-                IPTuple::DestinationAddress(IpAddr::V4(address)) => to.set_ip(address),
+                IPTuple::SourceAddress(address) => from.set_ip(in_plan(address)),
+                IPTuple::DestinationAddress(address) => to.set_ip(in_plan(address)),
                 _ => {}
             }),
             Tuple::Proto(fields) => fields.iter().for_each(|field| match *field {

@@ -27,6 +27,7 @@ use crate::{
     driver,
     guests::endpoint,
     host_ports::is_port_taken,
+    ipv6,
     journal::{Journal, ViewChanges},
     keys::TunnelKeys,
     plan::{LocalFacts, NodePlan, literal},
@@ -114,7 +115,8 @@ impl NetworkController {
 
     pub(crate) fn status(&self) -> NetworkStatus {
         let (key, behind_nat) = (self.saved.keys.reported(), self.config.behind_nat);
-        NetworkStatus { key, port: TUNNEL_PORT, behind_nat, mtu: self.mtu, error: self.error.clone() }
+        let ipv6 = ipv6::is_available() && self.running.as_ref().is_none_or(|(path, _)| !path.rejects_ipv6);
+        NetworkStatus { key, port: TUNNEL_PORT, behind_nat, mtu: self.mtu, error: self.error.clone(), ipv6 }
     }
 
     pub(crate) fn tunnel_implementation(&self) -> Option<&'static str> {

@@ -13,14 +13,16 @@ use skein_common::{InstanceId, network::Ipv4Network};
 
 use crate::{
     client_tag::ClientTag,
-    command::failed_to,
+    command::{self, failed_to},
     conntrack,
+    family::IpFamily,
     firewall::{OtherFirewalls, docker_bridges},
     flows::FlowSweep,
     guests::{self, endpoint},
+    ipv6,
     keys::PrivateKey,
     links,
-    nft::{self, TableFingerprint, run_nft, table_fingerprint},
+    nft::{self, TableFingerprint, run_nft},
     plan::NodePlan,
     routes::{self, Route},
     table::{self, Table},
@@ -37,8 +39,8 @@ const CHECK_INTERFACES_EVERY: Duration = Duration::from_secs(2);
 pub struct DataPath {
     pub(crate) plan: NodePlan,
     table: Table,
-    /// The kernel's handle of the table.
-    handle: u64,
+    /// The kernel's handle of the table of each family.
+    handles: Vec<u64>,
     /// The nftables generation at which the table and the other firewalls were last known to be correct.
     verified: Option<(u32, Instant)>,
     firewalls: OtherFirewalls,
@@ -46,7 +48,13 @@ pub struct DataPath {
     check_interfaces_at: Instant,
     pub(crate) tunnel: Option<Tunnel>,
     routes: BTreeSet<Route>,
+    /// `None` = the node has nothing for IPv6.
+    ipv6_routes: Option<BTreeSet<Route>>,
+    /// The kernel lacks a module that the rules for IPv6 need.
+    pub(crate) rejects_ipv6: bool,
     sweep: FlowSweep,
+    /// Includes IPv6 until the connections of its last instance are forgotten.
+    swept_families: &'static [IpFamily],
     /// Stopping instances that have connections from this node's kernel path.
     pub(crate) draining: BTreeSet<InstanceId>,
     /// Why containers see this node instead of their clients.
@@ -72,11 +80,13 @@ impl DataPath {
         add_rules_and_addresses(&plan)?;
         routes::remove_rules_around(&plan.settings.instance_addresses)?;
         let bridges = docker_bridges(&BTreeSet::new());
+        let rejects_ipv6 = rejects_ipv6(&plan);
+        drop_unusable_ipv6(&mut plan, rejects_ipv6);
         let mut table = Table::new(&plan, &bridges);
         let mut clients =
             ClientTag::check_permission().map_err(failed_to("set IP options, which needs CAP_NET_RAW"));
         // The rest of the network does not need conntrack zones. The second attempt rules out a transient failure.
-        let handle = load(&table).or_else(|_| load(&table)).or_else(|error| {
+        let handles = load(&table).or_else(|_| load(&table)).or_else(|error| {
             clients = Err(io::Error::other(format!(
                 "their rules, which need conntrack zones, were rejected: {error}"
             )));
@@ -87,8 +97,9 @@ impl DataPath {
         let mut sweep = FlowSweep::default();
         sweep.is_due = true;
         Ok(Self {
-            handle,
+            handles,
             client_address_error: clients.err().map(|error| error.to_string()),
+            swept_families: plan.families(),
             plan,
             table,
             verified: None,
@@ -97,6 +108,8 @@ impl DataPath {
             check_interfaces_at: Instant::now(),
             tunnel: None,
             routes: BTreeSet::new(),
+            ipv6_routes: ipv6::is_set_up().then(BTreeSet::new),
+            rejects_ipv6,
             sweep,
             draining: BTreeSet::new(),
         })
@@ -113,14 +126,21 @@ impl DataPath {
         }
         plan.keep_backend_order(&self.plan);
         plan.translates_clients = self.plan.translates_clients;
+        self.rejects_ipv6 = self.rejects_ipv6 || (!self.plan.has_ipv6() && rejects_ipv6(&plan));
+        drop_unusable_ipv6(&mut plan, self.rejects_ipv6);
         let table = Table::new(&plan, &self.bridges);
         let script = table.changes_since(&self.table);
-        if !script.is_empty() {
+        if plan.has_ipv6() != self.plan.has_ipv6() {
+            (self.handles, self.verified) = (load(&table)?, None);
+        } else if !script.is_empty() {
             if let Err(error) = run_nft(&script) {
                 tracing::info!(%error, "failed to update the nftables table; replacing it");
-                self.handle = load(&table)?;
+                self.handles = load(&table)?;
             }
             self.verified = self.verified.map(|(generation, at)| (generation.wrapping_add(1), at));
+        }
+        if plan.has_ipv6() {
+            self.swept_families = plan.families();
         }
         self.sweep.note(&self.plan, &plan);
         self.table = table;
@@ -139,6 +159,7 @@ impl DataPath {
         let firewalls = self.verify_firewalls().map_err(failed_to("configure the firewall"));
         let tunnel = Tunnel::sync(self.tunnel.take(), &self.plan, key).map(|tunnel| self.tunnel = tunnel);
         let routes = self.sync_routes().map_err(failed_to("add routes"));
+        let routes = routes.and_then(|()| self.sync_ipv6().map_err(failed_to("configure IPv6")));
         let interfaces = self.repair_interfaces().map_err(failed_to("repair the interfaces of containers"));
         let flows = self.sweep_flows().map_err(failed_to("update tracked connections"));
         tunnel.map_err(failed_to("set up the tunnel")).and(routes).and(firewalls).and(interfaces).and(flows)
@@ -157,7 +178,10 @@ impl DataPath {
         endpoint::remove_all()?;
         routes::remove_rules(guests::range())?;
         Tunnel::remove()?;
-        routes::replace_all(&BTreeSet::new())?;
+        if ipv6::is_set_up() {
+            ipv6::remove()?;
+        }
+        routes::replace_all(IpFamily::V4, &BTreeSet::new())?;
         plan.settings.instance_addresses.iter().copied().try_for_each(routes::remove_rules)?;
         routes::remove_rules_around(&plan.settings.instance_addresses)?;
         [plan.settings.gateway, plan.address].into_iter().try_for_each(links::remove_from_loopback)?;
@@ -173,10 +197,14 @@ impl DataPath {
         {
             return Ok(());
         }
-        let expected = TableFingerprint { handle: self.handle, rules: self.table.rule_count() };
-        if table_fingerprint(table::NAME)? != Some(expected) {
+        let expected = self
+            .table
+            .parts()
+            .zip(&self.handles)
+            .map(|(part, &handle)| Some(TableFingerprint { handle, rules: part.rule_count() }));
+        if !expected.eq(fingerprints(&self.table)?) {
             tracing::info!("another process changed the nftables table; restoring it");
-            self.handle = load(&self.table)?;
+            self.handles = load(&self.table)?;
             self.sweep.is_due = true;
         }
         let bridges = docker_bridges(&self.bridges);
@@ -185,7 +213,7 @@ impl DataPath {
             run_nft(&table.changes_since(&self.table))?;
             (self.table, self.bridges) = (table, bridges);
         }
-        self.firewalls.open()?;
+        self.firewalls.open(self.plan.families())?;
         self.verified = generation.map(|generation| (generation, Instant::now()));
         Ok(())
     }
@@ -194,7 +222,7 @@ impl DataPath {
         if self.check_interfaces_at <= Instant::now() {
             let (gateway, mtu) = (self.plan.settings.gateway, self.plan.settings.mtu);
             for &address in self.plan.local.keys().chain([&self.plan.probe]) {
-                VethPair { address, gateway, mtu }.repair()?;
+                VethPair { address, gateway, mtu, ipv6: self.plan.ipv6.contains(&address) }.repair()?;
             }
             self.check_interfaces_at = Instant::now() + CHECK_INTERFACES_EVERY;
         }
@@ -208,33 +236,69 @@ impl DataPath {
             None => crate::tunnel::existing(&self.plan)?.filter(|link| link.is_up).map(|link| link.index),
         };
         let wanted = routes::wanted(&self.plan, index);
-        let were_lost = wanted == self.routes && routes::restore_sample(&wanted)?;
+        let were_lost = wanted == self.routes && routes::restore_sample(IpFamily::V4, &wanted)?;
         if were_lost {
             // An interface that was down has also lost its neighbors.
             self.tunnel = None;
         }
         if were_lost || wanted != self.routes {
             self.routes.clear();
-            routes::replace_all(&wanted)?;
+            routes::replace_all(IpFamily::V4, &wanted)?;
             self.routes = wanted;
         }
         self.tunnel.as_mut().map_or(Ok(()), |tunnel| tunnel.greet(self.plan.address))
     }
 
+    fn sync_ipv6(&mut self) -> io::Result<()> {
+        if self.plan.has_ipv6() {
+            ipv6::maintain(self.ipv6_routes.get_or_insert_default(), routes::for_ipv6(&self.routes))?;
+        } else if self.ipv6_routes.is_some() {
+            ipv6::remove()?;
+            self.ipv6_routes = None;
+        }
+        Ok(())
+    }
+
     fn sweep_flows(&mut self) -> io::Result<()> {
         if self.sweep.is_due || !self.draining.is_empty() {
-            self.draining = conntrack::sweep(|flow| self.sweep.action(&self.plan, flow))?;
+            let (services, mut draining) = (self.plan.settings.service_addresses, BTreeSet::new());
+            for &family in self.swept_families {
+                draining
+                    .extend(conntrack::sweep(family, services, |flow| self.sweep.action(&self.plan, flow))?);
+            }
+            (self.draining, self.swept_families) = (draining, self.plan.families());
             self.sweep = FlowSweep::default();
         }
         Ok(())
     }
 }
 
-/// Returns the table's handle.
-fn load(table: &Table) -> io::Result<u64> {
+/// Returns the handle for each family.
+fn load(table: &Table) -> io::Result<Vec<u64>> {
     run_nft(&table.replacement())
         .map_err(failed_to("load the table, which needs nft 0.9.8 and Linux 5.10"))?;
-    Ok(table_fingerprint(table::NAME)?.map_or(0, |found| found.handle))
+    Ok(fingerprints(table)?.into_iter().map(|found| found.map_or(0, |found| found.handle)).collect())
+}
+
+fn fingerprints(table: &Table) -> io::Result<Vec<Option<TableFingerprint>>> {
+    table.parts().map(|part| nft::fingerprint(part.family.netfilter(), table::NAME)).collect()
+}
+
+/// Both families are loaded in one transaction, which IPv6 must not make fail. A second check rules out a
+/// transient error.
+fn rejects_ipv6(plan: &NodePlan) -> bool {
+    let check =
+        || command::run("nft", &["-c", "-f", "-"], &Table::for_ipv6(plan, &BTreeSet::new()).replacement());
+    let warn =
+        |error: &io::Error| tracing::warn!(%error, "the kernel rejects the rules for IPv6; using only IPv4");
+    plan.has_ipv6() && check().or_else(|_| check()).inspect_err(warn).is_err()
+}
+
+/// The view shows a node's loss of IPv6 only once a master has recorded it.
+fn drop_unusable_ipv6(plan: &mut NodePlan, is_rejected: bool) {
+    if plan.has_ipv6() && (is_rejected || !ipv6::is_available()) {
+        plan.ipv6.clear();
+    }
 }
 
 /// A machine that lost its data directory returns as a new node, and another node may receive its old address.

@@ -15,7 +15,9 @@ use skein_common::{InstanceId, ServiceId, routed::NetworkMember};
 use tokio::net::UnixListener;
 
 use crate::{
+    family::IpFamily::V6,
     guests::endpoint,
+    ipv6,
     links::{self, instance_link},
     veth::VethPair,
 };
@@ -30,6 +32,8 @@ const CLOSED: &str = "this network is closed to docker run; use that of a projec
 const MAX_REQUEST_BYTES: usize = 8 << 20;
 /// libnetwork's route type for a destination without a next hop.
 const CONNECTED: u8 = 1;
+/// Follows the gateway in the alias of a container's end that has an IPv6 address.
+const DUAL_STACK: &str = "+ipv6";
 
 /// What the driver needs to know about a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +47,8 @@ pub struct EndpointOptions {
     pub mtu: u16,
     /// Connections to 127.0.0.1 may be translated to this container.
     pub has_host_ports: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ipv6: bool,
 }
 
 impl EndpointOptions {
@@ -94,11 +100,15 @@ fn call(path: &str, request: &Value) -> io::Result<Value> {
         "/Plugin.Activate" => Ok(json!({ "Implements": ["NetworkDriver"] })),
         "/NetworkDriver.GetCapabilities" => Ok(json!({ "Scope": "local", "ConnectivityScope": "global" })),
         "/NetworkDriver.CreateEndpoint" => {
-            let address = match request["Options"][OPTION].as_str() {
+            let (address, has_ipv6) = match request["Options"][OPTION].as_str() {
                 Some(options) => create_pair(&inner()?, &serde_json::from_str(options)?)?,
-                None => create_guest(&inner()?, request)?,
+                None => (create_guest(&inner()?, request)?, false),
             };
-            Ok(json!({ "Interface": { "Address": format!("{address}/32") } }))
+            let mut interface = json!({ "Address": format!("{address}/32") });
+            if has_ipv6 {
+                interface["AddressIPv6"] = format!("{}/128", V6.instance(address)).into();
+            }
+            Ok(json!({ "Interface": interface }))
         }
         "/NetworkDriver.Join" => {
             let missing = || io::Error::other("the endpoint's interface no longer exists");
@@ -107,10 +117,18 @@ fn call(path: &str, request: &Value) -> io::Result<Value> {
             if !guest.is_empty() {
                 endpoint::redirect_queries(request["SandboxKey"].as_str().unwrap_or_default(), guest)?;
             }
+            let ipv6_gateway =
+                gateway.strip_suffix(DUAL_STACK).and_then(|text| Some(V6.instance(text.parse().ok()?)));
+            let gateway = gateway.trim_end_matches(DUAL_STACK);
+            let routes =
+                [format!("{gateway}/32")].into_iter().chain(ipv6_gateway.map(|at| format!("{at}/128")));
+            let routes =
+                Vec::from_iter(routes.map(|to| json!({ "Destination": to, "RouteType": CONNECTED })));
             Ok(json!({
                 "InterfaceName": { "SrcName": inner()?, "DstPrefix": "eth" },
                 "Gateway": gateway,
-                "StaticRoutes": [{ "Destination": format!("{gateway}/32"), "RouteType": CONNECTED }],
+                "GatewayIPv6": ipv6_gateway,
+                "StaticRoutes": routes,
             }))
         }
         // Not by the node's end, whose name a later container may already use.
@@ -130,13 +148,16 @@ fn create_guest(inner: &str, request: &Value) -> io::Result<Ipv4Addr> {
     endpoint::create(inner, network)
 }
 
-fn create_pair(inner: &str, options: &EndpointOptions) -> io::Result<Ipv4Addr> {
-    let &EndpointOptions { instance, replica, address, gateway, mtu, has_host_ports } = options;
-    let pair = VethPair { address, gateway, mtu };
+/// Returns the container's address, and whether it also has one for IPv6.
+fn create_pair(inner: &str, options: &EndpointOptions) -> io::Result<(Ipv4Addr, bool)> {
+    let &EndpointOptions { instance, replica, address, gateway, mtu, has_host_ports, ipv6 } = options;
+    // The node may have disabled IPv6 since the container was created.
+    let pair = VethPair { address, gateway, mtu, ipv6: ipv6 && ipv6::is_enabled() };
     let owner = replica.map_or_else(|| instance.to_string(), replica_alias);
     pair.create(links::message(inner, Vec::new()), owner, has_host_ports)?;
     // Docker does not pass the endpoint's options to Join.
-    links::set_alias(inner, gateway.to_string()).map(|()| address)
+    let suffix = if pair.ipv6 { DUAL_STACK } else { "" };
+    links::set_alias(inner, format!("{gateway}{suffix}")).map(|()| (address, pair.ipv6))
 }
 
 fn replica_alias((service, slot): (ServiceId, u32)) -> String {

@@ -10,6 +10,7 @@ use skein_common::routed::TUNNEL_PORT;
 
 use crate::{
     command,
+    family::IpFamily,
     links::{self, TUNNEL},
     nft::{self, TableFingerprint},
     table::ALLOWED,
@@ -22,9 +23,11 @@ pub(crate) struct OtherFirewalls {
 }
 
 impl OtherFirewalls {
-    pub(crate) fn open(&mut self) -> io::Result<()> {
-        for insertion in insertions(list) {
-            iptables(&insertion)?;
+    pub(crate) fn open(&mut self, families: &[IpFamily]) -> io::Result<()> {
+        for &family in families {
+            for insertion in insertions(|chain| list(family, chain)) {
+                iptables(family, &insertion)?;
+            }
         }
         let firewalld = firewalld_table()?;
         if firewalld.is_some() && firewalld != self.firewalld {
@@ -35,13 +38,18 @@ impl OtherFirewalls {
     }
 
     pub(crate) fn close() -> io::Result<()> {
-        for (chain, rule) in rules() {
-            if list(chain).is_some_and(|listing| missing_position(&listing, &rule).is_none()) {
-                iptables(&format!("-D {chain} {rule}"))?;
-            }
-        }
+        close_iptables(IpFamily::V4)?;
         firewalld_table()?.map_or(Ok(()), |_| configure_firewalld("remove"))
     }
+}
+
+pub(crate) fn close_iptables(family: IpFamily) -> io::Result<()> {
+    for (chain, rule) in rules() {
+        if list(family, chain).is_some_and(|listing| missing_position(&listing, &rule).is_none()) {
+            iptables(family, &format!("-D {chain} {rule}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// The bridges whose containers Docker protects with rules that Skein's accept rule would override. From version 28,
@@ -50,7 +58,7 @@ impl OtherFirewalls {
 /// A `known` bridge stays while it exists, because a firewall's reload can remove Docker's rules.
 pub(crate) fn docker_bridges(known: &BTreeSet<String>) -> BTreeSet<String> {
     let remaining = known.iter().filter(|name| !matches!(links::find(name), Ok(None)));
-    remaining.cloned().chain(bridges_in(&list("FORWARD").unwrap_or_default())).collect()
+    remaining.cloned().chain(bridges_in(&list(IpFamily::V4, "FORWARD").unwrap_or_default())).collect()
 }
 
 fn bridges_in(listing: &str) -> BTreeSet<String> {
@@ -77,8 +85,8 @@ fn insertions(list: impl Fn(&str) -> Option<String>) -> Vec<String> {
 
 /// `None` = iptables is missing, or cannot read the chain, as when it has a native nftables rule. The probe then shows
 /// whether the chain is a problem.
-fn list(chain: &str) -> Option<String> {
-    let listing = command::is_installed("iptables").then(|| iptables(&format!("-S {chain}")))?;
+fn list(family: IpFamily, chain: &str) -> Option<String> {
+    let listing = command::is_installed("iptables").then(|| iptables(family, &format!("-S {chain}")))?;
     listing.inspect_err(|error| tracing::debug!(chain, %error, "failed to read a firewall chain")).ok()
 }
 
@@ -90,8 +98,9 @@ fn missing_position(listing: &str, rule: &str) -> Option<usize> {
     (!rules.iter().any(|line| line.ends_with(rule))).then_some(dockers + 1)
 }
 
-fn iptables(arguments: &str) -> io::Result<String> {
-    command::run("iptables", &["-w", "5"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>(), "")
+fn iptables(family: IpFamily, arguments: &str) -> io::Result<String> {
+    let program = family.choose("iptables", "ip6tables");
+    command::run(program, &["-w", "5"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>(), "")
 }
 
 fn firewalld_table() -> io::Result<Option<TableFingerprint>> {

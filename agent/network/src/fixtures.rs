@@ -49,6 +49,7 @@ pub(crate) fn view() -> NetworkView {
         blocks: vec![Ipv4Network::cut(address(number, 0), 24)],
         is_down: false,
         replace_key: false,
+        ipv6: true,
     });
     let peers = peers.map(|peer| (peer.node, peer)).collect();
     NetworkView { settings: Some(settings), peers, ..NetworkView::default() }
@@ -84,5 +85,6 @@ pub(crate) fn add_member<'a>(
         networks: [network.to_owned()].into(),
         internal: false,
         state: MemberState::Serving,
+        ipv6: false,
     })
 }

@@ -13,6 +13,7 @@ mod controller;
 mod data_path;
 mod docker_user;
 pub mod driver;
+mod family;
 mod firewall;
 #[cfg(test)]
 mod fixtures;
@@ -20,6 +21,7 @@ mod flows;
 mod guests;
 mod handle;
 mod host_ports;
+mod ipv6;
 mod journal;
 mod keys;
 mod links;

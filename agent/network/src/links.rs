@@ -1,11 +1,14 @@
 //! Network interfaces and their addresses.
 
-use std::{io, net::Ipv4Addr};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage as Message,
-    address::{AddressAttribute, AddressMessage, AddressScope},
+    address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope},
     link::{
         AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConf, InfoKind, LinkAttribute,
         LinkFlags, LinkInfo, LinkMessage,
@@ -133,11 +136,22 @@ pub(crate) fn add_address(link: u32, local: Ipv4Addr, peer: Ipv4Addr) -> io::Res
     unless(Errno::EXIST, Netlink::route()?.change(request, NLM_F_CREATE | NLM_F_EXCL)).map(drop)
 }
 
-/// Adds a permanent ARP entry, or for [`AddressFamily::Bridge`] an entry of the device's forwarding database.
+/// The address is usable at once, without duplicate address detection.
+pub(crate) fn add_ipv6_address(link: u32, address: IpAddr) -> io::Result<()> {
+    let mut message = AddressMessage::default();
+    let header = &mut message.header;
+    (header.family, header.prefix_len) = (AddressFamily::Inet6, 128);
+    (header.index, header.flags) = (link, AddressHeaderFlags::Nodad);
+    message.attributes = vec![AddressAttribute::Local(address)];
+    unless(Errno::EXIST, Netlink::route()?.change(Message::NewAddress(message), NLM_F_CREATE | NLM_F_EXCL))
+        .map(drop)
+}
+
+/// Adds a permanent neighbor entry, or for [`AddressFamily::Bridge`] an entry of the device's forwarding database.
 pub(crate) fn add_neighbor(
     link: u32,
     family: AddressFamily,
-    address: Ipv4Addr,
+    address: impl Into<NeighbourAddress>,
     mac: Vec<u8>,
 ) -> io::Result<()> {
     let mut entry = NeighbourMessage::default();
@@ -145,10 +159,8 @@ pub(crate) fn add_neighbor(
     entry.header.ifindex = link;
     entry.header.flags.set(NeighbourFlags::Own, family == AddressFamily::Bridge);
     entry.header.state = NeighbourState::Permanent;
-    entry.attributes = vec![
-        NeighbourAttribute::LinkLayerAddress(mac),
-        NeighbourAttribute::Destination(NeighbourAddress::Inet(address)),
-    ];
+    entry.attributes =
+        vec![NeighbourAttribute::LinkLayerAddress(mac), NeighbourAttribute::Destination(address.into())];
     Netlink::route()?.change(Message::NewNeighbour(entry), NLM_F_CREATE | NLM_F_REPLACE)
 }
 

@@ -15,6 +15,7 @@ use skein_common::{
 };
 
 use crate::{
+    family::IpFamily,
     guests::{GuestNetwork, guest_networks},
     host_ports::HostPorts,
 };
@@ -63,6 +64,8 @@ pub struct NodePlan {
     pub(crate) host_ports: HostPorts,
     /// Unset if the kernel has rejected the rules for the addresses of clients.
     pub(crate) translates_clients: bool,
+    /// The instances that this node reaches over IPv6. Empty unless one of them is local.
+    pub(crate) ipv6: BTreeSet<Ipv4Addr>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,9 +114,36 @@ impl NodePlan {
             proxied: BTreeSet::new(),
             host_ports,
             translates_clients: true,
+            ipv6: BTreeSet::new(),
         };
         plan.fill_networks(view, node, &facts.unreachable);
+        let reaches = |member: &&NetworkMember| view.reaches_over_ipv6(node, member);
+        if plan.local.values().any(|member| reaches(&member)) {
+            plan.ipv6 = view.members.values().filter(reaches).map(|member| member.address).collect();
+        }
         Some(plan)
+    }
+
+    pub(crate) fn has_ipv6(&self) -> bool {
+        !self.ipv6.is_empty()
+    }
+
+    pub(crate) fn families(&self) -> &'static [IpFamily] {
+        if self.has_ipv6() { &[IpFamily::V4, IpFamily::V6] } else { &[IpFamily::V4] }
+    }
+
+    /// The plan without the instances that have only IPv4, and without the services that use the balancer.
+    pub(crate) fn ipv6_part(&self) -> Self {
+        let mut part = self.clone();
+        part.local.retain(|address, _| self.ipv6.contains(address));
+        for addresses in part.networks.values_mut().chain(part.backends.values_mut()) {
+            addresses.retain(|address| self.ipv6.contains(address));
+        }
+        part.backends.retain(|_, all| !all.is_empty());
+        for (service, ..) in std::mem::take(&mut part.proxied) {
+            part.backends.remove(&service);
+        }
+        part
     }
 
     fn fill_networks(&mut self, view: &NetworkView, node: NodeId, unreachable: &BTreeSet<NodeId>) {

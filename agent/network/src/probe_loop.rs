@@ -23,7 +23,7 @@ impl NetworkHandle {
         let wanted = || {
             let view = view.borrow();
             let (settings, address) = (view.settings.as_ref()?, probe_address(view.peers.get(&node)?)?);
-            Some(VethPair { address, gateway: settings.gateway, mtu: settings.mtu })
+            Some(VethPair { address, gateway: settings.gateway, mtu: settings.mtu, ipv6: false })
         };
         while progress.wait_for(|progress| progress.is_running).await.is_ok() {
             if let Some(pair) = wanted() {

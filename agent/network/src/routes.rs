@@ -2,7 +2,11 @@
 //!
 //! Invariant: only routes with Skein's protocol number are removed.
 
-use std::{collections::BTreeSet, io, net::Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::{
@@ -11,9 +15,16 @@ use netlink_packet_route::{
     rule::{RuleAction, RuleAttribute, RuleMessage},
 };
 use rustix::io::Errno;
-use skein_common::{network::Ipv4Network, routed::NetworkSettings};
+use skein_common::{
+    network::Ipv4Network,
+    routed::{Ipv6Prefix, NetworkSettings},
+};
 
 use crate::{
+    family::{
+        IpFamily::{self, V4, V6},
+        in_plan,
+    },
     netlink::{Netlink, unless},
     plan::NodePlan,
     table::ALLOWED,
@@ -53,26 +64,44 @@ pub(crate) fn wanted(plan: &NodePlan, tunnel: Option<u32>) -> BTreeSet<Route> {
     routes
 }
 
-pub(crate) fn replace_all(wanted: &BTreeSet<Route>) -> io::Result<()> {
+/// A node has no IPv6 address in the tunnel, and the kernel would turn the metric 0 into 1024.
+pub(crate) fn for_ipv6(routes: &BTreeSet<Route>) -> BTreeSet<Route> {
+    routes.iter().map(|route| Route { metric: route.metric.max(1), source: None, ..*route }).collect()
+}
+
+/// Routes the IPv6 address of a local container. The route ends with the interface, so it is not among [`own`].
+pub(crate) fn add_ipv6_host(link: u32, address: Ipv4Addr) -> io::Result<()> {
+    let route =
+        Route { to: Ipv4Network::cut(address, 32), metric: 1, link: Some(link), via: None, source: None };
+    let mut message = route.message(V6);
+    message.header.protocol = RouteProtocol::Kernel;
+    unless(Errno::EXIST, Netlink::route()?.change(Message::NewRoute(message), NLM_F_CREATE)).map(drop)
+}
+
+pub(crate) fn own(family: IpFamily) -> io::Result<BTreeSet<Route>> {
+    list(family, |header, _| is_main(header) && header.protocol == PROTOCOL)
+}
+
+pub(crate) fn replace_all(family: IpFamily, wanted: &BTreeSet<Route>) -> io::Result<()> {
     let netlink = Netlink::route()?;
-    let current = list(|header, _| is_main(header) && header.protocol == PROTOCOL)?;
+    let current = own(family)?;
     for route in wanted.difference(&current) {
-        netlink.change(Message::NewRoute(route.message()), NLM_F_CREATE | NLM_F_REPLACE)?;
+        netlink.change(Message::NewRoute(route.message(family)), NLM_F_CREATE | NLM_F_REPLACE)?;
     }
     for route in current.difference(wanted) {
-        unless(Errno::SRCH, netlink.change(Message::DelRoute(route.message()), 0))?;
+        unless(Errno::SRCH, netlink.change(Message::DelRoute(route.message(family)), 0))?;
     }
     Ok(())
 }
 
 /// Adds one route of each kind, and returns whether any was missing. Routes disappear in bulk, when an interface goes
 /// down or a network manager restarts, and listing them can be expensive.
-pub(crate) fn restore_sample(routes: &BTreeSet<Route>) -> io::Result<bool> {
+pub(crate) fn restore_sample(family: IpFamily, routes: &BTreeSet<Route>) -> io::Result<bool> {
     let mut was_missing = false;
     for has_link in [false, true] {
         if let Some(route) = routes.iter().find(|route| route.link.is_some() == has_link) {
             let added =
-                Netlink::route()?.change(Message::NewRoute(route.message()), NLM_F_CREATE | NLM_F_EXCL);
+                Netlink::route()?.change(Message::NewRoute(route.message(family)), NLM_F_CREATE | NLM_F_EXCL);
             was_missing |= unless(Errno::EXIST, added)?.is_some();
         }
     }
@@ -89,7 +118,7 @@ pub(crate) fn check_overlap(settings: &NetworkSettings, claimed: &[Ipv4Network])
             let is_inside = header.kind == RouteType::Unicast && route.to.prefix() > range.prefix();
             is_foreign && route.conflicts(*range, claimed) && (is_main(header) || is_inside)
         };
-        if let Some(route) = list(is_hidden)?.first() {
+        if let Some(route) = list(V4, is_hidden)?.first() {
             return Err(io::Error::other(format!(
                 "the range {range} overlaps this machine's route to {}; \
                  remove the route or change networking.instance_addresses",
@@ -105,12 +134,15 @@ const fn is_main(header: &RouteHeader) -> bool {
 }
 
 /// Omits the kernel's cache of path MTUs and redirects, which the dump includes.
-fn list(keep: impl Fn(&RouteHeader, &Route) -> bool) -> io::Result<BTreeSet<Route>> {
+fn list(family: IpFamily, keep: impl Fn(&RouteHeader, &Route) -> bool) -> io::Result<BTreeSet<Route>> {
     let mut request = RouteMessage::default();
-    request.header.address_family = AddressFamily::Inet;
+    let wanted = family.choose(AddressFamily::Inet, AddressFamily::Inet6);
+    request.header.address_family = wanted;
     let mut routes = BTreeSet::new();
     Netlink::route()?.for_each(Message::GetRoute(request), NLM_F_DUMP, |response| {
+        // A kernel without IPv6 responds with the routes of all families.
         if let Message::NewRoute(found) = response
+            && found.header.address_family == wanted
             && !found.header.flags.contains(RouteFlags::Cloned)
         {
             routes.extend(Some(Route::read(&found)).filter(|route| keep(&found.header, route)));
@@ -121,7 +153,7 @@ fn list(keep: impl Fn(&RouteHeader, &Route) -> bool) -> io::Result<BTreeSet<Rout
 
 /// The next hop of the default route.
 pub(crate) fn default_gateway() -> Option<Ipv4Addr> {
-    list(|header, route| is_main(header) && route.to.prefix() == 0).ok()?.first()?.via
+    list(V4, |header, route| is_main(header) && route.to.prefix() == 0).ok()?.first()?.via
 }
 
 /// Gives the probe's namespace its default route.
@@ -133,7 +165,7 @@ pub(crate) fn add_default(namespace: &Netlink, link: u32, gateway: Ipv4Addr) -> 
         via: Some(gateway),
         source: None,
     };
-    namespace.change(Message::NewRoute(route.message()), NLM_F_CREATE)
+    namespace.change(Message::NewRoute(route.message(V4)), NLM_F_CREATE)
 }
 
 impl Route {
@@ -147,7 +179,9 @@ impl Route {
     }
 
     fn read(message: &RouteMessage) -> Self {
-        let network = |base| Ipv4Network::cut(base, message.header.destination_prefix_length);
+        let header = &message.header;
+        let shared = if header.address_family == AddressFamily::Inet6 { Ipv6Prefix::LENGTH } else { 0 };
+        let network = |base| Ipv4Network::cut(base, header.destination_prefix_length.saturating_sub(shared));
         let mut route =
             Self { to: network(Ipv4Addr::UNSPECIFIED), metric: 0, link: None, via: None, source: None };
         for attribute in &message.attributes {
@@ -155,7 +189,11 @@ impl Route {
                 RouteAttribute::Destination(RouteAddress::Inet(base)) => route.to = network(base),
                 RouteAttribute::Gateway(RouteAddress::Inet(via)) => route.via = Some(via),
                 RouteAttribute::PrefSource(RouteAddress::Inet(source)) => route.source = Some(source),
-                RouteAttribute::Oif(link) => route.link = Some(link),
+                RouteAttribute::Destination(RouteAddress::Inet6(base)) => {
+                    route.to = network(in_plan(base.into()))
+                }
+                RouteAttribute::Gateway(RouteAddress::Inet6(via)) => route.via = Some(in_plan(via.into())),
+                RouteAttribute::Oif(link) if header.kind != RouteType::Unreachable => route.link = Some(link),
                 RouteAttribute::Priority(metric) => route.metric = metric,
                 _ => {}
             }
@@ -163,36 +201,44 @@ impl Route {
         route
     }
 
-    fn message(&self) -> RouteMessage {
+    fn message(&self, family: IpFamily) -> RouteMessage {
         let mut message = RouteMessage::default();
         let (header, attributes) = (&mut message.header, &mut message.attributes);
-        header.address_family = AddressFamily::Inet;
-        header.destination_prefix_length = self.to.prefix();
+        let (base, prefix) = family.range(self.to);
+        header.address_family = base.into();
+        header.destination_prefix_length = prefix;
         header.table = RouteHeader::RT_TABLE_MAIN;
         header.protocol = PROTOCOL;
         header.kind = if self.link.is_some() { RouteType::Unicast } else { RouteType::Unreachable };
         header.flags.set(RouteFlags::Onlink, self.via.is_some());
-        attributes.push(RouteAttribute::Destination(RouteAddress::Inet(self.to.base())));
+        attributes.push(RouteAttribute::Destination(base.into()));
         attributes.push(RouteAttribute::Priority(self.metric));
         attributes.extend(self.link.map(RouteAttribute::Oif));
-        attributes.extend(self.via.map(|via| RouteAttribute::Gateway(RouteAddress::Inet(via))));
+        attributes.extend(self.via.map(|via| RouteAttribute::Gateway(family.instance(via).into())));
         attributes.extend(self.source.map(|source| RouteAttribute::PrefSource(RouteAddress::Inet(source))));
         message
     }
 }
 
 pub(crate) fn add_rules(range: Ipv4Network) -> io::Result<()> {
+    insert_rules(rules(V4.range(range)))
+}
+
+pub(crate) fn remove_rules(range: Ipv4Network) -> io::Result<()> {
+    delete_rules(rules(V4.range(range)))
+}
+
+pub(crate) fn insert_rules(rules: impl Iterator<Item = RuleMessage>) -> io::Result<()> {
     let netlink = Netlink::route()?;
-    for rule in rules(range) {
+    for rule in rules {
         unless(Errno::EXIST, netlink.change(Message::NewRule(rule), NLM_F_CREATE | NLM_F_EXCL))?;
     }
     Ok(())
 }
 
-pub(crate) fn remove_rules(range: Ipv4Network) -> io::Result<()> {
+pub(crate) fn delete_rules(mut rules: impl Iterator<Item = RuleMessage>) -> io::Result<()> {
     let netlink = Netlink::route()?;
-    rules(range)
-        .try_for_each(|rule| unless(Errno::NOENT, netlink.change(Message::DelRule(rule), 0)).map(drop))
+    rules.try_for_each(|rule| unless(Errno::NOENT, netlink.change(Message::DelRule(rule), 0)).map(drop))
 }
 
 /// Removes the rules of an earlier run that claimed a larger or smaller part of these ranges.
@@ -203,7 +249,7 @@ pub(crate) fn remove_rules_around(claimed: &[Ipv4Network]) -> io::Result<()> {
 }
 
 /// Only the node's own packets and those that the table has marked are routed to instances.
-fn rules(range: Ipv4Network) -> impl Iterator<Item = RuleMessage> {
+pub(crate) fn rules((base, prefix): (IpAddr, u8)) -> impl Iterator<Item = RuleMessage> {
     let main = || RuleAttribute::Table(RouteHeader::RT_TABLE_MAIN.into());
     let rules = [
         (RuleAction::ToTable, vec![RuleAttribute::Iifname("lo".to_owned()), main()]),
@@ -211,19 +257,25 @@ fn rules(range: Ipv4Network) -> impl Iterator<Item = RuleMessage> {
         (RuleAction::Blackhole, Vec::new()),
     ];
     rules.into_iter().zip(FIRST_RULE..).map(move |((action, attributes), priority)| {
-        let mut rule = RuleMessage::default();
-        rule.header.family = AddressFamily::Inet;
-        rule.header.dst_len = range.prefix();
-        rule.header.action = action;
-        rule.attributes = attributes;
-        rule.attributes.extend([
-            RuleAttribute::Priority(priority),
-            RuleAttribute::Destination(range.base().into()),
-            // systemd-networkd removes rules of any other origin when it starts.
-            RuleAttribute::Protocol(RouteProtocol::Kernel),
-        ]);
+        let mut rule = rule(base.into(), priority, action, attributes);
+        rule.header.dst_len = prefix;
+        rule.attributes.push(RuleAttribute::Destination(base));
         rule
     })
+}
+
+pub(crate) fn rule(
+    family: AddressFamily,
+    priority: u32,
+    action: RuleAction,
+    attributes: Vec<RuleAttribute>,
+) -> RuleMessage {
+    let mut rule = RuleMessage::default();
+    (rule.header.family, rule.header.action, rule.attributes) = (family, action, attributes);
+    // systemd-networkd removes rules of any other origin when it starts.
+    rule.attributes
+        .extend([RuleAttribute::Priority(priority), RuleAttribute::Protocol(RouteProtocol::Kernel)]);
+    rule
 }
 
 #[cfg(test)]

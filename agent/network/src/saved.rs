@@ -114,6 +114,7 @@ mod tests {
             networks: [].into(),
             internal: false,
             state: MemberState::Fallback,
+            ipv6: false,
         };
         let mut view = NetworkView::default();
         view.members.insert(member.address, member);

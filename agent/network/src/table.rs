@@ -5,6 +5,7 @@
 //! See `rules` for the content.
 
 mod client_addresses;
+mod ipv6_rules;
 mod requests;
 mod rules;
 
@@ -15,7 +16,7 @@ use std::{
 
 use skein_common::service::Protocol;
 
-use crate::{links::instance_link, plan::difference};
+use crate::{family::IpFamily, links::instance_link, plan::difference};
 
 pub(crate) const NAME: &str = "skein";
 /// The packet mark bit that routing rules and other firewalls accept.
@@ -25,12 +26,16 @@ pub(crate) const ANSWERED: u32 = 0x1000_0000;
 /// Declaring a table first makes its deletion succeed even if it does not exist.
 pub(crate) const DELETE: &str =
     "table ip skein\ndelete table ip skein\ntable ip6 skein\ndelete table ip6 skein\n";
-/// Instances have no IPv6 address, but could give themselves one.
-const CREATE: &str = "table ip skein
-table ip6 skein { chain guard { type filter hook prerouting priority -300; iifname \"skv*\" drop; }; }\n";
+const CREATE: &str = "table ip skein\ntable ip6 skein\n";
+/// An instance without an IPv6 address could give itself one.
+const CLOSE_IPV6: &str = "table ip6 skein {
+    chain guard { type filter hook prerouting priority -300; iifname \"skv*\" drop; }; }\n";
 
 #[derive(Debug, Default)]
 pub(crate) struct Table {
+    pub(crate) family: IpFamily,
+    /// The table of the same name for IPv6; `None` = no local instance has such an address.
+    ipv6: Option<Box<Self>>,
     sets: BTreeMap<String, Set>,
     chains: BTreeMap<String, Chain>,
 }
@@ -38,7 +43,7 @@ pub(crate) struct Table {
 /// A set or a map.
 #[derive(Debug)]
 struct Set {
-    data_type: &'static str,
+    data_type: String,
     /// Sorted.
     elements: Vec<Element>,
 }
@@ -64,48 +69,62 @@ enum Element {
 }
 
 impl Element {
-    fn key(&self) -> String {
-        match self {
-            Self::Address(address)
-            | Self::Sender(address)
-            | Self::Receiver(address)
-            | Self::Service { address, .. } => address.to_string(),
-            Self::Link(address) => format!("\"{}\" . {address}", instance_link(*address)),
-            Self::Hairpin(address) => format!("{address} . {address}"),
-            Self::Port(address, protocol, port) => format!("{address} . {protocol} . {port}"),
-            Self::Backend { service, index, .. } => format!("{service} . {index}"),
+    fn key(&self, family: IpFamily) -> String {
+        match *self {
+            Self::Address(address) | Self::Sender(address) | Self::Receiver(address) => {
+                family.instance(address).to_string()
+            }
+            Self::Service { address, .. } => family.service(address).to_string(),
+            Self::Link(address) => format!("\"{}\" . {}", instance_link(address), family.instance(address)),
+            Self::Hairpin(address) => format!("{0} . {0}", family.instance(address)),
+            Self::Port(address, protocol, port) => {
+                format!("{} . {protocol} . {port}", family.service(address))
+            }
+            Self::Backend { service, index, .. } => format!("{} . {index}", family.service(service)),
             Self::HostPort(protocol, port, _) => format!("{protocol} . {port}"),
         }
     }
 
-    fn entry(&self) -> String {
-        let key = self.key();
+    fn entry(&self, family: IpFamily) -> String {
+        let key = self.key(family);
         match self {
             Self::Address(_) | Self::Link(_) | Self::Hairpin(_) | Self::Port(..) => key,
             Self::Sender(address) => format!("{key} : goto from_{address}"),
             Self::Receiver(address) => format!("{key} : goto to_{address}"),
             Self::Service { backends, .. } => format!("{key} : goto pick_{backends}"),
-            Self::Backend { address, .. } => format!("{key} : {address}"),
+            Self::Backend { address, .. } => format!("{key} : {}", family.instance(*address)),
             Self::HostPort(_, _, target) => format!("{key} : {} . {}", target.ip(), target.port()),
         }
     }
 }
 
 impl Table {
+    /// The table of each family.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.ipv6.as_deref())
+    }
+
     pub(crate) fn rule_count(&self) -> usize {
         self.chains.values().map(|chain| chain.rules.lines().count()).sum()
     }
 
     /// The script that replaces whatever the kernel has.
     pub(crate) fn replacement(&self) -> String {
-        [DELETE, CREATE, &self.changes_since(&Self::default())].concat()
+        let content: String = self.parts().map(|part| part.own_changes_since(&Self::default())).collect();
+        let has_ipv6 = self.parts().any(|part| part.family == IpFamily::V6);
+        [DELETE, CREATE, if has_ipv6 { "" } else { CLOSE_IPV6 }, &content].concat()
+    }
+
+    /// Covers the families that both versions have.
+    pub(crate) fn changes_since(&self, old: &Self) -> String {
+        self.parts().zip(old.parts()).map(|(new, old)| new.own_changes_since(old)).collect()
     }
 
     /// Objects are added before anything refers to them, and deleted when nothing does anymore.
-    pub(crate) fn changes_since(&self, old: &Self) -> String {
+    fn own_changes_since(&self, old: &Self) -> String {
         let mut script = String::new();
         let mut emit = |command: &str, name: &str, rest: &str| {
-            script.extend([command, " ip ", NAME, " ", name, " ", rest, "\n"]);
+            script.extend([command, " ", self.family.keyword(), " ", NAME, " ", name, " ", rest, "\n"]);
         };
         for (name, set) in only_in(&self.sets, &old.sets) {
             let command = if set.data_type.contains(':') { "add map" } else { "add set" };
@@ -129,8 +148,8 @@ impl Table {
             if before == set.elements {
                 continue;
             }
-            let deleted: Vec<_> = difference(before, &set.elements).map(Element::key).collect();
-            let added: Vec<_> = difference(&set.elements, before).map(Element::entry).collect();
+            let deleted: Vec<_> = difference(before, &set.elements).map(|one| one.key(self.family)).collect();
+            let added: Vec<_> = difference(&set.elements, before).map(|one| one.entry(self.family)).collect();
             for (command, elements) in [("delete element", deleted), ("add element", added)] {
                 if !elements.is_empty() {
                     emit(command, name, &format!("{{ {} }}", elements.join(", ")));

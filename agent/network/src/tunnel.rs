@@ -10,7 +10,7 @@ mod vxlan;
 use std::{
     collections::BTreeMap,
     io,
-    net::{Ipv4Addr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, UdpSocket},
     thread,
     time::{Duration, Instant},
 };
@@ -20,6 +20,7 @@ use rustix::io::Errno;
 use skein_common::routed::TunnelKey;
 
 use crate::{
+    family::IpFamily,
     keys::PrivateKey,
     links::{self, Link, TUNNEL},
     netlink::unless,
@@ -41,6 +42,7 @@ pub(crate) struct Tunnel {
     /// The name that `skein node ls` shows.
     pub(crate) implementation: &'static str,
     key: TunnelKey,
+    families: &'static [IpFamily],
     peers: BTreeMap<TunnelKey, TunnelPeer>,
     /// When each new peer is due to be greeted.
     ungreeted: BTreeMap<Ipv4Addr, Instant>,
@@ -51,6 +53,13 @@ struct DeviceChange<'a> {
     key: Option<&'a PrivateKey>,
     removed: Vec<TunnelKey>,
     peers: Vec<(&'a TunnelKey, &'a TunnelPeer)>,
+    families: &'static [IpFamily],
+}
+
+impl DeviceChange<'_> {
+    fn allowed_ranges(&self, peer: &TunnelPeer) -> Vec<(IpAddr, u8)> {
+        self.families.iter().flat_map(|family| peer.blocks.iter().map(|block| family.range(*block))).collect()
+    }
 }
 
 impl Tunnel {
@@ -69,7 +78,8 @@ impl Tunnel {
         if has_new_key {
             thread::sleep(PEERS_FIRST);
         }
-        let known = known.filter(|known| known.key == key.public);
+        let families = plan.families();
+        let known = known.filter(|known| known.key == key.public && known.families == families);
         if known.as_ref().is_some_and(|known| known.peers == plan.peers) {
             return Ok(known);
         }
@@ -84,10 +94,10 @@ impl Tunnel {
             let in_kernel = link.kind == Some(InfoKind::Wireguard);
             let mut removed = if in_kernel { kernel::peers()? } else { userspace::peers()? };
             removed.retain(|key| !plan.peers.contains_key(key));
-            let change = DeviceChange { key: known.is_none().then_some(key), removed, peers };
+            let change = DeviceChange { key: known.is_none().then_some(key), removed, peers, families };
             if in_kernel { kernel::configure(&change) } else { userspace::configure(&change) }?;
         } else {
-            peers.iter().try_for_each(|(_, peer)| vxlan::add_peer(link.index, peer))?;
+            peers.iter().try_for_each(|(_, peer)| vxlan::add_peer(link.index, peer, families))?;
         }
         let (mut ungreeted, now) = (known.map(|known| known.ungreeted).unwrap_or_default(), Instant::now());
         ungreeted.extend(
@@ -102,6 +112,7 @@ impl Tunnel {
             index: link.index,
             implementation,
             key: key.public,
+            families,
             peers: plan.peers.clone(),
             ungreeted,
         }))

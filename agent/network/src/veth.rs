@@ -9,8 +9,10 @@ use netlink_packet_route::{
 use rustix::io::Errno;
 
 use crate::{
+    family::IpFamily::V6,
     links::{self, instance_link},
     netlink::unless,
+    routes,
 };
 
 /// An explicit address, because udev replaces a random one after the container may have cached it.
@@ -21,6 +23,7 @@ pub(crate) struct VethPair {
     pub(crate) address: Ipv4Addr,
     pub(crate) gateway: Ipv4Addr,
     pub(crate) mtu: u16,
+    pub(crate) ipv6: bool,
 }
 
 impl VethPair {
@@ -58,7 +61,13 @@ impl VethPair {
         links::add_address(link, self.gateway, self.gateway)?;
         links::bring_up(&instance_link(self.address), attributes, route_localnet)?;
         // A container inherits the machine's arp_ignore, and with 2 would not respond to the node.
-        links::add_neighbor(link, AddressFamily::Inet, self.address, self.inner_mac())
+        links::add_neighbor(link, AddressFamily::Inet, self.address, self.inner_mac())?;
+        if self.ipv6 {
+            links::add_ipv6_address(link, V6.instance(self.gateway))?;
+            links::add_neighbor(link, AddressFamily::Inet6, V6.instance(self.address), self.inner_mac())?;
+            routes::add_ipv6_host(link, self.address)?;
+        }
+        Ok(())
     }
 
     fn inner_mac(self) -> Vec<u8> {

@@ -43,6 +43,9 @@ pub struct NetworkStatus {
     pub mtu: u16,
     /// Why the node cannot run routed instances, with the remedy; empty = it can.
     pub error: String,
+    /// The node can give its instances IPv6 addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ipv6: bool,
 }
 
 /// The replicated record of a node. The default is that of a node that takes no part.

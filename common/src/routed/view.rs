@@ -74,6 +74,9 @@ pub struct NetworkPeer {
     pub is_down: bool,
     /// Asks the node to report a key other than `key`. Set for one node at a time.
     pub replace_key: bool,
+    /// The node can give its instances IPv6 addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ipv6: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +123,9 @@ pub struct NetworkMember {
     /// The instance reaches neither the outside nor the ports of its node.
     pub internal: bool,
     pub state: MemberState,
+    /// Its spec asks for an IPv6 address. See [`NetworkView::reaches_over_ipv6`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ipv6: bool,
 }
 
 /// If members share a slot or a host name, the name belongs to those with the lowest state.

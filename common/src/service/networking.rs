@@ -15,6 +15,7 @@ const MAX_NAME: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub struct ServiceNetworking {
     /// Empty = the stack's default network, with the service's `aliases`.
     pub networks: Vec<NetworkAttachment>,
@@ -23,6 +24,9 @@ pub struct ServiceNetworking {
     /// The service's names resolve to its instances.
     pub dnsrr: bool,
     pub path: ServicePath,
+    /// Instances also have an IPv6 address, if their node has IPv6.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ipv6: bool,
     /// The fields above are in effect. The state machine sets this from the cluster's mode, which makes the switch an
     /// ordinary rollout.
     pub routed: bool,
@@ -100,6 +104,13 @@ impl ServiceSpec {
         })
     }
 
+    /// Docker cannot add an IPv6 address to a container whose sysctls disable IPv6.
+    #[must_use]
+    pub fn wants_ipv6(&self) -> bool {
+        let mut sysctls = self.container.sysctls.iter();
+        self.networking.ipv6 && !sysctls.any(|(name, value)| name.ends_with(".disable_ipv6") && value != "0")
+    }
+
     /// The service's networks, with its aliases in each.
     #[must_use]
     pub fn networks(&self) -> BTreeMap<String, Vec<String>> {
@@ -136,11 +147,13 @@ impl ServiceSpec {
         if !(own.routed && new.routed) {
             return own.routed == new.routed;
         }
-        own.is_internal() == new.is_internal() && self.networks().keys().eq(other.networks().keys())
+        own.ipv6 == new.ipv6
+            && own.is_internal() == new.is_internal()
+            && self.networks().keys().eq(other.networks().keys())
     }
 
     pub(super) fn check_networking(&self, found: &mut Violations) {
-        let ServiceNetworking { networks, host, path, dnsrr: _, routed: _ } = &self.networking;
+        let ServiceNetworking { networks, host, path, dnsrr: _, ipv6: _, routed: _ } = &self.networking;
         let field = "spec.networking.networks";
         if networks.len() > MAX_NETWORKS {
             found.add(field, format!("too many networks: {} (the limit is {MAX_NETWORKS})", networks.len()));

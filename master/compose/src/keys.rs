@@ -473,7 +473,7 @@ pub const NETWORK: KeyTable = &[
     ("driver", Read),
     ("driver_opts", Ignored("ignored: use the cluster settings networking.encryption and networking.mtu")),
     ("enable_ipv4", Read),
-    ("enable_ipv6", Ignored("ignored: containers have IPv4 addresses")),
+    ("enable_ipv6", Read),
     ("external", Read),
     ("internal", Read),
     ("ipam", Ignored("ignored: addresses come from the cluster setting networking.instance_addresses")),

@@ -42,6 +42,7 @@ pub fn network_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String>
     if mode < NetworkMode::Shared {
         let effect = "the host network is ignored: only published ports are open on the node";
         warn(networking.host, "networking.host", effect);
+        warn(networking.ipv6, "networking.ipv6", "ignored: containers have only IPv4 addresses");
         let effect =
             "other instances cannot resolve this host name, so replicas cannot form a cluster with it";
         warn(container.hostname.contains(".Slot"), "container.hostname", effect);

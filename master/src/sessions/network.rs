@@ -2,7 +2,7 @@
 
 use skein_common::{cluster::NetworkMode, routed::NetworkStatus};
 use skein_master_state::{
-    Command, CommandKind,
+    Capability, Command, CommandKind,
     command::Actor,
     networks::{NetworkCommand, NetworkSnapshot},
 };
@@ -33,14 +33,17 @@ impl SessionNetwork {
     ) -> Result<(), CallError> {
         self.status = reported.or_else(|| self.status.take());
         let (state, node) = (context.store.snapshot(), agent.node);
+        let status = self
+            .status
+            .clone()
+            .map(|status| NetworkStatus { ipv6: status.ipv6 && state.supports(Capability::Ipv6), ..status });
         if state.network_mode() == NetworkMode::HostPorts
             || state.recovery().is_some()
-            || state.node(node).is_none_or(|node| node.network.status == self.status)
+            || state.node(node).is_none_or(|node| node.network.status == status)
         {
             return Ok(());
         }
-        let report =
-            NetworkCommand::Report { node, incarnation: agent.incarnation, status: self.status.clone() };
+        let report = NetworkCommand::Report { node, incarnation: agent.incarnation, status };
         context.store.propose(Command::by(Actor::Agent(node), CommandKind::Network(report))).await?.outcome?;
         Ok(())
     }

@@ -161,6 +161,10 @@ capabilities! {
         ReplicaPorts,
     }
     SIXTH {
+        /// Instances can have IPv6 addresses.
+        Ipv6,
+    }
+    SIXTH {
         /// A move of volumes includes the anonymous ones.
         AnonymousVolumeMoves,
     }

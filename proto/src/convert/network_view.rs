@@ -28,20 +28,20 @@ mirror_checked!(NodeLocation <=> v1::NodeLocation {
     node as node_id, host, source, is_down, is_withdrawn,
 });
 mirror_checked!(NetworkPeer <=> v1::NetworkPeer {
-    node as node_id, key, host, port, address, blocks, is_down, replace_key,
+    node as node_id, key, host, port, address, blocks, is_down, replace_key, ipv6,
 });
 
 mirror_checked! {
     NetworkMember <=> v1::NetworkMember {
         address, instance as instance_id, service as service_id, node as node_id, slot, hostname, networks,
-        internal,
+        internal, ipv6,
     }
     to_wire(member) { state: v1::MemberState::from(member.state).into() }
     from_wire(wire) { state: Option::<MemberState>::from(wire.state()).unwrap_or(MemberState::Unready) }
 }
 
 mirror_checked! {
-    NetworkStatus <=> v1::NetworkStatus { key, port, behind_nat }
+    NetworkStatus <=> v1::NetworkStatus { key, port, behind_nat, ipv6 }
     to_wire(status) { mtu: status.mtu.into(), error: status.error.clone() }
     from_wire(wire) {
         mtu: u16::try_from(wire.mtu).unwrap_or(u16::MAX),

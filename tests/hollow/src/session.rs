@@ -104,6 +104,7 @@ impl HollowAgent {
                 behind_nat: false,
                 mtu: 1_500,
                 error: String::new(),
+                ipv6: false,
             }),
             routing_digest: Vec::new(),
             shard_sums: HashMap::new(),

@@ -63,7 +63,17 @@ pub fn synthetic_view(nodes: u8, instances_per_node: u8) -> NetworkView {
         let (host, port) = (Some(format!("10.0.0.{number}")), TUNNEL_PORT);
         view.peers.insert(
             node,
-            NetworkPeer { node, key, host, port, address, blocks, is_down: false, replace_key: false },
+            NetworkPeer {
+                node,
+                key,
+                host,
+                port,
+                address,
+                blocks,
+                is_down: false,
+                replace_key: false,
+                ipv6: false,
+            },
         );
         for host in 2..2 + instances_per_node {
             let address = Ipv4Addr::new(10, 254, number / 10, host);
@@ -91,6 +101,7 @@ pub fn synthetic_view(nodes: u8, instances_per_node: u8) -> NetworkView {
                 networks: [network()].into(),
                 internal: false,
                 state: MemberState::Serving,
+                ipv6: false,
             };
             view.members.insert(address, member);
         }

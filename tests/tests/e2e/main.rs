@@ -91,6 +91,7 @@ fn regular_tests() -> Vec<MachineTest> {
         images::a_moved_tag_changes_nothing_until_the_next_deployment,
         images::a_push_resumes_and_survives_the_loss_of_a_holder,
         images::a_rebuild_sends_only_the_changed_layer,
+        network::ipv6::members_reach_their_networks_and_the_outside_over_ipv6,
         network::isolation::services_reach_exactly_those_in_their_networks,
         outages::leader::operations_complete_exactly_once_across_leader_kills,
         manual::addresses::all_masters_move_to_other_addresses,

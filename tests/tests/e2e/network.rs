@@ -2,6 +2,7 @@
 
 pub mod edge;
 pub mod https;
+pub mod ipv6;
 pub mod isolation;
 pub mod names;
 pub mod nginx;

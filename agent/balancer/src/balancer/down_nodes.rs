@@ -125,6 +125,7 @@ mod tests {
             blocks: vec!["10.248.0.64/26".parse().unwrap()],
             is_down: false,
             replace_key: false,
+            ipv6: false,
         };
         view.peers.insert(node, peer);
         let avoided = avoided_hosts(&view, own);
@@ -157,6 +158,7 @@ mod tests {
             networks: [].into(),
             internal: false,
             state: MemberState::Serving,
+            ipv6: false,
         };
         view.members.insert(address, member);
         assert!(is_reassigned(&view, &endpoint(1)) && !is_reassigned(&view, &endpoint(2)));

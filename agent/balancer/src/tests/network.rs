@@ -100,6 +100,7 @@ async fn a_service_address_serves_only_clients_in_its_networks() {
             networks: [network.to_owned()].into(),
             internal: false,
             state: MemberState::Serving,
+            ipv6: false,
         };
         view.members.insert(member.address, member);
     }

@@ -12,7 +12,7 @@ use std::{
 
 use skein_common::{
     NodeId, ServiceId,
-    routed::{MemberState, NetworkMember, NetworkService, NetworkView, SHARED_NETWORK},
+    routed::{Ipv6Prefix, MemberState, NetworkMember, NetworkService, NetworkView, SHARED_NETWORK},
 };
 
 use super::{
@@ -157,7 +157,8 @@ impl RoutedZone {
     /// to the name use the first address.
     #[must_use]
     pub fn starts_with_client(&self, client: Ipv4Addr, name: &str, answer: &DnsAnswer) -> bool {
-        matches!(answer, DnsAnswer::Facts(records) if records.first() == Some(&DnsRecord::Address(client)))
+        let own = [DnsRecord::Address(client), DnsRecord::Ipv6Address(Ipv6Prefix::INSTANCES.embed(client))];
+        matches!(answer, DnsAnswer::Facts(records) if records.first().is_some_and(|first| own.contains(first)))
             && self.service_at(client).is_some_and(|service| service.in_project)
             && !ParsedName::read(&name.to_ascii_lowercase()).tasks
     }
@@ -170,7 +171,7 @@ impl RoutedZone {
         };
         let services = records.iter().filter_map(|record| match record {
             DnsRecord::Address(address) | DnsRecord::Port { address, .. } => self.service_at(*address),
-            DnsRecord::Name(_) => None,
+            DnsRecord::Ipv6Address(_) | DnsRecord::Name(_) => None,
         });
         services
             .filter(|service| !shares_declared_network(client, service))
@@ -206,6 +207,7 @@ impl RoutedZone {
         let (mut records, mut members) = (Vec::new(), Vec::new());
         let mut add = |service: ServiceId, address: Ipv4Addr, target: String| {
             records.push(DnsRecord::Address(address));
+            records.extend(self.ipv6_record(client, address));
             let ports = flat.services.get(&service).into_iter().flat_map(|service| &service.ports);
             for port in ports.filter(|port| asked.wants(port)) {
                 records.push(DnsRecord::Port { port: port.container_port, target: target.clone(), address });
@@ -252,6 +254,21 @@ impl RoutedZone {
             }
         }
         select_records(records, asked, kind)
+    }
+
+    /// The counterpart of an instance's or a service's address. The balancer serves only the IPv4 one, so a service
+    /// that uses it has none.
+    fn ipv6_record(&self, client: &NetworkMember, address: Ipv4Addr) -> Option<DnsRecord> {
+        let reaches = |member: &NetworkMember| self.view.reaches_over_ipv6(client.node, member);
+        let prefix = match self.view.members.get(&address) {
+            _ if !reaches(client) => None,
+            Some(member) => reaches(member).then_some(Ipv6Prefix::INSTANCES),
+            None => {
+                let service = self.service_at(address).filter(|service| service.proxied.is_empty())?;
+                self.members_of(service.service, client).any(reaches).then_some(Ipv6Prefix::SERVICES)
+            }
+        };
+        Some(DnsRecord::Ipv6Address(prefix?.embed(address)))
     }
 
     /// `db-1` means the service with that name, and not the only replica of `db`. The replicas of a scaled service keep

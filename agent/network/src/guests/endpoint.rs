@@ -38,7 +38,7 @@ pub(crate) fn create(inner: &str, network: GuestNetwork) -> io::Result<Ipv4Addr>
         .map(|index| Ipv4Addr::from_bits(BASE.to_bits() + 1 + index % 254))
         .find(|address| matches!(links::find(&instance_link(*address)), Ok(None)))
         .ok_or_else(|| io::Error::other("this node has no free address for docker run; stop a container"))?;
-    VethPair { address, gateway, mtu }.create(
+    VethPair { address, gateway, mtu, ipv6: false }.create(
         links::message(inner, Vec::new()),
         format!("{name} {stack}"),
         false,

@@ -10,13 +10,14 @@ use skein_common::{network::Ipv4Network, routed::TUNNEL_PORT};
 
 use super::{ALLOWED, Chain, Element, Set, Table, requests};
 use crate::{
+    family::IpFamily,
     guests::{BASE, LINK_PREFIX},
     keys::hex,
     links::TUNNEL,
     plan::{LOOP_PORT, NodePlan},
 };
 
-const RESET: &str = "reject with tcp reset";
+pub(super) const RESET: &str = "reject with tcp reset";
 
 /// Address ranges in nft's syntax.
 struct Ranges {
@@ -37,28 +38,44 @@ impl Table {
             cluster: format!("{{ {list}, {services} }}"),
             services,
         };
-        let mut table = Self::default();
+        let mut table = Self::shared(IpFamily::V4, plan, bridges);
+        table.ipv6 = plan.has_ipv6().then(|| Box::new(Self::for_ipv6(plan, bridges)));
         table.guard(plan, &ranges);
         table.translate(plan, &ranges);
-        table.balance(plan);
         table.check(plan, &ranges);
-        table.networks(plan);
         table.guests(plan, &ranges);
-        table.egress(bridges);
         if plan.translates_clients {
             table.client_addresses();
         }
         table
     }
 
-    /// Drops forged addresses before connection tracking sees them.
-    fn guard(&mut self, plan: &NodePlan, Ranges { instances, services, .. }: &Ranges) {
-        self.set(
+    /// The sets and chains that are the same for both families.
+    pub(super) fn shared(family: IpFamily, plan: &NodePlan, bridges: &BTreeSet<String>) -> Self {
+        let mut table = Self { family, ..Self::default() };
+        table.set(
             "links",
-            "ifname . ipv4_addr",
+            "ifname . ADDRESS",
             plan.local.keys().copied().chain([plan.probe]).map(Element::Link),
         );
-        self.set("service_addresses", "ipv4_addr", plan.services.iter().copied().map(Element::Address));
+        table.set(
+            "hairpins",
+            "ADDRESS . ADDRESS",
+            plan.local.keys().copied().chain([plan.probe]).map(Element::Hairpin),
+        );
+        table.set("instances", "ADDRESS", plan.local.keys().copied().map(Element::Address));
+        let internal = plan.local.values().filter(|member| member.internal);
+        table.set("internal", "ADDRESS", internal.map(|member| Element::Address(member.address)));
+        table.balance(plan);
+        table.networks(plan);
+        table.egress(bridges);
+        table.fixed_chains();
+        table
+    }
+
+    /// Drops forged addresses before connection tracking sees them.
+    fn guard(&mut self, plan: &NodePlan, Ranges { instances, services, .. }: &Ranges) {
+        self.set("service_addresses", "ADDRESS", plan.services.iter().copied().map(Element::Address));
         let mut rules = vec![
             format!("iifname \"{TUNNEL}\" accept"),
             "iifname \"lo\" accept".to_owned(),
@@ -70,7 +87,7 @@ impl Table {
                 IpAddr::V4(address) => Some(Element::Address(address)),
                 IpAddr::V6(_) => None,
             });
-            self.set("endpoints", "ipv4_addr", endpoints);
+            self.set("endpoints", "ADDRESS", endpoints);
             rules.push(format!(
                 "udp dport {TUNNEL_PORT} ip daddr != {instances} ip saddr != @endpoints counter drop"
             ));
@@ -89,12 +106,7 @@ impl Table {
     fn translate(&mut self, plan: &NodePlan, Ranges { instances, services, cluster }: &Ranges) {
         let ports =
             plan.host_ports.iter().map(|((protocol, port), to)| Element::HostPort(*protocol, *port, *to));
-        self.set("host_ports", "inet_proto . inet_service : ipv4_addr . inet_service", ports);
-        self.set(
-            "hairpins",
-            "ipv4_addr . ipv4_addr",
-            plan.local.keys().copied().chain([plan.probe]).map(Element::Hairpin),
-        );
+        self.set("host_ports", "inet_proto . inet_service : ADDRESS . inet_service", ports);
         let host_ports = format!(
             "ip daddr != {cluster} fib daddr type local meta l4proto {{ tcp, udp }} \
              dnat ip addr . port to meta l4proto . th dport map @host_ports"
@@ -121,26 +133,28 @@ impl Table {
 
     /// The kernel path. There is one chain for each number of backends, because thousands of chains load slowly.
     fn balance(&mut self, plan: &NodePlan) {
+        let ip = self.family.keyword();
         let proxied =
             plan.proxied.iter().map(|(address, protocol, port)| Element::Port(*address, *protocol, *port));
-        self.set("proxied", "ipv4_addr . inet_proto . inet_service", proxied);
+        self.set("proxied", "ADDRESS . inet_proto . inet_service", proxied);
         let services =
             plan.backends.iter().map(|(&address, all)| Element::Service { address, backends: all.len() });
-        self.set("services", "ipv4_addr : verdict", services);
+        self.set("services", "ADDRESS : verdict", services);
         let backends = plan.backends.iter().flat_map(|(&service, all)| {
             all.iter().enumerate().map(move |(index, &address)| Element::Backend { service, index, address })
         });
-        self.set("backends", "ipv4_addr . mark : ipv4_addr", backends);
+        self.set("backends", "ADDRESS . mark : ADDRESS", backends);
         for count in plan.backends.values().map(Vec::len).collect::<BTreeSet<_>>() {
             // nft 0.9.8 rejects numgen in a key, so the mark carries the index.
-            let rule =
-                format!("meta mark set numgen random mod {count} dnat to ip daddr . meta mark map @backends");
+            let rule = format!(
+                "meta mark set numgen random mod {count} dnat to {ip} daddr . meta mark map @backends"
+            );
             self.chain(&format!("pick_{count}"), rule);
         }
         // A service address is local, so an untranslated packet could reach a process of the node.
         let rules = format!(
-            "ip daddr . meta l4proto . th dport @proxied accept
-             ip daddr vmap @services
+            "{ip} daddr . meta l4proto . th dport @proxied accept
+             {ip} daddr vmap @services
              meta l4proto tcp {RESET}
              reject"
         );
@@ -151,11 +165,8 @@ impl Table {
     /// working connection. See `tcp_reset` for the replies to service addresses, and for the reset in `deny`.
     fn check(&mut self, plan: &NodePlan, Ranges { instances, services, cluster }: &Ranges) {
         let (gateway, own, probe) = (plan.settings.gateway, plan.address, plan.probe);
-        self.set("probes", "ipv4_addr", plan.probes.iter().copied().map(Element::Address));
-        self.set("nodes", "ipv4_addr", plan.nodes.iter().copied().chain([gateway]).map(Element::Address));
-        self.set("instances", "ipv4_addr", plan.local.keys().copied().map(Element::Address));
-        let internal = plan.local.values().filter(|member| member.internal);
-        self.set("internal", "ipv4_addr", internal.map(|member| Element::Address(member.address)));
+        self.set("probes", "ADDRESS", plan.probes.iter().copied().map(Element::Address));
+        self.set("nodes", "ADDRESS", plan.nodes.iter().copied().chain([gateway]).map(Element::Address));
         let rules = format!(
             "meta l4proto tcp ct status dnat ct original ip daddr {services} jump note_sender
              ip daddr {BASE}/24 fib daddr oifname \"{LINK_PREFIX}*\" goto to_guest
@@ -166,8 +177,6 @@ impl Table {
              ip daddr {instances} ct status snat,dnat goto allow"
         );
         self.hook("check", "filter hook prerouting priority -95", rules);
-        self.chain("note_sender", requests::note_sender());
-        self.chain("note_protocol", requests::note_protocol());
         let rules = format!(
             "ct state invalid counter drop
              meta mark set 0
@@ -195,9 +204,16 @@ impl Table {
              counter drop"
         );
         self.chain("from_tunnel", rules);
+    }
+
+    /// The chains that do not depend on the plan.
+    fn fixed_chains(&mut self) {
+        let ip = self.family.keyword();
+        self.chain("note_sender", requests::note_sender());
+        self.chain("note_protocol", requests::note_protocol());
         // Clients of a container that has exited must fail fast, and the kernel rate-limits its ICMP errors.
         let rules = format!(
-            "tcp flags & (syn | ack) == syn ip daddr @instances fib daddr oif missing {RESET}
+            "tcp flags & (syn | ack) == syn {ip} daddr @instances fib daddr oif missing {RESET}
              meta mark set meta mark | {ALLOWED:#x} accept"
         );
         self.chain("allow", rules);
@@ -213,16 +229,17 @@ impl Table {
     }
 
     fn networks(&mut self, plan: &NodePlan) {
+        let ip = self.family.keyword();
         for (name, addresses) in &plan.networks {
-            self.set(&set_name(name), "ipv4_addr", addresses.iter().copied().map(Element::Address));
+            self.set(&set_name(name), "ADDRESS", addresses.iter().copied().map(Element::Address));
         }
-        self.set("senders", "ipv4_addr : verdict", plan.local.keys().copied().map(Element::Sender));
-        self.set("receivers", "ipv4_addr : verdict", plan.local.keys().copied().map(Element::Receiver));
+        self.set("senders", "ADDRESS : verdict", plan.local.keys().copied().map(Element::Sender));
+        self.set("receivers", "ADDRESS : verdict", plan.local.keys().copied().map(Element::Receiver));
         for (address, member) in &plan.local {
             let sets: Vec<_> = member.networks.iter().map(|name| set_name(name)).collect();
             for (direction, other) in [("from", "daddr"), ("to", "saddr")] {
                 let allowed: String =
-                    sets.iter().map(|set| format!("ip {other} @{set} goto allow\n")).collect();
+                    sets.iter().map(|set| format!("{ip} {other} @{set} goto allow\n")).collect();
                 self.chain(&format!("{direction}_{address}"), allowed + "counter goto deny");
             }
         }
@@ -269,11 +286,13 @@ impl Table {
         self.hook("guest_arrives", "nat hook input priority 95", format!("{is_guest} goto guest_source"));
     }
 
-    fn set(&mut self, name: &str, data_type: &'static str, elements: impl Iterator<Item = Element>) {
+    /// `ADDRESS` in the type stands for an address of the table's family.
+    fn set(&mut self, name: &str, data_type: &str, elements: impl Iterator<Item = Element>) {
         let mut elements: Vec<_> = elements.collect();
         // The stable sort is linear for the few sorted runs that the input consists of.
         elements.sort();
         elements.dedup();
+        let data_type = data_type.replace("ADDRESS", self.family.choose("ipv4_addr", "ipv6_addr"));
         self.sets.insert(name.to_owned(), Set { data_type, elements });
     }
 

@@ -1,6 +1,6 @@
 //! Configures the kernel's WireGuard through generic netlink (linux/wireguard.h).
 
-use std::io;
+use std::{io, net::IpAddr};
 
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_generic::{
@@ -11,10 +11,7 @@ use netlink_packet_wireguard::{
     WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr, WireguardAttribute as Device,
     WireguardCmd, WireguardMessage, WireguardPeer, WireguardPeerAttribute as Peer, WireguardPeerFlags,
 };
-use skein_common::{
-    network::Ipv4Network,
-    routed::{TUNNEL_PORT, TunnelKey},
-};
+use skein_common::routed::{TUNNEL_PORT, TunnelKey};
 
 use super::DeviceChange;
 use crate::{links::TUNNEL, netlink::Netlink};
@@ -56,7 +53,7 @@ pub(super) fn configure(change: &DeviceChange<'_>) -> io::Result<()> {
             Peer::PersistentKeepalive(peer.keepalive_seconds),
         ];
         attributes.extend(peer.endpoint.map(Peer::Endpoint));
-        for blocks in peer.blocks.chunks(BLOCKS_PER_MESSAGE) {
+        for blocks in change.allowed_ranges(peer).chunks(BLOCKS_PER_MESSAGE) {
             attributes.push(Peer::AllowedIps(blocks.iter().map(allowed_ip).collect()));
             set_peer(key, std::mem::take(&mut attributes))?;
         }
@@ -64,11 +61,12 @@ pub(super) fn configure(change: &DeviceChange<'_>) -> io::Result<()> {
     Ok(())
 }
 
-fn allowed_ip(block: &Ipv4Network) -> WireguardAllowedIp {
+fn allowed_ip(&(base, prefix): &(IpAddr, u8)) -> WireguardAllowedIp {
+    let family = if base.is_ipv4() { WireguardAddressFamily::Ipv4 } else { WireguardAddressFamily::Ipv6 };
     WireguardAllowedIp(vec![
-        WireguardAllowedIpAttr::Family(WireguardAddressFamily::Ipv4),
-        WireguardAllowedIpAttr::IpAddr(block.base().into()),
-        WireguardAllowedIpAttr::Cidr(block.prefix()),
+        WireguardAllowedIpAttr::Family(family),
+        WireguardAllowedIpAttr::IpAddr(base),
+        WireguardAllowedIpAttr::Cidr(prefix),
     ])
 }
 

@@ -71,7 +71,9 @@ pub(super) fn configure(change: &DeviceChange<'_>) -> io::Result<()> {
             "persistent_keepalive_interval={}\nreplace_allowed_ips=true",
             peer.keepalive_seconds
         ));
-        lines.extend(peer.blocks.iter().map(|block| format!("allowed_ip={block}")));
+        lines.extend(
+            change.allowed_ranges(peer).iter().map(|(base, prefix)| format!("allowed_ip={base}/{prefix}")),
+        );
     }
     exchange(&lines.join("\n")).map(drop)
 }

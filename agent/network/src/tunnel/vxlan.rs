@@ -14,6 +14,7 @@ use netlink_packet_route::{
 use skein_common::routed::TUNNEL_PORT;
 
 use crate::{
+    family::IpFamily,
     links::{self, Link, TUNNEL},
     plan::TunnelPeer,
 };
@@ -25,10 +26,11 @@ pub(super) fn create(own: Ipv4Addr) -> io::Result<Link> {
 }
 
 /// Skips a peer without an IPv4 endpoint. That node reports the problem itself.
-pub(super) fn add_peer(link: u32, peer: &TunnelPeer) -> io::Result<()> {
+pub(super) fn add_peer(link: u32, peer: &TunnelPeer, families: &[IpFamily]) -> io::Result<()> {
     let Some(SocketAddr::V4(endpoint)) = peer.endpoint else { return Ok(()) };
     links::add_neighbor(link, AddressFamily::Bridge, *endpoint.ip(), mac(peer.address))?;
-    links::add_neighbor(link, AddressFamily::Inet, peer.address, mac(peer.address))
+    let mut addresses = families.iter().map(|family| family.instance(peer.address));
+    addresses.try_for_each(|address| links::add_neighbor(link, address.into(), address, mac(peer.address)))
 }
 
 fn mac(node: Ipv4Addr) -> Vec<u8> {

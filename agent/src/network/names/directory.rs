@@ -11,7 +11,7 @@ use std::{
 use arc_swap::ArcSwap;
 use hickory_proto::op::ResponseCode;
 use skein_agent_core::names::{DnsAnswer, RoutedZone, ServiceZone};
-use skein_common::routed::NetworkView;
+use skein_common::routed::{Ipv6Prefix, NetworkView};
 use tokio::{sync::watch, time};
 
 use super::{
@@ -110,6 +110,7 @@ impl NameDirectory {
         // The agent reaches more than the instance does.
         chosen.retain(|server| match server.ip().to_canonical() {
             IpAddr::V4(address) if routed.is_cluster_address(address) => routed.reaches(client, address),
+            IpAddr::V6(address) if Ipv6Prefix::extract(address).is_some() => false,
             address => !address.is_loopback() && !address.is_unspecified(),
         });
         Some(chosen)

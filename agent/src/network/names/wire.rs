@@ -9,7 +9,7 @@ use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{
         DNSClass, Name, RData, Record, RecordType,
-        rdata::{A, PTR, SRV},
+        rdata::{A, AAAA, PTR, SRV},
     },
     serialize::binary::{BinEncodable, BinEncoder},
 };
@@ -88,6 +88,7 @@ pub(super) fn parse(packet: &[u8]) -> ParsedPacket {
 fn kind(asked: RecordType) -> ZoneQueryType {
     match asked {
         RecordType::A => ZoneQueryType::A,
+        RecordType::AAAA => ZoneQueryType::Aaaa,
         RecordType::SRV => ZoneQueryType::Srv,
         RecordType::PTR => ZoneQueryType::Ptr,
         RecordType::ANY => ZoneQueryType::Any,
@@ -151,6 +152,9 @@ impl DnsQuery {
         match fact {
             DnsRecord::Address(address) => {
                 reply.add_answer(Record::from_rdata(own, TTL_SECONDS, RData::A(A(*address))));
+            }
+            DnsRecord::Ipv6Address(address) => {
+                reply.add_answer(Record::from_rdata(own, TTL_SECONDS, RData::AAAA(AAAA(*address))));
             }
             DnsRecord::Name(name) => {
                 let Ok(mut name) = Name::from_ascii(name) else { return };

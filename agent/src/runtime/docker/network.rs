@@ -61,6 +61,8 @@ impl RoutedNetwork {
         // Checked each time, because `docker system prune` removes an unused network.
         Box::pin(self.networks.create_if_missing(connection, &config.stack)).await?;
         let has_host_ports = !config.ports.is_empty();
+        let view = Arc::clone(&data_path.view().borrow());
+        let ipv6 = view.members.get(&address).is_some_and(|own| view.reaches_over_ipv6(own.node, own));
         Ok(EndpointOptions {
             instance,
             replica: config.container.is_kept().then_some((config.identity.service, config.identity.slot)),
@@ -68,6 +70,7 @@ impl RoutedNetwork {
             gateway: settings.gateway,
             mtu: settings.mtu,
             has_host_ports,
+            ipv6,
         })
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_common::service::{NetworkAttachment, ServiceSpec};
 
 use crate::{
-    diagnostic::{DiagnosticReport, origin::FieldOrigins},
+    diagnostic::{DiagnosticReport, SourcePosition, origin::FieldOrigins},
     field::{Field, Section},
     keys::{self, USE_COMPOSE},
     yaml::YamlValue,
@@ -16,21 +16,34 @@ use crate::{
 const DRIVERS: [&str; 2] = ["overlay", "bridge"];
 const DEFAULT: &str = "default";
 
-/// Declared networks by their key in the file, without aliases.
-pub type DeclaredNetworks = BTreeMap<String, NetworkAttachment>;
+#[derive(Debug, Default)]
+pub struct DeclaredNetworks {
+    /// By their key in the file, without aliases.
+    by_key: BTreeMap<String, NetworkAttachment>,
+    /// The names of those with `enable_ipv6`, and where the file sets it.
+    ipv6: BTreeMap<String, (String, SourcePosition)>,
+}
 
 /// Reads the top-level section.
 pub fn declared(field: &Field<'_>, stack: &str, report: &mut DiagnosticReport) -> DeclaredNetworks {
-    let mut found = DeclaredNetworks::new();
+    let mut found = DeclaredNetworks::default();
     for (key, field) in field.free_section(report).iter().flat_map(Section::all) {
         let network = match field.section(keys::NETWORK, report) {
-            Some(section) => definition(stack, key, &section, report),
+            Some(section) => {
+                let network = definition(stack, key, &section, report);
+                if let Some(flag) = section.get("enable_ipv6")
+                    && flag.boolean(report) == Some(true)
+                {
+                    found.ipv6.insert(network.name.clone(), (flag.path.clone(), flag.node.at));
+                }
+                network
+            }
             None => plain(stack, key),
         };
         if key == DEFAULT {
             reject_none(key, &network, &field, report);
         }
-        found.insert(key.to_owned(), network);
+        found.by_key.insert(key.to_owned(), network);
     }
     found
 }
@@ -82,7 +95,7 @@ pub fn read(
     report: &mut DiagnosticReport,
 ) {
     let implicit = plain(spec.stack(), DEFAULT);
-    let default = declared.get(DEFAULT).unwrap_or(&implicit);
+    let default = declared.by_key.get(DEFAULT).unwrap_or(&implicit);
     let field = section.get("networks");
     let mut networks = Vec::new();
     if let Some(field) = &field {
@@ -100,6 +113,12 @@ pub fn read(
     spec.networking.host =
         has_host_mode(section, origins, report) || networks.iter().any(|one| one.name == "host");
     networks.retain(|network| !["host", "none"].contains(&network.name.as_str()));
+    if !spec.networking.host
+        && let Some((path, at)) = networks.iter().find_map(|one| declared.ipv6.get(&one.name))
+    {
+        origins.add("spec.networking.ipv6", path, *at);
+        spec.networking.ipv6 = true;
+    }
     if spec.networking.host {
         if let Some(field) = field.filter(|_| !networks.is_empty()) {
             field.warn(report, "ignored, except for host: a service in the host network cannot join others");
@@ -139,8 +158,8 @@ fn attachments(
     };
     let mut found = BTreeMap::new();
     for (key, field) in listed {
-        let Some(network) = declared.get(&key).or((key == DEFAULT).then_some(default)) else {
-            let hint = report.suggest(&key, declared.keys().map(String::as_str));
+        let Some(network) = declared.by_key.get(&key).or((key == DEFAULT).then_some(default)) else {
+            let hint = report.suggest(&key, declared.by_key.keys().map(String::as_str));
             field.error(
                 report,
                 format!("the network {key} is not declared under the top-level networks{hint}"),

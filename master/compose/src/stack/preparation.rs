@@ -45,12 +45,15 @@ impl Stack {
     pub fn required_facts(&self, deployed: &DeployedSpecs) -> RequiredFacts {
         let shares_processes =
             self.services.iter().any(|one| !one.spec.container.options().processes_of.is_empty());
+        let has_ipv6 = self.services.iter().any(|one| one.spec.networking.ipv6);
         RequiredFacts {
             node_roles: self.has_role_constraints() || self.mounts_docker_socket(),
-            stored_file: !deployed.is_empty() && (self.has_private_ports() || shares_processes),
+            stored_file: !deployed.is_empty() && (self.has_private_ports() || shares_processes || has_ipv6),
             has_history: !deployed.is_empty() && self.services.iter().any(may_limit_ports),
             used_ports: self.services.iter().any(|one| !one.unnumbered_ports.is_empty()),
-            level: self.is_project || self.services.iter().any(|one| !one.volumes_from.is_empty()),
+            level: self.is_project
+                || has_ipv6
+                || self.services.iter().any(|one| !one.volumes_from.is_empty()),
         }
     }
 
@@ -75,6 +78,7 @@ impl Stack {
         }
         warnings.extend(self.reinterpreted_values(deployed));
         warnings.extend(self.keep_own_processes(deployed, stored_file, *level));
+        warnings.extend(self.keep_ipv4_only(deployed, stored_file, *level));
         self.keep_balanced_ranges(deployed, *level);
         self.keep_restarts(deployed);
         warnings.extend(self.complete_restart_policies(deployed, *level));

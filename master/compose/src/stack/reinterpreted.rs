@@ -56,6 +56,32 @@ impl Stack {
         ignored.into_iter().filter_map(|position| self.services.get(position)).map(warning).collect()
     }
 
+    /// Ignores `enable_ipv6` in a stack for which version 0.5 did, because it would replace the containers. Returns a
+    /// warning.
+    pub(crate) fn keep_ipv4_only(
+        &mut self,
+        deployed: &DeployedSpecs,
+        stored_file: &str,
+        level: u32,
+    ) -> Option<Diagnostic> {
+        let service = self.services.iter().find(|one| one.spec.networking.ipv6)?;
+        let stored: Json = serde_json::from_str(stored_file).unwrap_or_default();
+        let mut networks = stored["networks"].as_object().into_iter().flat_map(|all| all.values());
+        let is_off = |flag: &Json| flag.is_null() || flag.as_bool() == Some(false) || flag == "false";
+        let is_new = stored.is_object() && networks.all(|network| is_off(&network["enable_ipv6"]));
+        let applies = is_new || deployed.is_empty() || deployed.values().any(|old| old.networking.ipv6);
+        if applies && Capability::Ipv6.is_enabled_at(level) {
+            return None;
+        }
+        let message =
+            "ignored, as before version 0.6: once all machines are upgraded, deploy once without it";
+        let found = self.diagnostic_for_field(service, "spec.networking.ipv6", message.to_owned());
+        for service in &mut self.services {
+            service.spec.networking.ipv6 = false;
+        }
+        Some(Diagnostic { severity: Severity::Warning, ..found })
+    }
+
     /// Keeps balancing the port ranges that are deployed that way, because clients may use only one of the ports.
     pub(crate) fn keep_balanced_ranges(&mut self, deployed: &DeployedSpecs, level: u32) {
         for StackService { spec, .. } in &mut self.services {

@@ -55,3 +55,28 @@ fn balance_settings_choose_the_path() {
     assert!(found.contains("x-skein.balance: the kernel path does not support"), "{found}");
     assert!(only("deploy: { endpoint_mode: dnsrr }").networking.dnsrr);
 }
+
+#[test]
+fn ipv6_applies_unless_the_stack_was_deployed_while_it_was_ignored() {
+    let file =
+        |flag: bool| stack(&format!("{}networks: {{ default: {{ enable_ipv6: {flag} }} }}\n", web("")));
+    for (deployed, stored, level, applies) in [
+        (None, None, 6, true),
+        (None, None, 5, false),
+        (Some(false), Some(false), 6, true),
+        (Some(false), Some(true), 6, false),
+        (Some(false), None, 6, false),
+        (Some(true), Some(true), 6, true),
+    ] {
+        let specs =
+            deployed.map(|flag| file(flag).services.remove(0).spec).map(|spec| (spec.name.clone(), spec));
+        let (mut new, text) = (file(true), stored.map(|flag| file(flag).export()).unwrap_or_default());
+        let warning = new.keep_ipv4_only(&specs.into_iter().collect(), &text, level);
+        assert_eq!(
+            warning.map(|one| one.path).as_deref(),
+            (!applies).then_some("networks.default.enable_ipv6")
+        );
+        assert_eq!(new.services[0].spec.networking.ipv6, applies);
+        assert_eq!(new.services[0].spec, file(applies).services[0].spec);
+    }
+}

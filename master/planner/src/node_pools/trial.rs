@@ -112,6 +112,7 @@ impl PlacementTrial {
             behind_nat: false,
             mtu: u16::MAX,
             error: String::new(),
+            ipv6: false,
         });
         let _ =
             self.dry_run.command(CommandKind::Network(NetworkCommand::Report { node, incarnation, status }));

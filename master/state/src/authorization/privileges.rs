@@ -95,7 +95,7 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
     found.options(spec.container.options());
     found.placement(placement);
     // See `names` for `networks`.
-    let ServiceNetworking { host, networks: _, dnsrr: _, path: _, routed: _ } = networking;
+    let ServiceNetworking { host, networks: _, dnsrr: _, ipv6: _, path: _, routed: _ } = networking;
     if *host {
         // Nodes reach all instances, so this grants as much as mounting `/`.
         found.add(Privilege::BindMounts, "the host network".to_owned(), Extent::Described);

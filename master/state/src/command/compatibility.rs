@@ -21,7 +21,7 @@ use skein_common::{
     service::{AutoscaleMetric, AutoscalePolicy, ContainerSpec, HealthTest, ServiceSpec},
 };
 
-use super::{Actor, AutoscaleStep, Command, CommandKind, PoolChange, RecoveryCommand};
+use super::{Actor, AutoscaleStep, Command, CommandKind, NetworkCommand, PoolChange, RecoveryCommand};
 use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
@@ -224,6 +224,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::Access(_) | CommandKind::Volumes(_) | CommandKind::CompareStates { replaced: _ } => {
             FeatureLevel::SECOND
         }
+        CommandKind::Network(NetworkCommand::Report { status: Some(status), .. }) if status.ipv6 => {
+            FeatureLevel::SIXTH
+        }
         CommandKind::Certificate(_) | CommandKind::Network(_) => FeatureLevel::THIRD,
         CommandKind::CreateService { id: _, spec }
         | CommandKind::UpdateService { id: _, expected: _, spec } => level_of_spec(spec),
@@ -283,7 +286,7 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
     if spec.balance.keep_client_address.is_some() || spec.restart != spec.restart.fixed_part() || spec.placement.home.is_some() {
         return FeatureLevel::SIXTH;
     }
-    if spec.backs_up_only_host_paths() || !container.options().processes_of.is_empty() {
+    if spec.backs_up_only_host_paths() || !container.options().processes_of.is_empty() || networking.ipv6 {
         return FeatureLevel::SIXTH;
     }
     if container.has_tmpfs_flags() || spec.has_explicit_defaults() || !spec.balance.port_addresses.is_empty() {
@@ -504,6 +507,15 @@ mod tests {
         let command = Command::by(Actor::User, CommandKind::Observe { reports });
         assert_eq!(required_level(&command), FeatureLevel::FIFTH);
         assert_eq!(required_level(&command.for_level(FeatureLevel::FOURTH)), FeatureLevel::FIRST);
+    }
+
+    #[test]
+    fn ipv6_requires_the_sixth_level() {
+        let (mut spec, mut status) = (crate::testing::spec("web"), crate::testing::tunnel(1));
+        (spec.networking.ipv6, status.ipv6) = (true, true);
+        let report =
+            NetworkCommand::Report { node: NodeId::from_random(1), incarnation: 1, status: Some(status) };
+        assert_eq!([level_of_spec(&spec), required(CommandKind::Network(report))], [FeatureLevel::SIXTH; 2]);
     }
 
     #[test]

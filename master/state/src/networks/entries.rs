@@ -126,6 +126,7 @@ impl ClusterState {
                 .collect(),
             internal: !is_switching && names.spec.networking.is_internal(),
             state,
+            ipv6: names.spec.wants_ipv6(),
         })
     }
 }
@@ -141,5 +142,6 @@ pub(super) fn peer(node: &Node, rotating: Option<NodeId>) -> Option<NetworkPeer>
         blocks: node.network.blocks.clone(),
         is_down: node.liveness == Liveness::Down,
         replace_key: rotating == Some(node.id),
+        ipv6: status.ipv6,
     })
 }

@@ -24,7 +24,7 @@ pub fn in_networks(mut spec: ServiceSpec, names: &[&str]) -> ServiceSpec {
 #[must_use]
 pub fn tunnel(seed: u64) -> NetworkStatus {
     let key = TunnelKey(std::array::from_fn(|index| seed.to_le_bytes()[index % 8]));
-    NetworkStatus { key, port: TUNNEL_PORT, behind_nat: false, mtu: 1_500, error: String::new() }
+    NetworkStatus { key, port: TUNNEL_PORT, behind_nat: false, mtu: 1_500, error: String::new(), ipv6: false }
 }
 
 impl Cluster {

@@ -1,6 +1,10 @@
 //! Which names an instance sees, and what they resolve to.
 
-use skein_common::{InstanceId, routed::NetworkSettings};
+use skein_common::{
+    InstanceId,
+    routed::{NetworkPeer, NetworkSettings, TunnelKey},
+    service::Protocol,
+};
 
 use super::{
     super::tests::service as endpoints,
@@ -61,6 +65,7 @@ fn view() -> NetworkView {
                 networks: service.networks.keys().cloned().collect(),
                 internal: !service.networks.contains_key("public"),
                 state,
+                ipv6: false,
             };
             view.members.insert(member.address, member);
         }
@@ -77,6 +82,7 @@ fn answer(zone: &RoutedZone, client: u8, name: &str, kind: ZoneQueryType) -> Dns
 fn check(zone: &RoutedZone, kind: ZoneQueryType, cases: &[(u8, &str, &str)]) {
     let show = |record: &DnsRecord| match record {
         DnsRecord::Address(address) => address.octets()[3].to_string(),
+        DnsRecord::Ipv6Address(address) => address.to_string(),
         DnsRecord::Name(name) => name.clone(),
         DnsRecord::Port { port, address, .. } => format!("{}:{port}", address.octets()[3]),
     };
@@ -319,4 +325,34 @@ fn a_dotted_hostname_does_not_hide_its_txt_records() {
         [(WEB, "mail.example", "forwarded"), (DB, "mail.example", ""), (WEB, "db.shop", ""), (WEB, "db", "")];
     check(&zone, ZoneQueryType::Txt, &cases);
     check(&zone, ZoneQueryType::Nothing, &[(WEB, "mail.example", "")]);
+}
+
+#[test]
+fn a_name_has_an_ipv6_address_only_if_the_client_can_use_it() {
+    let (mut view, node) = (view(), NodeId::from_random(1));
+    let peer = NetworkPeer {
+        node,
+        key: TunnelKey([1; 32]),
+        host: None,
+        port: 1,
+        address: at(2),
+        blocks: Vec::new(),
+        is_down: false,
+        replace_key: false,
+        ipv6: true,
+    };
+    view.peers.insert(node, peer);
+    for member in [WEB, DB] {
+        view.members[&at(member)].ipv6 = true;
+    }
+    view.services[&ServiceId::from_random(1)].proxied.insert((Protocol::Tcp, 80));
+    let cases = [
+        (WEB, "db", "fec0:736b:6569::afe:2"),
+        (WEB, "tasks.db", "fd73:6b65:696e::af8:14"),
+        (WEB, "edge_proxy", ""),
+        (PROXY, "tasks.shop_web", ""),
+        (DB, "web", ""),
+        (DB, "tasks.web", "fd73:6b65:696e::af8:a"),
+    ];
+    check(&RoutedZone::new(&Arc::new(view)), ZoneQueryType::Aaaa, &cases);
 }

@@ -56,8 +56,14 @@ impl SimCluster {
         let known = self.leader(master, term).and_then(|leader| leader.state.node(node));
         let Some(known) = known.filter(|known| is_routed && known.network.status.is_none()) else { return };
         let key = TunnelKey(key_from(node.get()));
-        let status =
-            NetworkStatus { key, port: TUNNEL_PORT, behind_nat: false, mtu: 1_500, error: String::new() };
+        let status = NetworkStatus {
+            key,
+            port: TUNNEL_PORT,
+            behind_nat: false,
+            mtu: 1_500,
+            error: String::new(),
+            ipv6: false,
+        };
         let report = NetworkCommand::Report { node, incarnation: known.incarnation, status: Some(status) };
         self.propose_as("networks", master, term, CommandKind::Network(report), ProposalOrigin::Unawaited);
     }
