@@ -14,6 +14,7 @@ use skein_agent::{
     identity::PersistentIdentity,
     network::names,
     runtime::docker::DockerRuntime,
+    worker::checkpoint,
 };
 use skein_agent_balancer::SocketStore;
 use skein_os::{
@@ -63,7 +64,7 @@ fn uninstall(folder: &Path, secrets: &Path, docker_host: &str) -> Result<(), (u8
     }
     let identity = PersistentIdentity::open(folder, 0).map_err(|error| (1, error.into()))?;
     let docker = DockerRuntime::new(docker_host).map_err(|error| (EXIT_USAGE, error.into()))?;
-    if skein_agent_network::uninstall(folder, identity.node, || release_docker(&docker))
+    if skein_agent_network::uninstall(folder, identity.node, || release_docker(&docker, folder))
         .map_err(|error| (1, error.into()))?
     {
         println!("the routed network is removed from this machine");
@@ -76,8 +77,13 @@ fn uninstall(folder: &Path, secrets: &Path, docker_host: &str) -> Result<(), (u8
 
 /// A failure must not keep the rest of the network on the machine.
 #[tokio::main(flavor = "current_thread")]
-async fn release_docker(docker: &DockerRuntime) {
-    let announce = |name: &str| eprintln!("stopping {name}, which needs Skein's network");
+async fn release_docker(docker: &DockerRuntime, folder: &Path) {
+    let announce = |id: &str, name: &str| {
+        eprintln!("stopping {name}, which needs Skein's network");
+        if let Err(error) = checkpoint::note_disconnection(folder, id) {
+            eprintln!("warning: {name} may need skein compose start after a reinstallation: {error}");
+        }
+    };
     if let Err(error) = docker.remove_routed_networks(&announce).await {
         eprintln!(
             "warning: failed to remove Skein's Docker networks: {error}\n\

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skein_agent_core::{ContainerHealth, ContainerStatus, Interruption, RuntimeError};
+use skein_agent_core::{ContainerHealth, ContainerStatus, Interruption, NodeState, RuntimeError};
 use skein_common::{
     instance::{
         DesiredState::{self, Remove, Run, Stop},
@@ -295,5 +295,20 @@ fn a_created_container_waits_for_the_successor_that_starts_it() {
         node.settle();
         assert_kept(&node);
         assert!(node.engine.containers.values().all(|one| one.status.is_running() == runs));
+    }
+}
+
+#[test]
+fn a_stop_by_an_uninstallation_does_not_last() {
+    for (noted, expected) in [(instance(1), "2:running"), (instance(2), "1:exited")] {
+        let mut node = started(Assignment { container_name: Some("db".to_owned()), ..member(1, Run) });
+        let mut checkpoint = node.state.checkpoint();
+        checkpoint.records.values_mut().for_each(|record| record.note_disconnection(&format!("{noted}-1")));
+        node.state = NodeState::restore(checkpoint, node.now);
+        let stopped_at = node.now;
+        change_status(&mut node, |status| *status = interrupted(0, stopped_at, Some(Interruption::Stopped)));
+        node.pass_time(MINUTE);
+        assert_eq!(node.shown(1), [expected]);
+        assert_kept(&node);
     }
 }

@@ -15,7 +15,10 @@ use skein_common::{ClusterId, NodeId, service::DEFAULT_STOP_GRACE};
 use skein_os::durable_file;
 use tokio::task::spawn_blocking;
 
-use crate::runtime::{ContainerRuntime, Owner, RuntimeError};
+use crate::{
+    runtime::{ContainerRuntime, Owner, RuntimeError},
+    worker::checkpoint,
+};
 
 const MARKER: &str = "duplicate";
 
@@ -78,6 +81,13 @@ impl DuplicateFence {
     async fn stop_containers(&self, owner: Owner) -> Result<(), RuntimeError> {
         let containers = self.runtime.list(owner, None).await?;
         tracing::info!(containers = containers.len(), "stopping the containers of this duplicate node");
+        for running in containers.iter().filter(|one| one.status.is_running()) {
+            if let Some(directory) = &self.directory
+                && let Err(error) = checkpoint::note_disconnection(directory, &running.id)
+            {
+                tracing::warn!(error = &error as &dyn Error, "failed to record why a container stops");
+            }
+        }
         let stops = containers.iter().map(|one| self.runtime.stop(&one.id, DEFAULT_STOP_GRACE));
         join_all(stops).await.into_iter().collect()
     }

@@ -75,6 +75,16 @@ pub fn save(folder: &Path, checkpoint: &AgentCheckpoint) -> io::Result<()> {
     durable_file::replace(folder, FILE, &bytes)
 }
 
+/// Call it before stopping a running container while there is no worker, so that the next worker starts it again.
+///
+/// # Errors
+/// A file system operation fails.
+pub fn note_disconnection(folder: &Path, container: &str) -> io::Result<()> {
+    let LoadedCheckpoint::Found(mut checkpoint) = load(folder)? else { return Ok(()) };
+    checkpoint.records.values_mut().for_each(|record| record.note_disconnection(container));
+    save(folder, &checkpoint)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -9,7 +9,8 @@ use skein_common::{
     instance::{InstanceCause, InstancePhase},
 };
 
-use super::InstanceRecord;
+use super::{AttemptTermination, InstanceRecord};
+use crate::Interruption;
 
 /// Long enough for a leader election.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(15);
@@ -37,6 +38,18 @@ impl UserAction {
 }
 
 impl InstanceRecord {
+    /// Records that Skein is about to stop `container` because its node disconnects, if it is this attempt's. The engine
+    /// cannot distinguish that from a user's stop, which would last.
+    pub fn note_disconnection(&mut self, container: &str) {
+        if self.container == container {
+            self.ending.get_or_insert_with(|| AttemptTermination {
+                failure: false,
+                interruption: Some(Interruption::Detached),
+                ..AttemptTermination::failed("the node was disconnected from its cluster".to_owned())
+            });
+        }
+    }
+
     /// Records whether the attempt waits for the user who has stopped its container.
     pub(crate) fn set_left_stopped(&mut self, is_left: bool, now: Timestamp) {
         self.set_user_action(is_left.then_some(UserAction::Stopped), now);

@@ -16,11 +16,11 @@ use super::{super::RuntimeError, DockerRuntime};
 const TIMEOUT: Duration = Duration::from_mins(10);
 
 impl DockerRuntime {
-    /// Stops the routed containers and removes their networks.
+    /// Stops the routed containers and removes their networks. `on_stop` first gets the ID and the name of each.
     ///
     /// # Errors
     /// The engine is unavailable or rejects a step.
-    pub async fn remove_routed_networks(&self, on_stop: &dyn Fn(&str)) -> Result<(), RuntimeError> {
+    pub async fn remove_routed_networks(&self, on_stop: &dyn Fn(&str, &str)) -> Result<(), RuntimeError> {
         let removal = self.connection.call(TIMEOUT, |docker| async move {
             let networks =
                 docker.list_networks(Some(ListNetworksOptions { filters: filter("driver", NAME) })).await?;
@@ -34,13 +34,17 @@ impl DockerRuntime {
 async fn remove(
     docker: &Docker,
     network: &str,
-    on_stop: &dyn Fn(&str),
+    on_stop: &dyn Fn(&str, &str),
 ) -> Result<(), bollard::errors::Error> {
     let options =
         ListContainersOptions { filters: filter("network", network), ..ListContainersOptions::default() };
     let running = docker.list_containers(Some(options)).await?;
-    let names = running.iter().filter_map(|one| one.names.as_ref()?.first()?.strip_prefix('/'));
-    try_join_all(names.inspect(|name| on_stop(name)).map(|name| docker.stop_container(name, None))).await?;
+    let stops = running.iter().filter_map(|one| {
+        let id = one.id.as_deref()?;
+        on_stop(id, one.names.as_ref()?.first()?.strip_prefix('/')?);
+        Some(docker.stop_container(id, None))
+    });
+    try_join_all(stops).await?;
     docker.remove_network(network).await
 }
 
