@@ -80,7 +80,7 @@ fn uninstall(folder: &Path, secrets: &Path, docker_host: &str) -> Result<(), (u8
 async fn release_docker(docker: &DockerRuntime, folder: &Path) {
     let announce = |id: &str, name: &str| {
         eprintln!("stopping {name}, which needs Skein's network");
-        if let Err(error) = checkpoint::note_disconnection(folder, id) {
+        if let Err(error) = checkpoint::note_disconnection(folder, &[id]) {
             eprintln!("warning: {name} may need skein compose start after a reinstallation: {error}");
         }
     };

@@ -303,7 +303,10 @@ fn a_stop_by_an_uninstallation_does_not_last() {
     for (noted, expected) in [(instance(1), "2:running"), (instance(2), "1:exited")] {
         let mut node = started(Assignment { container_name: Some("db".to_owned()), ..member(1, Run) });
         let mut checkpoint = node.state.checkpoint();
-        checkpoint.records.values_mut().for_each(|record| record.note_disconnection(&format!("{noted}-1")));
+        checkpoint
+            .records
+            .values_mut()
+            .for_each(|record| record.note_disconnection(&[&format!("{noted}-1")]));
         node.state = NodeState::restore(checkpoint, node.now);
         let stopped_at = node.now;
         change_status(&mut node, |status| *status = interrupted(0, stopped_at, Some(Interruption::Stopped)));

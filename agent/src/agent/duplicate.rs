@@ -81,12 +81,12 @@ impl DuplicateFence {
     async fn stop_containers(&self, owner: Owner) -> Result<(), RuntimeError> {
         let containers = self.runtime.list(owner, None).await?;
         tracing::info!(containers = containers.len(), "stopping the containers of this duplicate node");
-        for running in containers.iter().filter(|one| one.status.is_running()) {
-            if let Some(directory) = &self.directory
-                && let Err(error) = checkpoint::note_disconnection(directory, &running.id)
-            {
-                tracing::warn!(error = &error as &dyn Error, "failed to record why a container stops");
-            }
+        let running: Vec<_> =
+            containers.iter().filter(|one| one.status.is_running()).map(|one| one.id.as_str()).collect();
+        if let Some(directory) = self.directory.as_ref().filter(|_| !running.is_empty())
+            && let Err(error) = checkpoint::note_disconnection(directory, &running)
+        {
+            tracing::warn!(error = &error as &dyn Error, "failed to record why the containers stop");
         }
         let stops = containers.iter().map(|one| self.runtime.stop(&one.id, DEFAULT_STOP_GRACE));
         join_all(stops).await.into_iter().collect()

@@ -75,13 +75,13 @@ pub fn save(folder: &Path, checkpoint: &AgentCheckpoint) -> io::Result<()> {
     durable_file::replace(folder, FILE, &bytes)
 }
 
-/// Call it before stopping a running container while there is no worker, so that the next worker starts it again.
+/// Call it before stopping running containers while there is no worker, so that the next one treats them as after a boot.
 ///
 /// # Errors
-/// A file system operation fails.
-pub fn note_disconnection(folder: &Path, container: &str) -> io::Result<()> {
-    let LoadedCheckpoint::Found(mut checkpoint) = load(folder)? else { return Ok(()) };
-    checkpoint.records.values_mut().for_each(|record| record.note_disconnection(container));
+/// The checkpoint cannot be read or written.
+pub fn note_disconnection(folder: &Path, containers: &[&str]) -> io::Result<()> {
+    let mut checkpoint = decode(&fs::read(folder.join(FILE))?).map_err(io::Error::other)?;
+    checkpoint.records.values_mut().for_each(|record| record.note_disconnection(containers));
     save(folder, &checkpoint)
 }
 

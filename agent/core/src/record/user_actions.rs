@@ -38,10 +38,10 @@ impl UserAction {
 }
 
 impl InstanceRecord {
-    /// Records that Skein is about to stop `container` because its node disconnects, if it is this attempt's. The engine
+    /// Records that Skein is about to stop these containers because their node disconnects. The engine
     /// cannot distinguish that from a user's stop, which would last.
-    pub fn note_disconnection(&mut self, container: &str) {
-        if self.container == container {
+    pub fn note_disconnection(&mut self, containers: &[&str]) {
+        if containers.contains(&self.container.as_str()) {
             self.ending.get_or_insert_with(|| AttemptTermination {
                 failure: false,
                 interruption: Some(Interruption::Detached),
