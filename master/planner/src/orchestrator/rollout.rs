@@ -285,7 +285,7 @@ fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> Rollou
     // the reason when its deadline passes.
     let awaited = match survey.total {
         0 => survey.stranded,
-        _ if homeless > 0 => homeless.min(stranded::emptied_by_rollout(slots)),
+        _ if homeless > 0 => homeless.min(stranded::emptied_by_rollout(draft, slots)),
         _ => 0,
     };
     survey.stranded -= awaited;

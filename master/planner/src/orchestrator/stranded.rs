@@ -8,11 +8,11 @@
 //!
 //! See `rollout` for how these slots are handled and `scheduler` for why they cannot be placed.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use skein_common::{
-    Revision,
-    instance::{DesiredState, Instance},
+    NodeId, Revision,
+    instance::{DesiredState, Instance, InstancePhase},
     node::Node,
     service::rollout::Rollout,
 };
@@ -53,13 +53,19 @@ pub(super) fn has_no_room(
     if due > draft.now {
         draft.wake(due);
     }
-    due <= draft.now
+    due <= draft.now && !draft.is_returning_to_data(pending)
 }
 
 /// How many instances are missing because of the rollout. Slots can swap places: a slot that did not fit may take the
-/// capacity of another that was stopped for its update.
-pub(super) fn emptied_by_rollout(slots: &ServiceSlots<'_>) -> usize {
+/// capacity of another that was stopped for its update. A scale-up in an earlier version makes up for no loss, because
+/// it does not show that the current version fits.
+pub(super) fn emptied_by_rollout(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>) -> usize {
     let Some(since) = slots.service.rollout.as_ref().map(Rollout::disrupts_since) else { return 0 };
+    let exits: BTreeSet<_> = slots
+        .all()
+        .flat_map(|(_, records)| records)
+        .filter_map(|record| reached(record, InstancePhase::is_terminal))
+        .collect();
     let (mut lost, mut gained) = (0, 0);
     for (_, records) in slots.all() {
         let placed = || records.iter().filter(|record| record.node.is_some());
@@ -69,7 +75,9 @@ pub(super) fn emptied_by_rollout(slots: &ServiceSlots<'_>) -> usize {
         if let Some(live) = placed().find(|record| record.is_live()) {
             // Once there have been more replacements than records are retained, the slot's initial state is unknown.
             let is_known = placed().count() <= KEPT;
-            gained += usize::from(is_known && live.created_revision > since && !placed().any(|r| ran(&r)));
+            let is_new = is_known && live.created_revision > since && !placed().any(|r| ran(&r));
+            let first = placed().min_by_key(|record| record.created_revision).unwrap_or(live);
+            gained += usize::from(is_new && (draft.state.is_current(live) || waited_for_exit(first, &exits)));
         } else {
             let was_replaced =
                 |r: &InstanceWithNode<'_>| end(r).is_some_and(|ended| ended > since) && node_could_keep(r);
@@ -77,6 +85,19 @@ pub(super) fn emptied_by_rollout(slots: &ServiceSlots<'_>) -> usize {
         }
     }
     usize::saturating_sub(lost, gained)
+}
+
+/// Whether one of the exits happened on the instance's node while the instance was pending.
+fn waited_for_exit(instance: &Instance, exits: &BTreeSet<(NodeId, Revision)>) -> bool {
+    let Some((node, placed)) = reached(instance, |phase| phase > InstancePhase::Pending) else {
+        return false;
+    };
+    exits.range((node, instance.created_revision)..).next().is_some_and(|exit| *exit < (node, placed))
+}
+
+/// Where and when the instance first had such a phase.
+fn reached(instance: &Instance, matches: fn(InstancePhase) -> bool) -> Option<(NodeId, Revision)> {
+    Some((instance.node?, instance.history.iter().find(|step| matches(step.progress.phase))?.revision))
 }
 
 /// The revision at which the instance stopped being wanted.

@@ -93,6 +93,10 @@ impl QueuedInstance {
         self.replica(state)?.pin(self.generation, planned, now)
     }
 
+    fn joins_first_replica(&self, spec: &ServiceSpec) -> bool {
+        self.slot != Slot::Number(1) && keeps_replicas_together(spec)
+    }
+
     /// What the scheduler needs to know about the instance.
     fn item(&self, state: &ClusterState, planned: &PlannedNodes, now: Timestamp) -> PlacementItem {
         let follows = state.spec(self.service, self.generation).is_some_and(|spec| spec.has_local_volumes());
@@ -195,8 +199,7 @@ impl<'a> PlanDraft<'a> {
         let mut groups = self.waiting(&RetryFilter::of(self.state, &PlanScope::All));
         groups.retain(|group| self.plan.create.iter().any(|new| new.service == group.service));
         for waiting in groups.iter().flat_map(|group| &group.waiting) {
-            let own = self.state.volumes().stopped_for(waiting.service, waiting.slot);
-            if let Some(cause) = own.or_else(|| self.volume_task_of_sharer(waiting)) {
+            if let Some(cause) = self.volume_task(waiting) {
                 self.plan.create.iter_mut().for_each(|new| new.explanation = cause.to_string());
                 return;
             }
@@ -344,6 +347,24 @@ impl<'a> PlanDraft<'a> {
         ))
     }
 
+    /// Whether the pending instance waits for a backup or restore in progress, or now fits on the node with its data.
+    /// The end of that wait is not recorded, so the instance's age does not show a lack of capacity.
+    pub(in crate::orchestrator) fn is_returning_to_data(&self, pending: &Instance) -> bool {
+        let waiting = QueuedInstance::of(pending);
+        if let Some(cause) = self.volume_task(&waiting) {
+            return cause.is_under_way();
+        }
+        self.state.spec_of(pending).is_some_and(|spec| !waiting.joins_first_replica(spec))
+            && waiting.pin(self.state, &self.planned, self.now).is_some()
+            && self.wait_for_lost_run(&waiting).is_none()
+            && self.node_after(pending, pending.generation).is_some()
+    }
+
+    fn volume_task(&self, waiting: &QueuedInstance) -> Option<&'a StopCause> {
+        let own = self.state.volumes().stopped_for(waiting.service, waiting.slot);
+        own.or_else(|| self.volume_task_of_sharer(waiting))
+    }
+
     /// The backup or restore for which another user of the instance's volumes is stopped.
     fn volume_task_of_sharer(&self, waiting: &QueuedInstance) -> Option<&'a StopCause> {
         let state = self.state;
@@ -377,7 +398,7 @@ impl<'a> PlanDraft<'a> {
             let item = self.item(waiting);
             let required = work.required_memory(waiting.slot, moves_to.and(replaces).is_some());
             // No other node could take a replica that returns to its data, unless the first one already serves it.
-            let is_extra = waiting.slot != Slot::Number(1) && keeps_replicas_together(spec);
+            let is_extra = waiting.joins_first_replica(spec);
             let required_memory = if item.pinned.is_some() && !is_extra { 0 } else { required };
             let (queued, items) = by_memory.entry(required_memory).or_default();
             queued.push(*waiting);

@@ -4,14 +4,19 @@ use std::time::Duration;
 
 use skein_common::{
     ServiceId,
-    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus},
+    instance::{AttemptProgress, InstancePhase, ObservedState, ReportedStatus, Slot},
     node::Availability,
     service::{
-        Dependency, DependencyCondition, DisruptionBudget, FailureAction, RestartCondition, ServiceSpec,
-        rollout::RolloutPhase,
+        Dependency, DependencyCondition, DisruptionBudget, FailureAction, RestartCondition, ServiceMode,
+        ServiceSpec, rollout::RolloutPhase,
     },
 };
-use skein_master_state::{CommandKind, FeatureLevel, command::AgentInstanceReport, invariant};
+use skein_master_state::{
+    CommandKind, FeatureLevel,
+    command::AgentInstanceReport,
+    invariant,
+    storage::volume_backups::{StopCause, VolumeChange, VolumeCommand},
+};
 
 use crate::{
     data_placement::tests::{cluster_at, mounting, node_of},
@@ -142,6 +147,56 @@ fn unschedulable_version_takes_down_only_one_instance() {
         roll(&mut cluster, service, 300);
         assert_eq!(ready(&cluster, service), (3, 0), "version {version}");
     }
+}
+
+#[test]
+fn a_replica_that_is_stopped_for_a_backup_is_not_stranded() {
+    let mut cluster = cluster_at(FeatureLevel::NEWEST);
+    let spec = ServiceSpec { mode: ServiceMode::Replicated { replicas: 2 }, ..mounting("db", &["data"]) };
+    let service = cluster.create(spec.clone());
+    cluster.settle();
+    let change = |change| CommandKind::Volumes(VolumeCommand { service, slot: Slot::Number(1), change });
+    cluster.accept(change(VolumeChange::Stop { cause: StopCause::Backup }));
+    cluster.settle();
+    cluster.update(service, with_image(spec, "skein-sample:2"));
+    roll(&mut cluster, service, 60);
+    assert_eq!(ready(&cluster, service), (1, 0), "during the backup");
+    cluster.accept(change(VolumeChange::Release { home: None }));
+    cluster.plan_out();
+    assert_eq!(ready(&cluster, service), (1, 0), "while the first replica starts");
+    roll(&mut cluster, service, 60);
+    assert_eq!(ready(&cluster, service), (2, 2));
+}
+
+#[test]
+fn a_scale_up_does_not_make_up_for_an_emptied_slot() {
+    let mut cluster = Cluster::new(2);
+    let service = cluster.create(alone(1));
+    cluster.settle();
+    cluster.update(service, reserving(alone(1), 0, 64 * GIB));
+    roll(&mut cluster, service, 3_600);
+    cluster.scale(service, 2);
+    cluster.settle();
+    assert_eq!((phase(&cluster, service), ready(&cluster, service)), (Some(RolloutPhase::Paused), (1, 0)));
+    cluster.update(service, reserving(alone(2), 0, 32 * GIB));
+    roll(&mut cluster, service, 60);
+    assert_eq!(ready(&cluster, service), (1, 0));
+}
+
+#[test]
+fn slots_that_have_swapped_places_do_not_block_the_next_update() {
+    let mut cluster = Cluster::new(1);
+    let service = cluster.create(alone(1));
+    cluster.settle();
+    let mut slow = with_image(alone(2), "skein-sample:2");
+    slow.update.monitor = Duration::from_mins(5);
+    cluster.update(service, slow);
+    roll(&mut cluster, service, 60);
+    let serving = cluster.live(service).into_iter().find(|one| one.is_ready()).map(|one| one.slot);
+    assert_eq!((phase(&cluster, service), serving), (Some(RolloutPhase::Running), Some(Slot::Number(2))));
+    cluster.update(service, with_image(alone(2), "skein-sample:3"));
+    roll(&mut cluster, service, 60);
+    assert_eq!(ready(&cluster, service), (1, 1));
 }
 
 /// The instance reports its n-th failure, and its agent stops restarting it.
