@@ -203,12 +203,13 @@ impl SimCluster {
         let is_new = earlier.all(|one| one.node.is_none() || one.desired == DesiredState::Remove);
         let pending = state.instances_of(instance.service).filter(|one| one.is_live() && one.node.is_none());
         // A slot that is empty after a failure is also missing, and its own successor fills it.
-        let is_replaced = |one: &Instance, old: &Instance| {
-            old.lost || one.beside.is_none() && old.has_failed() && old.desired == DesiredState::Stop
+        let is_replacement = |one: &Instance| {
+            let records = || state.instances_in(one.service, one.slot);
+            let last = records().filter(|old| old.node.is_some()).max_by_key(|old| old.created_revision);
+            let has_failed = last.is_some_and(|old| old.has_failed() && old.desired == DesiredState::Stop);
+            records().any(|old| old.lost) || one.beside.is_none() && has_failed
         };
-        let replacements = pending
-            .filter(|one| state.instances_in(one.service, one.slot).any(|old| is_replaced(one, old)))
-            .count();
+        let replacements = pending.filter(|one| is_replacement(one)).count();
         // Skein chooses the drain for a reboot.
         let is_chosen = state.instances_in(instance.service, instance.slot).any(|one| {
             self.host_of(one).is_some_and(|host| {
