@@ -36,6 +36,8 @@ const STEADY: u64 = 60_000;
 pub struct AutoscaleModel {
     pub(super) demand: u64,
     changed: u64,
+    /// The share of its usual CPU usage that every instance has shed.
+    pub(super) shed_percent: u64,
     /// Versions of services from which a decision has been applied.
     drawn: BTreeSet<(ServiceId, Revision)>,
 }

@@ -150,12 +150,25 @@ impl SimCluster {
         Some(InstanceUsage { cpu_millis, memory_bytes, ..InstanceUsage::idle(one.id, now) })
     }
 
+    /// Lowers a CPU load that exceeds all machines together, which no placement can relieve, to half their capacity.
+    pub(super) fn shed_excess_load(&mut self) {
+        let state = &self.raft.state;
+        let running = state.instances().filter(|one| one.is_live() && one.node.is_some());
+        let demand: Resources = running.filter_map(|one| self.demand_of(state, one)).sum();
+        let capacity = self.settings.capacity.cpu_millis * self.machines().count() as u64;
+        if demand.cpu_millis > capacity {
+            self.scaling.shed_percent = 100 - 50 * capacity / demand.cpu_millis;
+            self.narrate("the CPU load falls to half of the cluster's capacity");
+        }
+    }
+
     fn demand_of(&self, state: &ClusterState, one: &Instance) -> Option<Resources> {
         let serving = || state.instances_of(one.service).filter(|other| state.is_serving(other)).count();
         let cpu_millis = match state.spec_of(one)?.name.as_str() {
             AUTOSCALED => (self.scaling.demand * CPU_PER_DEMAND / serving().max(1) as u64).min(8_000),
             _ => one.service.get() % 1_000,
         };
+        let cpu_millis = cpu_millis * (100 - self.scaling.shed_percent) / 100;
         Some(Resources { cpu_millis, memory_bytes: memory_of(one.service) })
     }
 }

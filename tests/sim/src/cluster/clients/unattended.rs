@@ -62,14 +62,17 @@ impl SimCluster {
     }
 
     /// The load falls below the autoscaler's maximum. The user removes the service that fits nowhere, and accepts the
-    /// machines that the pool has kept.
+    /// machines that the pool has kept and the loss of volumes.
     pub(in crate::cluster) fn remove_causes_of_alerts(&mut self) {
         self.set_demand(1);
         self.ask_and_wait(UserCommand::Delete { name: pool::OVERSIZED.to_owned() });
         if self.raft.state.pool_by_name(pool::NAME).is_some() {
             let size = u32::try_from(self.pool_machines().len()).unwrap_or_default();
             self.ask_and_wait(UserCommand::ApplyPool(Arc::new(pool::spec(size, self.settings.capacity))));
+        } else {
+            self.shed_excess_load();
         }
+        self.accept_new_volumes();
     }
 
     pub(in crate::cluster) fn ask_and_wait(&mut self, command: UserCommand) {

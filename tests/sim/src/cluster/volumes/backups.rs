@@ -46,6 +46,36 @@ impl SimCluster {
         self.request_task(VolumeWork::Backup { service, slot: FIRST, fresh_start: false }, node)
     }
 
+    /// Follows the advice of `VolumeBackupSuspended`.
+    pub(in crate::cluster) fn accept_new_volumes(&mut self) {
+        let live = self.raft.state.instances().filter(|one| one.is_live());
+        for (service, slot) in live.map(|one| (one.service, one.slot)).collect::<Vec<_>>() {
+            self.request_fresh_start(service, slot);
+        }
+    }
+
+    /// Only a volume that really lacks rows of its last backup is accepted, so a needless suspension keeps its alert.
+    fn request_fresh_start(&mut self, service: ServiceId, slot: Slot) -> Option<()> {
+        let state = &self.raft.state;
+        state
+            .volumes()
+            .backups_of(service, slot)
+            .failure
+            .filter(|one| one.reason.contains("--fresh-start"))?;
+        let (backup, saved) =
+            self.repository.iter().rfind(|(one, _)| one.is_of_replica(state, (service, slot)))?;
+        let volume = self.directory_of(service, backup.volumes.first()?)?;
+        let node = state.volumes().data_node(service, slot)?;
+        let rows = self.nodes.iter().find(|one| one.id == node)?.engine.disk.get(&volume);
+        if rows.is_some_and(|rows| saved.is_subset(rows)) {
+            return None;
+        }
+        let replica = state.slot_name(state.service(service)?, slot);
+        self.narrate(&format!("back up {replica} with --fresh-start"));
+        self.data.fresh_starts.insert(replica);
+        self.request_task(VolumeWork::Backup { service, slot, fresh_start: true }, node)
+    }
+
     pub(in crate::cluster) fn enable_backups(&mut self) -> String {
         let mut config = self.raft.state.settings().config.clone();
         Arc::make_mut(&mut config).volume_backups.schedule = Some("@daily".to_owned());

@@ -44,6 +44,8 @@ pub struct DataLedger {
     saved: BTreeSet<(ServiceId, Slot)>,
     /// The volumes that the user has asked to delete, until the project is deployed again.
     doomed: BTreeSet<String>,
+    /// The replicas whose next backup the user has requested with `--fresh-start`.
+    pub(in crate::cluster) fresh_starts: BTreeSet<String>,
     /// The volumes that may lack rows of their latest backup without a warning, why, and the replicas that
     /// have been backed up since.
     rewound: BTreeMap<(usize, String), (Excuse, BTreeSet<String>)>,
@@ -300,6 +302,7 @@ impl SimCluster {
     ) {
         let rewound = self.data.rewound.get_mut(&(node, volume.to_owned()));
         let excuse = rewound.and_then(|(excuse, saved)| saved.insert(replica.to_owned()).then_some(*excuse));
+        let excuse = excuse.or(self.data.fresh_starts.remove(replica).then_some(Excuse::Requested));
         let Some(previous) = previous else { return };
         let promise = Promise::BackupsAreNotSuperseded;
         self.coverage.check(promise);
