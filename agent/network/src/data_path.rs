@@ -291,7 +291,7 @@ fn rejects_ipv6(plan: &NodePlan) -> bool {
         || command::run("nft", &["-c", "-f", "-"], &Table::for_ipv6(plan, &BTreeSet::new()).replacement());
     let warn =
         |error: &io::Error| tracing::warn!(%error, "the kernel rejects the rules for IPv6; using only IPv4");
-    plan.has_ipv6() && check().or_else(|_| check()).inspect_err(warn).is_err()
+    plan.has_ipv6() && check().or_else(|_| check()).and_then(|_| ipv6::add_rules()).inspect_err(warn).is_err()
 }
 
 /// The view shows a node's loss of IPv6 only once a master has recorded it.

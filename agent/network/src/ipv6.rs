@@ -44,9 +44,13 @@ pub(crate) fn is_available() -> bool {
     is_enabled() && fs::File::options().write(true).open(FORWARDING).is_ok()
 }
 
+pub(crate) fn add_rules() -> io::Result<()> {
+    routes::insert_rules(closing_rules())
+}
+
 /// `known` holds the routes that the last call has added.
 pub(crate) fn maintain(known: &mut BTreeSet<Route>, wanted: BTreeSet<Route>) -> io::Result<()> {
-    routes::insert_rules(closing_rules())?;
+    add_rules()?;
     if wanted != *known || routes::restore_sample(V6, &wanted)? {
         known.clear();
         routes::replace_all(V6, &wanted)?;

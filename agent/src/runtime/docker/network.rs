@@ -62,7 +62,11 @@ impl RoutedNetwork {
         Box::pin(self.networks.create_if_missing(connection, &config.stack)).await?;
         let has_host_ports = !config.ports.is_empty();
         let view = Arc::clone(&data_path.view().borrow());
-        let ipv6 = view.members.get(&address).is_some_and(|own| view.reaches_over_ipv6(own.node, own));
+        let asking = view.members.get(&address).filter(|own| own.ipv6);
+        let ipv6 = asking.is_some_and(|own| view.reaches_over_ipv6(own.node, own));
+        if asking.is_some() && !ipv6 {
+            tracing::warn!(%instance, "this node cannot provide IPv6; see docs/reference/networks.md");
+        }
         Ok(EndpointOptions {
             instance,
             replica: config.container.is_kept().then_some((config.identity.service, config.identity.slot)),

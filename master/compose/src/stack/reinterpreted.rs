@@ -66,15 +66,22 @@ impl Stack {
     ) -> Option<Diagnostic> {
         let service = self.services.iter().find(|one| one.spec.networking.ipv6)?;
         let stored: Json = serde_json::from_str(stored_file).unwrap_or_default();
-        let mut networks = stored["networks"].as_object().into_iter().flat_map(|all| all.values());
-        let is_off = |flag: &Json| flag.is_null() || flag.as_bool() == Some(false) || flag == "false";
-        let is_new = stored.is_object() && networks.all(|network| is_off(&network["enable_ipv6"]));
+        let used = BTreeSet::from_iter(deployed.values().flat_map(|old| old.networks().into_keys()));
+        let mut networks = stored["networks"].as_object().into_iter().flatten().filter(|(key, network)| {
+            let scoped = format!("{}_{key}", service.spec.stack());
+            let names = [scoped.as_str(), key.as_str(), network["name"].as_str().unwrap_or("")];
+            names.iter().any(|name| used.contains(*name))
+        });
+        let is_off = |flag: &Json| {
+            flag.is_null() || flag.as_bool() == Some(false) || matches!(flag.as_str(), Some("" | "false"))
+        };
+        let is_new = stored.is_object() && networks.all(|(_, network)| is_off(&network["enable_ipv6"]));
         let applies = is_new || deployed.is_empty() || deployed.values().any(|old| old.networking.ipv6);
         if applies && Capability::Ipv6.is_enabled_at(level) {
             return None;
         }
-        let message =
-            "ignored, as before version 0.6: once all machines are upgraded, deploy once without it";
+        let message = "ignored, as before version 0.6: once all machines are upgraded, deploy once without it, \
+            then add it again";
         let found = self.diagnostic_for_field(service, "spec.networking.ipv6", message.to_owned());
         for service in &mut self.services {
             service.spec.networking.ipv6 = false;

@@ -80,3 +80,17 @@ fn ipv6_applies_unless_the_stack_was_deployed_while_it_was_ignored() {
         assert_eq!(new.services[0].spec, file(applies).services[0].spec);
     }
 }
+
+#[test]
+fn the_first_member_of_an_ipv6_network_that_was_declared_earlier_gets_ipv6() {
+    let file = |body: &str| stack(&format!("{}networks: {{ a: {{ enable_ipv6: true }} }}\n", web(body)));
+    let spec = file("").services.remove(0).spec;
+    let deployed = [(spec.name.clone(), spec)].into();
+    assert_eq!(file("networks: [a]").keep_ipv4_only(&deployed, &file("").export(), 6), None);
+}
+
+#[test]
+fn an_invalid_ipv6_flag_is_only_a_warning() {
+    let found = findings(&format!("{}networks: {{ default: {{ enable_ipv6: 2 }} }}\n", web("")));
+    assert!(found.contains("warning") && found.contains("ignored: use true or false"), "{found}");
+}
