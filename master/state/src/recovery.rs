@@ -26,6 +26,7 @@ use self::ended_work::MAY_HAVE_RUN;
 pub(crate) use self::ended_work::unaccounted_runs;
 pub use self::schedules::skipped_runs;
 use crate::{
+    assignment_sync::pull_policy,
     command::{AdoptedInstance, RecoveryCommand, UNKNOWN_VERSION},
     state::{ClusterState, Service},
     storage::data_locations::VolumeMove,
@@ -413,6 +414,11 @@ fn generation(
         let mut container = without_ids(container);
         // Every `up` gives a completed service another label, which neither the backup nor the files have.
         container.labels.retain(|name, _| !has_ended || name != RESTARTED_LABEL);
+        container.pull = pull_policy(&container, false);
+        // A path at home is created only until its first use.
+        for options in container.mounts.iter_mut().map(|mount| &mut mount.options) {
+            options.create &= options.home.is_none();
+        }
         container
     };
     let runs = |generation: &Generation| {
@@ -429,7 +435,9 @@ fn generation(
             if spec.mode.is_job() {
                 (restart.max_attempts, restart.window) = (spec.restart.max_attempts, spec.restart.window);
             }
-            comparable(names.container()) == comparable(assignment.container.clone())
+            let mut container = names.container();
+            state.volumes().bind_home_paths(&mut container.mounts, &service.spec, node.id);
+            comparable(container) == comparable(assignment.container.clone())
                 && spec.resources == assignment.resources
                 && spec.restart.fixed_part() == restart.fixed_part()
         })

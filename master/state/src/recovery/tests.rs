@@ -7,8 +7,10 @@ use skein_common::{
     access::Digest,
     config::ConfigMount,
     instance::{ObservedVolume, assignment::AssignmentContent},
+    placement::ProjectHome,
     service::{
-        BackupMethod, BackupPolicy, Mount, MountKind, MountOptions, RestartCondition, Schedule, ServiceMode,
+        BackupMethod, BackupPolicy, HomePath, Mount, MountKind, MountOptions, ProjectMembership,
+        RestartCondition, STACK_LABEL, Schedule, ServiceMode,
     },
 };
 
@@ -169,6 +171,43 @@ fn a_running_job_is_adopted_although_its_restarts_are_limited() {
     let comparison = RecoveryComparison::new(&restored.state, &nodes(&cluster.state), &held(&cluster));
     restored.accept(CommandKind::Recovery(comparison.finish()));
     assert_eq!(restored.live(id)[0].generation, cluster.live(id)[0].generation);
+}
+
+#[test]
+fn an_instance_at_its_home_is_recognized_unless_its_path_differs() {
+    let mut cluster = Cluster::new(1);
+    cluster.accept(CommandKind::RaiseLevel { level: FeatureLevel::NEWEST });
+    let (node_id, node) = (cluster.node("n1").to_string(), "n1".to_owned());
+    let project = ProjectHome { stack: "shop".to_owned(), node_id, node, directory: "/shop".to_owned() };
+    let at_home = |path: &str| {
+        let mut spec = with_image(replicated("shop_db", 1), "db:latest");
+        spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+        spec.container.change_options(|options| options.project = Some(ProjectMembership::default()));
+        spec.placement.home = Some(Box::new(project.clone()));
+        let home = HomePath { project: project.clone(), path: path.to_owned(), ..HomePath::default() };
+        spec.container.mounts.push(Mount {
+            kind: MountKind::Volume,
+            source: "shop_project.data".to_owned(),
+            target: "/data".to_owned(),
+            read_only: false,
+            options: MountOptions {
+                files: Some(String::new()),
+                home: Some(Box::new(home)),
+                ..MountOptions::default()
+            },
+        });
+        spec
+    };
+    let backup = cluster.clone();
+    cluster.create(at_home("/shop/data"));
+    cluster.settle();
+    for (path, reason) in [("/shop/data", ""), ("/shop/other", DEPLOYED)] {
+        let mut restored = restore(&backup, &cluster);
+        restored.create(at_home(path));
+        let comparison = RecoveryComparison::new(&restored.state, &nodes(&cluster.state), &held(&cluster));
+        assert_eq!(show(&restored.state, &comparison), ["Adopt shop_db.1@n1"]);
+        assert_eq!(comparison.findings[0].reason, reason);
+    }
 }
 
 fn recover(after_backup: Change, during_recovery: Change, expected: &[&str]) {
