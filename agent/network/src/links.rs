@@ -14,6 +14,7 @@ use netlink_packet_route::{
         LinkFlags, LinkInfo, LinkMessage,
     },
     neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState},
+    route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType},
 };
 use rustix::io::Errno;
 
@@ -145,6 +146,17 @@ pub(crate) fn add_ipv6_address(link: u32, address: IpAddr) -> io::Result<()> {
     message.attributes = vec![AddressAttribute::Local(address)];
     unless(Errno::EXIST, Netlink::route()?.change(Message::NewAddress(message), NLM_F_CREATE | NLM_F_EXCL))
         .map(drop)
+}
+
+/// Adds a route to the other end of the link.
+pub(crate) fn add_ipv6_peer(link: u32, peer: IpAddr) -> io::Result<()> {
+    let mut message = RouteMessage::default();
+    let header = &mut message.header;
+    (header.address_family, header.destination_prefix_length) = (AddressFamily::Inet6, 128);
+    (header.table, header.kind) = (RouteHeader::RT_TABLE_MAIN, RouteType::Unicast);
+    header.protocol = RouteProtocol::Kernel;
+    message.attributes = vec![RouteAttribute::Destination(peer.into()), RouteAttribute::Oif(link)];
+    unless(Errno::EXIST, Netlink::route()?.change(Message::NewRoute(message), NLM_F_CREATE)).map(drop)
 }
 
 /// Adds a permanent neighbor entry, or for [`AddressFamily::Bridge`] an entry of the device's forwarding database.

@@ -22,7 +22,7 @@ use skein_common::{
 
 use crate::{
     family::{
-        IpFamily::{self, V4, V6},
+        IpFamily::{self, V4},
         in_plan,
     },
     netlink::{Netlink, unless},
@@ -67,15 +67,6 @@ pub(crate) fn wanted(plan: &NodePlan, tunnel: Option<u32>) -> BTreeSet<Route> {
 /// A node has no IPv6 address in the tunnel, and the kernel would turn the metric 0 into 1024.
 pub(crate) fn for_ipv6(routes: &BTreeSet<Route>) -> BTreeSet<Route> {
     routes.iter().map(|route| Route { metric: route.metric.max(1), source: None, ..*route }).collect()
-}
-
-/// Routes the IPv6 address of a local container. The route ends with the interface, so it is not among [`own`].
-pub(crate) fn add_ipv6_host(link: u32, address: Ipv4Addr) -> io::Result<()> {
-    let route =
-        Route { to: Ipv4Network::cut(address, 32), metric: 1, link: Some(link), via: None, source: None };
-    let mut message = route.message(V6);
-    message.header.protocol = RouteProtocol::Kernel;
-    unless(Errno::EXIST, Netlink::route()?.change(Message::NewRoute(message), NLM_F_CREATE)).map(drop)
 }
 
 pub(crate) fn own(family: IpFamily) -> io::Result<BTreeSet<Route>> {

@@ -12,7 +12,6 @@ use crate::{
     family::IpFamily::V6,
     links::{self, instance_link},
     netlink::unless,
-    routes,
 };
 
 /// An explicit address, because udev replaces a random one after the container may have cached it.
@@ -65,7 +64,7 @@ impl VethPair {
         if self.ipv6 {
             links::add_ipv6_address(link, V6.instance(self.gateway))?;
             links::add_neighbor(link, AddressFamily::Inet6, V6.instance(self.address), self.inner_mac())?;
-            routes::add_ipv6_host(link, self.address)?;
+            links::add_ipv6_peer(link, V6.instance(self.address))?;
         }
         Ok(())
     }

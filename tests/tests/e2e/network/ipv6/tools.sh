@@ -6,7 +6,7 @@ pid() { docker inspect -f '{{.State.Pid}}' "$(docker ps -qf "name=shop_$1")"; }
 inside() {
     local pid
     pid=$(pid "$1")
-    cat "/proc/$pid/root/etc/resolv.conf" >/tmp/resolv.conf
+    env -C "/proc/$pid/root" cat etc/resolv.conf >/tmp/resolv.conf
     nsenter -t "$pid" -n unshare -m sh -c 'mount --bind /tmp/resolv.conf /etc/resolv.conf; exec "$@"' "$@"
 }
 
