@@ -44,6 +44,7 @@ services:
   # `data` reach it.
   carts:
     image: redis:7
+    restart: unless-stopped
     command: [redis-server, --save, "", --maxmemory, 64mb, --maxmemory-policy, allkeys-lru, --protected-mode, "no"]
     networks: [data]
 

@@ -61,7 +61,8 @@ def add_to_cart() -> Response:
         cart = secrets.token_urlsafe()
     count, _ = carts.pipeline().hincrby(cart, product).expire(cart, CART_SECONDS).execute()
     response = reply(f"Your cart has {count} {product}.")
-    response.set_cookie("cart", cart, CART_SECONDS, secure=True, httponly=True, samesite="Strict")
+    is_https = request.headers.get("X-Forwarded-Proto") == "https"
+    response.set_cookie("cart", cart, CART_SECONDS, secure=is_https, httponly=True, samesite="Strict")
     return response
 
 
