@@ -46,15 +46,20 @@ build-checked: build ## Build optimized binaries with assertions, for the slow t
 	@ln -f $(TARGET)/debug/{harness,hollow} $(TARGET)/checked/
 
 .PHONY: deb
-deb: release ## Build a Debian package (target/packages)
+deb: ## Build a Debian package (target/packages)
+	@packaging/build.sh check deb
+	$(COMPILE) --release $(PROGRAMS)
 	@packaging/build.sh deb $(TARGET)/release $(TARGET)/packages
 
 .PHONY: rpm
-rpm: release ## Build an RPM package (target/packages)
+rpm: ## Build an RPM package (target/packages)
+	@packaging/build.sh check rpm
+	$(COMPILE) --release $(PROGRAMS)
 	@packaging/build.sh rpm $(TARGET)/release $(TARGET)/packages
 
 .PHONY: dist
 dist: ## Build a tarball of fully optimized binaries with an install script (target/packages)
+	@packaging/build.sh check dist
 	$(COMPILE) --profile dist $(PROGRAMS)
 	@packaging/build.sh dist $(TARGET)/dist $(TARGET)/packages
 

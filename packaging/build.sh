@@ -5,7 +5,7 @@
 #   packaging/build.sh rpm  BINARY_DIR OUTPUT_DIR    an RPM package
 #   packaging/build.sh dist BINARY_DIR OUTPUT_DIR    a tarball with an install script
 #   packaging/build.sh all  BINARY_DIR OUTPUT_DIR    a release: all three, the dependencies, the schema and checksums
-#   packaging/build.sh check                         whether this machine can build a release
+#   packaging/build.sh check [deb|rpm|dist]          whether this machine can build a release, or that package
 #
 # Prints the paths of what it has built. The same commit and binaries give the same bytes.
 #
@@ -32,11 +32,18 @@ reject_glibc() {
 next: build on Debian 12, as docs/design/releases.md shows, or set MAX_GLIBC=$2"
 }
 
+check_tools() {
+    case "$1" in
+        deb) require dpkg-deb dpkg ;;
+        rpm) require rpmbuild rpm ;;
+    esac
+}
+
 # Fails before the long compilation instead of after it.
 check_machine() {
     local installed
-    require dpkg-deb dpkg
-    require rpmbuild rpm
+    check_tools deb
+    check_tools rpm
     installed="$(getconf GNU_LIBC_VERSION | cut -d ' ' -f 2)"
     # 2.38 has new versions of strtol and fmod, which the linker would choose.
     is_at_most "$installed" 2.37 || is_at_most "$installed" "$max_glibc" \
@@ -47,6 +54,7 @@ require jq jq
 require readelf binutils
 case "$#:${1:-}" in
     1:check) check_machine; exit ;;
+    2:check) check_tools "$2"; exit ;;
     3:deb | 3:rpm | 3:dist | 3:all) ;;
     *) sed -n '2,/^$/s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
 esac

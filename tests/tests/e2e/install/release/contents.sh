@@ -34,3 +34,10 @@ cli/skein-cli-*/skein --version
 cc -static -x c -o tree/bin/skein-agent - <<<'int main(void) { return 0; }'
 [[ "$("$packaging/build.sh" dist tree/bin rejected 2>&1)" = *"skein-agent is not linked dynamically"* ]]
 rmdir rejected
+
+# A missing tool is reported before the compilation.
+mkdir tools
+ln -s "$(command -v bash)" "$(command -v dirname)" "$(command -v make)" tools/
+for kind in deb rpm dist; do
+    [[ "$(PATH="$PWD/tools" make -C "$packaging/.." "$kind" CARGO=false 2>&1)" = *"jq is missing"* ]]
+done
