@@ -58,11 +58,11 @@ pub async fn run(app: &App) -> Result<(), Failure> {
         };
         results.iter().filter(is_shown).try_for_each(|result| app.report(&format!("{result}\n")))
     };
-    let mut results = machine().await;
+    let is_default = app.api.masters.addresses() == [format!("127.0.0.1:{DEFAULT_PORT}")];
+    let mut results = machine(!is_default).await;
     print(&results)?;
     let printed = results.len();
     if let Err(failure) = cluster(app, &mut results).await {
-        let is_default = app.api.masters.addresses() == [format!("127.0.0.1:{DEFAULT_PORT}")];
         let checked_machine = results.iter().any(|result| result.status != Skipped);
         let text = failure.to_string();
         let (cause, next) = text.split_once("\nnext: ").unwrap_or((&text, ""));
@@ -86,7 +86,8 @@ pub async fn run(app: &App) -> Result<(), Failure> {
     }
 }
 
-async fn machine() -> Vec<CheckResult> {
+/// A client has a login, or the address of a master.
+async fn machine(is_client: bool) -> Vec<CheckResult> {
     if !Installation::exists() {
         return vec![Skipped.of("machine", "the Skein package is not installed here", "")];
     }
@@ -106,11 +107,11 @@ async fn machine() -> Vec<CheckResult> {
     if !roles.master && !roles.node {
         let mut results =
             checks::prerequisites(&host, MachineRoles { master: true, node: true, routed: false }).await;
-        results.push(Skipped.of(
-            "units",
-            "this machine is not in a cluster",
-            "skein init, or skein join TOKEN",
-        ));
+        results.push(if is_client {
+            Skipped.of("units", "this machine is only a client of the cluster", "")
+        } else {
+            Skipped.of("units", "this machine is not in a cluster", "skein init, or skein join TOKEN")
+        });
         return results;
     }
     let mut results = checks::prerequisites(&host, roles).await;

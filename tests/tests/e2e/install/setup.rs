@@ -66,6 +66,9 @@ pub async fn three_installs_one_init_and_two_joins_form_a_cluster() -> Result<()
     let started = Instant::now();
     for machine in [a, b, c] {
         ensure!(machine.run("dpkg --install /mnt/skein_*.deb").await?.contains("skein init"));
+        machine
+            .run("(skein doctor --master 127.0.0.1:7079 --timeout 1s || true) | grep 'only a client'")
+            .await?;
     }
     let [join, _] = init(a).await?;
     b.run(&join).await?;
