@@ -96,22 +96,30 @@ pub async fn run(app: App, args: &CreateArgs) -> Result<(), Failure> {
         let flags = setup_flags(host, &machines[index], roles[index], args, timeout).await?;
         master.admit(host, roles[index], &flags).await?;
     }
+    let status = master.skein("checking the masters", &["cluster", "status", "--output=wide"]).await?;
     let token = master.login_token(&args.user).await?;
     let names: Vec<_> = machines.iter().map(|machine| machine.name.as_str()).collect();
-    app.report(&format!("the cluster is ready on {}\n", names.join(", ")))?;
+    app.report(&format!("the cluster is ready, and includes {}\n", names.join(", ")))?;
     terminal.note(&format!(
         "Keep a copy of {}:{}: restoring a backup requires it.",
         args.machines[first], machines[first].key_file
     ));
-    let unlisted: Vec<_> =
-        masters.lines().filter(|name| machines.iter().all(|one| one.master_name != *name)).collect();
-    if !unlisted.is_empty() {
+    for name in unreachable_masters(&status) {
         terminal.note(&format!(
-            "These masters were not checked: {}. To replace a lost one, run skein cluster remove-master NAME, and \
-             repeat this command.", unlisted.join(", ")));
+            "The master {name} is unreachable. If it is lost, run skein cluster remove-master {name}, and repeat this \
+             command."
+        ));
     }
     drop(hosts);
     log_in(app, &LoginArgs { token }).await
+}
+
+/// Reads the table of `skein cluster status`, whose JSON form does not query the other masters.
+pub(super) fn unreachable_masters(table: &str) -> impl Iterator<Item = &str> {
+    table.lines().filter_map(|row| match Vec::from_iter(row.split_whitespace())[..] {
+        [name, _role, "unreachable", ..] => Some(name),
+        _ => None,
+    })
 }
 
 async fn describe(host: &SshHost<'_>) -> Result<Option<MachineFacts>, Failure> {

@@ -312,6 +312,17 @@ mod tests {
     }
 
     #[test]
+    fn cluster_create_finds_only_unreachable_masters_in_the_table() {
+        let answers = [("m1", Ok(GetStatusResponse::default())), ("m2", Err("timed out".to_owned().into()))];
+        let rows = answers.map(|(name, answer)| {
+            let member =
+                Member { name: name.to_owned(), role: MemberRole::Voter.into(), ..Member::default() };
+            MemberView { member, answer, lags: false }.cells(text::now()).join("  ")
+        });
+        assert_eq!(Vec::from_iter(super::super::create::unreachable_masters(&rows.join("\n"))), ["m2"]);
+    }
+
+    #[test]
     fn slow_links_get_an_election_timeout_recommendation() {
         let wire = |ms| Duration::from_millis(ms).try_into().ok();
         let shown = |ms| {
