@@ -134,6 +134,9 @@ fn of_replica(
     let config = &state.settings().config.volume_backups;
     let is_omitted =
         spec.data_mounts().any(|one| one.source == data.source && spec.omits_from_backups(&one.target));
+    // The schedule includes a restored replica only once it has started on its new node.
+    let is_just_restored =
+        last_backup.is_some() && volumes.data_records(service, slot).iter().all(|one| one.node != node);
     let gap = match (policy, known.failure) {
         _ if is_omitted && !is_saved => Some(BackupGap::OptedOut),
         (None, _) if !spec.accepts_implicit_backups() => Some(BackupGap::OptedOut),
@@ -142,7 +145,9 @@ fn of_replica(
         _ if !is_saved && data.kind == DataKind::Volume => Some(BackupGap::OptedOut),
         _ if !is_saved => Some(BackupGap::Omitted),
         (Some(policy), _) if policy.cron.is_empty() => Some(BackupGap::NoSchedule),
-        _ if spec.backup.is_none() && !is_scheduled => Some(BackupGap::Shared { replica }),
+        _ if spec.backup.is_none() && !is_scheduled && !is_just_restored => {
+            Some(BackupGap::Shared { replica })
+        }
         (_, Some(failure)) => Some(BackupGap::Failed { replica, reason: failure.reason }),
         (Some(policy), _) if last_backup.and_then(|at| policy.overdue(at)).is_none_or(|at| at < now) => {
             Some(BackupGap::Pending { replica })

@@ -229,3 +229,19 @@ fn the_name_of_a_host_path_does_not_exclude_it() {
     let db = leader.deploy(in_project("db", &["/tmp/a", "/var/tmp/b"]));
     assert_eq!(leader.backup_of(db).volumes, ["shop_host.tmp.a", "shop_host.var.tmp.b"]);
 }
+
+#[test]
+fn a_restored_volume_is_protected_before_its_replica_starts() {
+    let mut leader = Leader::new();
+    leader.set_schedule("@hourly");
+    let db = leader.deploy(in_project("db", &["rows"]));
+    leader.finish_tasks();
+    let (backup, lost) = (leader.backup_of(db), leader.runs_on(db).unwrap());
+    leader.0.scale(db, 0);
+    leader.settle();
+    leader.0.judge(lost, Liveness::Down);
+    leader.restore_elsewhere(&backup);
+    let (state, volumes) = (&leader.0.state, leader.0.state.volumes());
+    assert_eq!(volumes.implicit_replicas(state.service(db).unwrap()), []);
+    assert_eq!(leader.gap(volumes.data_node(db, SLOT).unwrap(), "rows"), None);
+}
