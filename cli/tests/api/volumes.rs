@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     fake::{FakeMasterServer, serve},
-    skein, world,
+    node, skein, world,
 };
 
 type VolumeRpcResult<T> = Result<Response<T>, Status>;
@@ -305,4 +305,19 @@ async fn cancel_and_verify_report_only_what_happened() {
     assert_eq!(skein(&[&a], "volume cancel new").await.out, "backup of db.1 canceled\n");
     assert_eq!(skein(&[&a], "volume cancel old").await.out, "backup of db.1 has already succeeded\n");
     assert_eq!(skein(&[&a], "volume verify").await.code, 1);
+}
+
+#[tokio::test]
+async fn the_backup_of_a_removed_service_is_not_reported_as_lost() {
+    let world = world();
+    let data = [("db.1", "rows"), ("cache.1", "keys")].map(|(owner, source)| v1::NodeData {
+        kind: v1::DataKind::Volume.into(),
+        need: v1::DataNeed::Removed.into(),
+        owner: owner.to_owned(),
+        source: source.to_owned(),
+    });
+    world.lock().unwrap().nodes = vec![v1::Node { data: data.into(), ..node("n3") }];
+    let ended = skein(&[&serve("a", &world).await], "node rm n3 --force").await;
+    assert_eq!(ended.out, "n3 removed; its services have lost this data: cache.1 (volume keys)\n");
+    assert!(ended.err.contains("then run skein volume restore db.1 --backup 4f1c2a9b --to "), "{ended:?}");
 }

@@ -13,7 +13,7 @@ use skein_proto::v1::{Availability, DataKind, DataNeed, Node};
 
 use crate::{
     app::App,
-    command::each,
+    command::{each, resources::volume::undeployed::suggest_restores},
     completion,
     failure::Failure,
     progress::{self, WaitArgs, WaitGoal, leaving, replacements},
@@ -169,15 +169,6 @@ fn parse_label(text: &str) -> Result<(String, Option<String>), String> {
     if label.0.is_empty() { Err("the key is missing".to_owned()) } else { Ok(label) }
 }
 
-/// Describes the data that existed only on a node that has been removed.
-fn lost_volumes(node: &Node) -> String {
-    let volumes = needed_data(node);
-    if volumes.is_empty() {
-        return String::new();
-    }
-    format!("; its services have lost this data: {}", volumes.join(", "))
-}
-
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
@@ -219,11 +210,8 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
             each(app, &args.nodes.nodes, |node| async move {
                 // Read before the removal, because the record of the node lists its volumes.
                 let known = if args.force { app.api.node(&node).await.ok() } else { None };
-                if let Some(known) = &known {
-                    warn_of_loss(app, known);
-                }
                 remove(app, &node, args.force).await?;
-                let lost = known.map(|node| lost_volumes(&node)).unwrap_or_default();
+                let lost = report_loss(app, known.unwrap_or_default()).await;
                 app.report(&format!("{node} removed{lost}\n"))
             })
             .await?;
@@ -255,17 +243,23 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
     replacements::wait(app, moved, args.wait.wait_timeout.saturating_sub(started.elapsed())).await
 }
 
+/// Warns of the data that existed only on a removed node, and returns it as the end of the command's report.
+///
 /// `--force` is the confirmation, because the refusal without it names the data before any other obstacle.
-fn warn_of_loss(app: &App, node: &Node) {
-    let (data, name) = (needed_data(node), name(node));
+async fn report_loss(app: &App, mut node: Node) -> String {
+    // Backups that cannot be listed may have been lost with the node.
+    let saved = suggest_restores(app, &node, None).await.unwrap_or_default();
+    node.data.retain(|one| !saved.contains(&one.source));
+    let (data, name) = (needed_data(&node), name(&node));
     if data.is_empty() {
-        return;
+        return String::new();
     }
     app.terminal.print_stderr(&format!(
         "warning: {name} has the only copy of {}\nIts replicas start with empty volumes, unless skein service ps shows that they \
          wait for skein volume restore.",
         data.join(", ")
     ));
+    format!("; its services have lost this data: {}", data.join(", "))
 }
 
 async fn remove(app: &App, node: &str, force: bool) -> Result<(), Failure> {

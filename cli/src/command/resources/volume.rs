@@ -5,6 +5,7 @@
 mod forget;
 mod relocate;
 mod restore;
+pub mod undeployed;
 
 use std::time::Duration;
 

@@ -164,6 +164,7 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
     }
     report_lost_homes(app, &lost).await?;
     let rest = app.api.node(node).await?;
+    let undeployed = super::undeployed::suggest_restores(app, &rest, args.to.as_deref()).await?;
     let stranded: BTreeSet<_> =
         unsaved(&rest, &backups).map(|data| &data.owner).filter(|name| !all.contains(*name)).collect();
     let retry = if failures.is_empty() { "" } else { "\nnext: fix the causes above and retry" };
@@ -175,6 +176,7 @@ async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), F
         )
     };
     match failures.len() + stranded.len() {
+        0 if !undeployed.is_empty() => Ok(()),
         0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
         count => Err(Failure::Failed(format!(
             "{count} of {} replicas were not restored{retry}{abandon}",
