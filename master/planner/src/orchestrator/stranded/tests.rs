@@ -188,10 +188,16 @@ fn slots_that_have_swapped_places_do_not_block_the_next_update() {
     let mut cluster = Cluster::new(1);
     let service = cluster.create(alone(1));
     cluster.settle();
-    let mut slow = with_image(alone(2), "skein-sample:2");
-    slow.update.monitor = Duration::from_mins(5);
-    cluster.update(service, slow);
-    roll(&mut cluster, service, 60);
+    cluster.update(service, with_image(alone(2), "skein-sample:2"));
+    cluster.settle();
+    let second = cluster.live(service)[1].id;
+    cluster.pass(super::PLACEMENT_TIMEOUT);
+    // Either pending instance may get the node, depending on their IDs.
+    cluster.settle_with(|cluster| {
+        let mut plan = cluster.plan().plan;
+        plan.place.iter_mut().for_each(|placement| placement.instance = second);
+        plan
+    });
     let serving = cluster.live(service).into_iter().find(|one| one.is_ready()).map(|one| one.slot);
     assert_eq!((phase(&cluster, service), serving), (Some(RolloutPhase::Running), Some(Slot::Number(2))));
     cluster.update(service, with_image(alone(2), "skein-sample:3"));
