@@ -59,10 +59,13 @@ pub(super) fn find(
                 record.instance > one.created_revision
                     && record.generation == one.spec.container.volume_generation(one.generation)
             });
-            let mount = old.and_then(|old| at(old, record));
-            if mount.is_some_and(|mount| is_dispensable(state, mount, &new.container.mounts))
+            // A path that has become read-only at home is no longer data, so a snapshot may take its place.
+            let was_source = old
+                .and_then(|old| at(old, record))
+                .is_some_and(|one| one.kind == MountKind::Files && one.read_only);
+            if was_source
                 || (is_anonymous && !is_attached)
-                || (old.is_some() && !provides(mount, record))
+                || old.is_some_and(|old| !provides(at(old, record), record))
             {
                 continue;
             }
@@ -87,15 +90,6 @@ pub(super) fn find(
         found.extend(report.filter(|report| report.has_data).map(|_| sentence(&record, &instead)));
     }
     found
-}
-
-/// Whether the service loses no data without this mount. A path that has become read-only at home is no longer data,
-/// and one inside another path stays visible through that, unless a move has given each its own volume.
-fn is_dispensable(state: &ClusterState, old: &Mount, new: &[Mount]) -> bool {
-    let is_covered = || new.iter().any(|one| Path::new(&one.target).starts_with(&old.target));
-    let has_moved = || new.iter().chain([old]).any(|one| state.volumes().moved_to(one).is_some());
-    (old.kind == MountKind::Files && old.read_only)
-        || (old.is_implied_by(new) && !is_covered() && !has_moved())
 }
 
 /// Whether the service could only read data that another one keeps. A writer would continue in its container's files.
@@ -158,7 +152,6 @@ fn unreported<'a>(state: &'a ClusterState, new: &ServiceSpec) -> Vec<(StorageUse
     };
     let mut found = Vec::new();
     let volumes = service.spec.local_volumes().filter(|mount| mount.options.files.is_some());
-    let volumes = volumes.filter(|mount| !is_dispensable(state, mount, &new.container.mounts));
     for mount in volumes.filter(|mount| new.protects(&mount.target) && !is_recorded(mount)) {
         for &node in &nodes {
             let record = DataRecord {

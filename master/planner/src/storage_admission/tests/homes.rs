@@ -140,22 +140,3 @@ fn a_new_service_follows_the_anonymous_volume_of_docker_compose() {
         site.runs_on(site.at_home(node, project("shop_db", &[])), node);
     }
 }
-
-#[test]
-fn an_inner_path_may_lose_its_mount_only_if_the_outer_one_shows_it() {
-    for (path, is_shown) in [("/srv/shop/data/logs", true), ("/srv/shop/logs", false)] {
-        let mut site = SurveyedCluster::with_data(&[("n2", path), ("n2", DATA), ("n2", HOME)]);
-        let outer_only = site.at_home("n2", copied("shop_db"));
-        let (mut both, mut inner) = (outer_only.clone(), outer_only.container.mounts[0].clone());
-        inner.source.push_str(".logs");
-        inner.target.push_str("/logs");
-        inner.options.home.as_mut().unwrap().path = path.to_owned();
-        both.container.mounts.push(inner);
-        site.runs_on(both, "n2");
-        if is_shown {
-            site.runs_on(outer_only, "n2");
-        } else {
-            site.rejects(outer_only, "no mount there");
-        }
-    }
-}
