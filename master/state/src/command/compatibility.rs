@@ -189,6 +189,17 @@ fn level_of_recovery(command: &RecoveryCommand) -> FeatureLevel {
     }
 }
 
+fn level_of_access(command: &AccessCommand) -> FeatureLevel {
+    match command {
+        AccessCommand::SetSecret { defer_rollout: true, .. } => FeatureLevel::THIRD,
+        AccessCommand::SetUser { user } if user.restricted => FeatureLevel::FOURTH,
+        AccessCommand::SetUser { user } => {
+            user.privileges.iter().copied().map(level_of_privilege).fold(FeatureLevel::SECOND, Ord::max)
+        }
+        _ => FeatureLevel::SECOND,
+    }
+}
+
 const fn level_of_volume_work(work: Option<&VolumeWork>) -> FeatureLevel {
     match work {
         Some(VolumeWork::Replicate | VolumeWork::Forget { .. }) => FeatureLevel::SIXTH,
@@ -205,9 +216,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::VolumeTask(update) => level_of_volume_work(update.task.as_ref().map(|task| &task.work)),
         CommandKind::Data(DataCommand::Recreate(_)) => FeatureLevel::SIXTH,
         CommandKind::Image(crate::workloads::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
-        CommandKind::SetOwner { kind: _, name: _, stacks: _ }
-        | CommandKind::Image(_)
-        | CommandKind::Access(AccessCommand::SetSecret { defer_rollout: true, .. }) => FeatureLevel::THIRD,
+        CommandKind::SetOwner { kind: _, name: _, stacks: _ } | CommandKind::Image(_) => FeatureLevel::THIRD,
         CommandKind::WithdrawNode { id: _, cause: _ }
         | CommandKind::RestartInstance { id: _, instance: _, successor: _ }
         | CommandKind::Sizing(_) => FeatureLevel::FOURTH,
@@ -216,14 +225,9 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::ConcludeDeployment(_)
         | CommandKind::Maintenance(_)
         | CommandKind::ControlPool { .. } => FeatureLevel::FOURTH,
-        CommandKind::Access(AccessCommand::SetUser { user }) if user.restricted => FeatureLevel::FOURTH,
-        CommandKind::Access(AccessCommand::SetUser { user }) => {
-            user.privileges.iter().copied().map(level_of_privilege).fold(FeatureLevel::SECOND, Ord::max)
-        }
+        CommandKind::Access(command) => level_of_access(command),
         CommandKind::Recovery(command) => level_of_recovery(command),
-        CommandKind::Access(_) | CommandKind::Volumes(_) | CommandKind::CompareStates { replaced: _ } => {
-            FeatureLevel::SECOND
-        }
+        CommandKind::Volumes(_) | CommandKind::CompareStates { replaced: _ } => FeatureLevel::SECOND,
         CommandKind::Network(NetworkCommand::Report { status: Some(status), .. }) if status.ipv6 => {
             FeatureLevel::SIXTH
         }
