@@ -3,9 +3,9 @@
 //! Invariant: it only suggests restores, because the cluster knows neither the constraints of a removed service nor
 //! whether it is still wanted. No suggestion concerns a deployed service, whose current data it would replace.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
-use skein_master_state::state::volumes::is_host_path_name;
+use skein_master_state::state::volumes::{HostPath, is_host_path_name};
 use skein_output::{
     node, service, text,
     volume::{replica, short_id},
@@ -56,11 +56,12 @@ fn has_host_paths(backup: &VolumeBackup) -> bool {
 
 /// A dump lists no volumes, and stands for all data of its replica.
 fn contains(backup: &VolumeBackup, data: &NodeData) -> bool {
+    let is_saved = |path| backup.volumes.contains(&HostPath::new(&backup.stack, path).name);
     backup.slot > 0
         && replica(backup) == data.owner
         && (backup.volumes.is_empty()
             || backup.volumes.contains(&data.source)
-            || (data.kind() == DataKind::BindMount && has_host_paths(backup)))
+            || (data.kind() == DataKind::BindMount && Path::new(&data.source).ancestors().any(is_saved)))
 }
 
 /// Only volumes can be restored without a service. Each is named, because several backups may share it.
@@ -70,5 +71,26 @@ fn next_step(backup: &VolumeBackup, source: &str, to: &str) -> String {
         format!("next: deploy {} again, then run {restore}", backup.service)
     } else {
         format!("next: {restore} --volume {source}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_contains_only_the_host_paths_below_those_that_it_lists() {
+        let backup = VolumeBackup {
+            stack: "shop".to_owned(),
+            service: "shop_db".to_owned(),
+            slot: 1,
+            volumes: vec!["shop_host.srv.a".to_owned()],
+            ..VolumeBackup::default()
+        };
+        let found = ["/srv/a", "/srv/a/logs", "/srv/b", "/srv"].map(|source| {
+            let (owner, source, kind) = (replica(&backup), source.to_owned(), DataKind::BindMount.into());
+            contains(&backup, &NodeData { owner, source, kind, ..NodeData::default() })
+        });
+        assert_eq!(found, [true, true, false, false]);
     }
 }

@@ -32,7 +32,8 @@ pub struct HostPath<'a> {
 }
 
 impl<'a> HostPath<'a> {
-    fn new(stack: &str, path: &'a Path) -> Self {
+    #[must_use]
+    pub fn new(stack: &str, path: &'a Path) -> Self {
         let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || *byte == b'-' {
             true => char::from(*byte).to_string(),
             false => format!("_{byte:02x}"),
