@@ -181,7 +181,7 @@ impl Route {
                 RouteAttribute::Gateway(RouteAddress::Inet(via)) => route.via = Some(via),
                 RouteAttribute::PrefSource(RouteAddress::Inet(source)) => route.source = Some(source),
                 RouteAttribute::Destination(RouteAddress::Inet6(base)) => {
-                    route.to = network(in_plan(base.into()))
+                    route.to = network(in_plan(base.into()));
                 }
                 RouteAttribute::Gateway(RouteAddress::Inet6(via)) => route.via = Some(in_plan(via.into())),
                 RouteAttribute::Oif(link) if header.kind != RouteType::Unreachable => route.link = Some(link),
