@@ -77,10 +77,10 @@ fn uninstall(folder: &Path, secrets: &Path, docker_host: &str) -> Result<(), (u8
 
 /// A failure must not keep the rest of the network on the machine.
 #[tokio::main(flavor = "current_thread")]
-async fn release_docker(docker: &DockerRuntime, folder: &Path) {
+async fn release_docker(docker: &DockerRuntime, directory: &Path) {
     let announce = |id: &str, name: &str| {
         eprintln!("stopping {name}, which needs Skein's network");
-        if let Err(error) = checkpoint::note_disconnection(folder, &[id]) {
+        if let Err(error) = checkpoint::note_disconnection(directory, &[id]) {
             eprintln!("warning: {name} may need skein compose start after a reinstallation: {error}");
         }
     };

@@ -137,7 +137,7 @@ pub(crate) fn add_address(link: u32, local: Ipv4Addr, peer: Ipv4Addr) -> io::Res
     unless(Errno::EXIST, Netlink::route()?.change(request, NLM_F_CREATE | NLM_F_EXCL)).map(drop)
 }
 
-/// The address is usable at once, without duplicate address detection.
+/// The address is usable immediately, without duplicate address detection.
 pub(crate) fn add_ipv6_address(link: u32, address: IpAddr) -> io::Result<()> {
     let mut message = AddressMessage::default();
     let header = &mut message.header;

@@ -79,10 +79,10 @@ pub fn save(folder: &Path, checkpoint: &AgentCheckpoint) -> io::Result<()> {
 ///
 /// # Errors
 /// The checkpoint cannot be read or written.
-pub fn note_disconnection(folder: &Path, containers: &[&str]) -> io::Result<()> {
-    let mut checkpoint = decode(&fs::read(folder.join(FILE))?).map_err(io::Error::other)?;
+pub fn note_disconnection(directory: &Path, containers: &[&str]) -> io::Result<()> {
+    let mut checkpoint = decode(&fs::read(directory.join(FILE))?).map_err(io::Error::other)?;
     checkpoint.records.values_mut().for_each(|record| record.note_disconnection(containers));
-    save(folder, &checkpoint)
+    save(directory, &checkpoint)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ impl Table {
              ip6 daddr {instances} ct status snat,dnat goto allow"
         );
         table.hook("check", "filter hook prerouting priority -95", rules);
-        // On a node without a route to the outside, the reset makes a client try IPv4 at once.
+        // On a node without a route to the outside, the reset makes a client try IPv4 immediately.
         let rules = format!(
             "{seeks_gateway} goto allow
              ct state invalid counter drop
