@@ -115,7 +115,7 @@ test-all-unit: ## Run `make check` with its slow repetitions
 	SKEIN_TEST_ALL=1 tests/run.sh --unit $(ARGS)
 
 test-all-simulator: build-checked ## Run 2,000 seeds of the simulator
-	$(TARGET)/checked/simulator 0 --count 2000
+	seq 0 500 1500 | xargs -n 1 -P "$$(nproc)" $(TARGET)/checked/simulator --count 500
 	$(TARGET)/checked/simulator 0 --count 100 --workload unattended
 
 test-all-system: setup build-checked ## Run `make test-system` with its slow repetitions, on optimized binaries
