@@ -9,16 +9,18 @@ use super::check;
 /// A table cell on the performance page: the start of the first such row, and the column, counted from 0.
 type SourceCell = (&'static str, usize);
 
+const FIRST_UP: &str = "| First `compose up -d`";
 const REBUILD: &str = "| `up -d --build`";
 /// For each row of the README's table, its start, and the source of each number in its result.
 const SOURCES: &[(&str, &[SourceCell])] = &[
-    ("| First `compose up -d`", &[("| First `compose up -d`", 4)]),
+    (FIRST_UP, &[(FIRST_UP, 2), ("| | `up` returns", 2), (FIRST_UP, 3)]),
     ("| `compose up -d --build`", &[(REBUILD, 2), ("| | the command returns", 2), (REBUILD, 3)]),
     ("| Tenfold load", &[("| CPU-bound server", 1), ("| CPU-bound server", 3)]),
     ("| CPU per HTTP request", &[("| `http`", 2), ("| `http`", 3)]),
     ("| Leader lost", &[("| The leader's process is killed", 3), ("| The leader's machine goes silent", 3)]),
     ("| One of three machines", &[("| A follower's machine loses power", 3)]),
     ("| Committed writes", &[("| 16 |", 3), ("| 256 |", 3)]),
+    ("| Skein's memory", &[("| Total |", 1)]),
 ];
 
 #[test]
