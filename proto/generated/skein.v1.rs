@@ -24043,7 +24043,7 @@ pub mod stack_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/StartStack", request.into_request()).await
         }
-        /// Replaces the containers of services with rolling updates, each after its dependencies, and starts stopped ones.
+        /// Restarts services with rolling updates, each after its dependencies, and starts stopped ones.
         pub async fn restart_stack(
             &mut self,
             request: impl tonic::IntoRequest<super::RestartStackRequest>,
@@ -24153,7 +24153,7 @@ pub mod stack_service_server {
             tonic::Response<super::StartStackResponse>,
             tonic::Status,
         >;
-        /// Replaces the containers of services with rolling updates, each after its dependencies, and starts stopped ones.
+        /// Restarts services with rolling updates, each after its dependencies, and starts stopped ones.
         async fn restart_stack(
             &self,
             request: tonic::Request<super::RestartStackRequest>,
