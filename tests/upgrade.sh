@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a cluster from each of these releases to this build and back, under load: make upgrade-test
 #
-#   tests/upgrade.sh RELEASE...     0.5, 0.4, 0.3, 0.2 or 0.1; or a later commit, or a directory with its binaries
+#   tests/upgrade.sh RELEASE...     0.1 to 0.6; or a later commit, or a directory with its binaries
 #
 # Each commit is built once. SKEIN_EARLIER in the environment replaces the arguments.
 
@@ -31,6 +31,7 @@ for release in ${SKEIN_EARLIER:-"$@"}; do
         0.3) commit=7f2ac53c flags=() ;;
         0.4) commit=fe8d114e flags=() ;;
         0.5) commit=07932084 flags=() ;;
+        0.6) commit=b2a53ec3 flags=() ;;
         *) commit="$release" flags=() ;;
     esac
     binaries="$release"

@@ -1,4 +1,4 @@
-//! Manages a project that has a home with the earlier CLI, which knows only copies.
+//! Manages a project that has a home with the earlier CLI, which knew only copies before version 0.6.
 //!
 //! Invariant: whichever checkout a command comes from, the containers write to the files of the home.
 
@@ -9,6 +9,8 @@ use crate::{
     machines::{BINARIES, Machine},
 };
 
+/// The feature level of version 0.6.
+const HOMES_LEVEL: u32 = 6;
 const COMPOSE_FILE: &str = "services:
   app:
     image: box:1
@@ -33,7 +35,7 @@ struct HomeProject<'a> {
 }
 
 /// The cluster must be upgraded, and the first two masters must be on nodes.
-pub(super) async fn run(cluster: &Deployment) -> Result<()> {
+pub(super) async fn run(cluster: &Deployment, earlier_level: u32) -> Result<()> {
     let [home, other] = [0, 1].map(|index| &cluster.masters[index].machine);
     other.import_busybox().await?;
     for (machine, row) in [(home, "home"), (other, "stale")] {
@@ -63,13 +65,17 @@ pub(super) async fn run(cluster: &Deployment) -> Result<()> {
     other.run("rm -r wiki/data wiki/single").await?;
     project.check(other, &["down", "up -d"]).await?;
 
-    // The masters cannot tell whether the earlier CLI has sent other source files than the home has.
+    // The masters cannot tell whether a CLI without homes has sent other source files than the home has.
     home.run("cd wiki; echo 1 >data/code; git init -q; git add data/code").await?;
     compose(home, BINARIES, "up -d").await?;
     other.run("mkdir wiki/data; echo 2 >wiki/data/code").await?;
     for machine in [home, other] {
         let result = compose(machine, EARLIER_BINARIES, "up -d").await.map_err(|error| error.to_string());
-        ensure!(result.as_ref().is_err_and(|text| text.contains("only in the project's home")), "{result:?}");
+        if earlier_level < HOMES_LEVEL {
+            ensure!(result.as_ref().is_err_and(|text| text.contains("only in the project's home")), "{result:?}");
+        } else if machine.name() == home.name() {
+            ensure!(result.is_ok(), "{result:?}");
+        }
         project.check(machine, &["stop", "start"]).await?;
     }
     ensure!(home.read("wiki/data/code")? == "1\n", "another checkout has changed a file of the home");

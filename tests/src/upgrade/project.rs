@@ -55,7 +55,8 @@ secrets: {{ password: {{ file: password.txt }} }}
 pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
     let setup = DeploymentSetup { earlier: Some(earlier.to_owned()), ..DeploymentSetup::default() };
     let cluster = Deployment::start(3, 2, &setup).await?;
-    let mounts_files_alike = cluster.client.status(0).await?.supported_level >= SINGLE_FILES_LEVEL;
+    let earlier_level = cluster.client.status(0).await?.supported_level;
+    let mounts_files_alike = earlier_level >= SINGLE_FILES_LEVEL;
     let server = &cluster.masters[0].machine;
     server.import_busybox().await?;
     let files = "touch single.db; echo first >site.conf; echo MODE=live >.env; echo example >password.txt";
@@ -95,7 +96,7 @@ pub async fn run(earlier: &Path) -> Result<UpgradeReport> {
     }
     manage_with_earlier_cli(&cluster, rows).await?;
     if mounts_files_alike {
-        home::run(&cluster).await?;
+        home::run(&cluster, earlier_level).await?;
     }
     if report.is_clean() {
         cluster.machines.passed();
