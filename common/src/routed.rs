@@ -24,6 +24,9 @@ pub use self::{
     },
 };
 
+/// These versions crash when a container leaves the network of a plugin.
+pub const BROKEN_DOCKER_VERSIONS: [&str; 3] = ["29.0.0", "29.0.1", "29.0.2"];
+
 /// How the containers of an instance are connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum InstanceNetwork {

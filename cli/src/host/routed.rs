@@ -2,7 +2,7 @@
 
 use std::{net::UdpSocket, path::Path};
 
-use skein_common::routed::TUNNEL_PORT;
+use skein_common::routed::{BROKEN_DOCKER_VERSIONS, TUNNEL_PORT};
 use skein_output::check::{
     CheckResult,
     CheckStatus::{self, Failed, Warning},
@@ -12,8 +12,6 @@ use super::{address, unit::execute};
 
 /// The label of the addresses that the agent adds in a routed cluster.
 const ADDRESS_LABEL: &str = "lo:skein-routed";
-/// These versions crash when a container leaves the network of a plugin.
-const BROKEN_DOCKER: [&str; 3] = ["29.0.0", "29.0.1", "29.0.2"];
 
 pub fn is_active() -> bool {
     address::interfaces().iter().any(|(name, _)| name == ADDRESS_LABEL)
@@ -25,7 +23,7 @@ pub fn check(docker_version: &str, will_route: bool) -> CheckResult {
     if execute("nft", &["--version"]).is_err() {
         return severity.of("network", "routed networks need nft", "install the package nftables");
     }
-    if BROKEN_DOCKER.contains(&docker_version) {
+    if BROKEN_DOCKER_VERSIONS.contains(&docker_version) {
         let message = format!("Docker {docker_version} crashes on routed networks");
         return severity.of("network", message, "upgrade Docker");
     }

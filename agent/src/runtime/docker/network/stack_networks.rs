@@ -12,6 +12,7 @@ use bollard::{
     query_parameters::{ListContainersOptions, ListNetworksOptions},
 };
 use skein_agent_network::driver::NAME as DRIVER;
+use skein_common::routed::BROKEN_DOCKER_VERSIONS;
 use tokio::{sync::Mutex, time::Instant};
 
 use crate::runtime::{
@@ -19,8 +20,6 @@ use crate::runtime::{
     docker::{call_error::CallError, connection::EngineConnection},
 };
 
-/// These versions crash when a container leaves the network of a plugin.
-const BROKEN_ENGINES: [&str; 3] = ["29.0.0", "29.0.1", "29.0.2"];
 /// Longer than the creation of a container can take.
 const RESERVED_FOR: Duration = Duration::from_mins(10);
 
@@ -84,7 +83,7 @@ pub(super) async fn create(
     let engine =
         connection.call(connection.limits.read, |docker| async move { docker.version().await }).await;
     let version = engine.map_err(|error| error.on_read("version"))?.version.unwrap_or_default();
-    if BROKEN_ENGINES.contains(&version.as_str()) {
+    if BROKEN_DOCKER_VERSIONS.contains(&version.as_str()) {
         return Err(RuntimeError::Rejected(format!(
             "Docker {version} crashes with network plugins; upgrade Docker"
         )));
