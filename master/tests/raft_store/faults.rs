@@ -2,13 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use skein_master_consensus::store::{ProposeError, RaftTiming, ReadError};
-
+use skein_master_consensus::{
+    raft::codec::{self, AppendMessage, LogPosition, StoredVote},
+    store::{ProposeError, RaftTiming, ReadError},
+};
+use skein_proto::v1;
 use tokio::time::timeout;
 
 use super::{
     gate::{LinkState, ONE_WAY},
     harness::{StoreTestCluster, register, register_once, retry_until_some, without_elections},
+    strangers::{call, client},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -300,5 +304,32 @@ async fn wiped_member_with_another_initial_list_waits_and_rejoins_without_it() {
     cluster.kill(wiped).await;
     cluster.restart_with(wiped, Vec::new()).await;
     cluster.until(wiped, |state| state.node_count() == 5).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wiped_member_survives_a_heartbeat_from_before_its_demotion() {
+    // The test plays the leader, so that it chooses the order of the messages.
+    let mut cluster = StoreTestCluster::start(1).await;
+    let wiped = cluster.add_waiting().await;
+    let heartbeat = async |term, is_learner| {
+        let append = AppendMessage {
+            vote: StoredVote { term, member: 5, committed: true },
+            previous: Some(LogPosition { term: 1, index: 6 }),
+            committed: None,
+            entries: Vec::new(),
+            acknowledged: 7,
+            may_be_empty: Some(is_learner),
+        };
+        let request = v1::AppendEntriesRequest { payload: codec::encode_append(&append).unwrap().into() };
+        let stream = call(&cluster, wiped, tokio_stream::once(request));
+        client(&cluster, wiped).await.append_entries(stream).await?.into_inner().message().await
+    };
+    assert_eq!(heartbeat(1, false).await.unwrap_err().code(), tonic::Code::FailedPrecondition);
+    heartbeat(1, true).await.unwrap();
+    heartbeat(1, false).await.unwrap();
+    // A later leader that relies on the lost entries has not demoted it.
+    heartbeat(2, false).await.unwrap_err();
+    assert!(cluster.fatal(wiped).await.contains("has acknowledged the log up to 6"));
     cluster.stop().await;
 }

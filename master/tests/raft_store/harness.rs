@@ -24,6 +24,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::gate::{FaultProxy, LinkState, Received};
+use crate::ports::ReservedPort;
 
 /// Timeout for every wait; long enough for a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -127,8 +128,8 @@ impl StoreTestCluster {
 
     /// Allocates the ports and the data directory for another master.
     async fn place(&mut self) -> TcpListener {
-        let inside = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let outside = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let inside = listen().await;
+        let outside = listen().await;
         let number = self.nodes.len() + 1;
         let member = MemberNode {
             name: format!("m{number}"),
@@ -202,7 +203,7 @@ impl StoreTestCluster {
 
     /// Gives a stopped master another address, which all masters are given at their next start.
     pub async fn relocate(&mut self, node: usize) {
-        let outside = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let outside = listen().await;
         let place = &mut self.nodes[node];
         place.member.cluster_address = outside.local_addr().unwrap().to_string();
         place.gate = FaultProxy::new(outside, place.inside);
@@ -358,6 +359,11 @@ impl StoreTestCluster {
             assert_eq!(*self.nodes[node].fatal.lock().unwrap(), Vec::<String>::new());
         }
     }
+}
+
+/// The port stays reserved, so no other test takes it while its master is stopped.
+async fn listen() -> TcpListener {
+    TcpListener::bind(("127.0.0.1", ReservedPort::reserve().unwrap().keep())).await.unwrap()
 }
 
 fn copy_folder(from: &Path, to: &Path) {

@@ -36,6 +36,8 @@ struct Flags {
     required_log: OnceLock<LogPosition>,
     /// The latest term in which a candidate had the required log; 0 if there is none.
     endorsed_term: AtomicU64,
+    /// The latest term whose leader has allowed this process to lack data; 0 if there is none.
+    excused_term: AtomicU64,
 }
 
 impl ConsensusAdmission {
@@ -105,6 +107,18 @@ impl ConsensusAdmission {
     #[must_use]
     pub fn admits_leader(&self, may_be_empty: Option<bool>) -> bool {
         self.admits(may_be_empty != Some(false))
+    }
+
+    /// Records that the leader of `term` does not rely on what this master acknowledged before it started.
+    pub fn excuse_lost_entries(&self, term: u64) {
+        self.0.excused_term.fetch_max(term, Ordering::AcqRel);
+    }
+
+    /// This holds for the rest of the term, because heartbeats and entries use separate connections: a heartbeat from
+    /// before a demotion can arrive after the first message for the learner.
+    #[must_use]
+    pub fn may_lack_entries_in(&self, term: u64) -> bool {
+        term <= self.0.excused_term.load(Ordering::Acquire)
     }
 
     fn admits(&self, is_safe: bool) -> bool {

@@ -377,6 +377,10 @@ impl AppendRequestStream {
     fn read(&self, payload: &[u8]) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         let append: AppendMessage = decode(FrameKind::Append, payload)?;
         let admission = &self.store.0.admission;
+        // No quorum depends on the log of a learner. This comes before the admission, which other streams also see.
+        if append.may_be_empty == Some(true) {
+            admission.excuse_lost_entries(append.vote.term);
+        }
         if !admission.is_open_in(append.vote.term) && !admission.admits_leader(append.may_be_empty) {
             return Err(no_data_error());
         }
@@ -397,9 +401,8 @@ impl AppendRequestStream {
     fn check_acknowledged_entries(&self, append: &AppendMessage) -> Result<(), Status> {
         let (term, next) = self.store.0.log.term_and_next_index();
         let known = next.max(self.store.changed().borrow().0 + 1);
-        // No quorum depends on the log of a learner.
-        let is_trusted = append.may_be_empty == Some(true);
-        if is_trusted || append.vote.term < term || append.acknowledged <= known {
+        let is_excused = self.store.0.admission.may_lack_entries_in(append.vote.term);
+        if is_excused || append.vote.term < term || append.acknowledged <= known {
             return Ok(());
         }
         let reason = format!(
