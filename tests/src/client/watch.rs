@@ -67,14 +67,10 @@ impl Watcher {
         self.history.lock().clone()
     }
 
-    /// Returns the last known state of every instance.
+    /// Returns the last known state of every instance, or nothing until the snapshot is complete.
     #[must_use]
     pub fn instances(&self) -> BTreeMap<String, Instance> {
-        let mut now = BTreeMap::new();
-        for seen in self.history() {
-            replay(&mut now, &seen);
-        }
-        now
+        instances_after(&self.history())
     }
 
     /// Returns the latest revision that was received.
@@ -186,6 +182,15 @@ fn is_live(instance: &Instance) -> bool {
     instance.desired() == Desired::Run && !instance.lost && !ended
 }
 
+/// A part of a snapshot is no state that the cluster ever had. Its remaining instances would later look new.
+fn instances_after(history: &[HistoryEntry]) -> BTreeMap<String, Instance> {
+    let mut now = BTreeMap::new();
+    if history.iter().any(|seen| matches!(seen, HistoryEntry::Synced(_))) {
+        history.iter().for_each(|seen| replay(&mut now, seen));
+    }
+    now
+}
+
 fn replay(now: &mut BTreeMap<String, Instance>, seen: &HistoryEntry) {
     match seen {
         HistoryEntry::Snapshot(instance) => {
@@ -261,4 +266,17 @@ fn convert(message: Message) -> HistoryEntry {
 
 fn push(seen: &Mutex<Vec<HistoryEntry>>, news: HistoryEntry) {
     seen.lock().push(news);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_appears_as_a_whole() {
+        let part =
+            |id: &str| HistoryEntry::Snapshot(Box::new(Instance { id: id.into(), ..Instance::default() }));
+        let history = [part("ready"), part("stopped"), HistoryEntry::Synced(9)];
+        assert_eq!([1, 2, 3].map(|received| instances_after(&history[..received]).len()), [0, 0, 2]);
+    }
 }
