@@ -150,23 +150,33 @@ async fn new_leader_receives_the_usage_history() {
         }
     };
     drop(session);
-    let (mut session, _) = master.accept_hello().await;
-    session.welcome(4, often).await;
-    let history = loop {
-        match session.next().await {
-            Some(session_request::Message::History(history)) => break history,
-            Some(_) => {
-                session
-                    .send(session_response::Message::Heartbeat(v1::HeartbeatAnswer {
-                        term: 4,
-                        ..Default::default()
-                    }))
-                    .await;
+    // The leader of the second epoch is the same, but has lost its measurements.
+    for epoch in [0, 1] {
+        let (mut session, _) = master.accept_hello().await;
+        let welcome = v1::Welcome {
+            cluster_id: cluster().to_string(),
+            term: 4,
+            epoch,
+            heartbeat_interval: Some(duration_to_wire(often)),
+            ..v1::Welcome::default()
+        };
+        session.send(session_response::Message::Welcome(welcome)).await;
+        let history = loop {
+            match session.next().await {
+                Some(session_request::Message::History(history)) => break history,
+                Some(_) => {
+                    session
+                        .send(session_response::Message::Heartbeat(v1::HeartbeatAnswer {
+                            term: 4,
+                            ..Default::default()
+                        }))
+                        .await;
+                }
+                None => panic!("the session ended before the past was told"),
             }
-            None => panic!("the session ended before the past was told"),
-        }
-    };
-    assert_eq!(history.moments[0].host.as_ref().unwrap().at, measured);
+        };
+        assert_eq!(history.moments[0].host.as_ref().unwrap().at, measured);
+    }
     agent.stop().await;
 }
 

@@ -1,8 +1,8 @@
 //! Runs the leader-only tasks, and gives the rest of the process access to them.
 //!
-//! Invariant: leader-only tasks exist only inside [`LeadershipRole::LeaderTerm`], and leaving that variant waits for them to finish.
-//! They see a state at least as recent as the first entry of their term, because no task starts and no agent or caller
-//! is admitted until a linearizable read has completed. Leadership is not a lock; only the log is authoritative.
+//! Invariant: leader-only tasks exist only inside a [`LeaderPeriod`], and ending it waits for them to finish.
+//! No task starts, and no agent or caller is admitted, until the state has every command of earlier periods that will
+//! ever be committed. Leadership is not a lock; only the log is authoritative.
 //!
 //! See `master/consensus` for elections.
 
@@ -22,7 +22,7 @@ use skein_master_consensus::{
     state_scans,
     store::{MemberNode, MembershipError, Store},
 };
-use skein_master_leader::LeaderSettings;
+use skein_master_leader::{LeaderSettings, epoch::LeaderEpoch};
 use skein_master_metrics::alerting::AlertFacts;
 use skein_master_planner::liveness::LivenessConfig;
 use skein_master_state::{Command, CommandKind, CommandOutcome, access::AccessCommand, command::Actor};
@@ -64,7 +64,7 @@ const ANNOUNCE_EVERY: Duration = Duration::from_secs(30);
 /// How long a call waits for a newly elected leader to start its tasks.
 const STARTED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The services that the API uses on the leader. Each term starts with new services.
+/// The services that the API uses on the leader. Each epoch starts with new services.
 #[derive(Debug)]
 pub struct LeaderServices {
     /// For the sessions of agents.
@@ -141,19 +141,19 @@ impl LeaderConfig {
     /// finished.
     pub async fn supervise(self, stop: CancellationToken) {
         let mut leadership = self.store.leadership();
-        let mut role = LeadershipRole::Follower;
+        let mut role = LeadershipRole::default();
         loop {
             let (term, is_self) = {
                 let seen = leadership.borrow_and_update();
                 (seen.term, seen.is_self)
             };
-            role = role.follow(&self, is_self.then_some(term)).await;
+            role.follow(&self, is_self.then_some(term)).await;
             tokio::select! {
                 () = stop.cancelled() => break,
                 changed = leadership.changed() => if changed.is_err() { break },
                 () = time_reset::until_due(&self.store), if is_self => {
                     // The leader's tasks hold times in memory, so they start over.
-                    role = role.follow(&self, None).await;
+                    role.follow(&self, None).await;
                     stop.run_until_cancelled(time_reset::propose(&self.store)).await;
                 }
             }
@@ -182,70 +182,70 @@ impl LeaderConfig {
 }
 
 /// The Raft role of this master, with its tasks.
-#[derive(Debug)]
-enum LeadershipRole {
-    Follower,
-    Leader(LeaderTerm),
+#[derive(Debug, Default)]
+struct LeadershipRole {
+    /// The epoch of the current period, or of this process's previous one.
+    epoch: LeaderEpoch,
+    /// `None` on a follower.
+    period: Option<LeaderPeriod>,
 }
 
 #[derive(Debug)]
-struct LeaderTerm {
-    term: u64,
+struct LeaderPeriod {
     services: watch::Sender<Option<ErasedArc<LeaderServices>>>,
     tasks: TermTaskGroup,
 }
 
 impl LeadershipRole {
-    /// Switches to the role for `term` (`None`: not the leader). First waits for the previous term's tasks to finish.
-    async fn follow(self, config: &LeaderConfig, term: Option<u64>) -> Self {
-        let kept = match self {
-            Self::Leader(leader) if Some(leader.term) != term => {
-                leader.stop().await;
-                Self::Follower
-            }
-            role => role,
-        };
-        match (kept, term) {
-            (Self::Follower, Some(term)) => Self::Leader(LeaderTerm::start(config.clone(), term)),
-            (role, _) => role,
+    /// Switches to the role for `term` (`None`: not the leader). First waits for the previous tasks to finish.
+    async fn follow(&mut self, config: &LeaderConfig, term: Option<u64>) {
+        if let Some(period) = self.period.take_if(|_| Some(self.epoch.term) != term) {
+            tracing::info!(term = self.epoch.term, "this master is no longer the leader");
+            period.stop().await;
+        }
+        if let (None, Some(term)) = (&self.period, term) {
+            self.epoch = self.epoch.next(term);
+            self.period = Some(LeaderPeriod::start(config.clone(), self.epoch));
         }
     }
 }
 
-impl LeaderTerm {
-    fn start(config: LeaderConfig, term: u64) -> Self {
+impl LeaderPeriod {
+    fn start(config: LeaderConfig, epoch: LeaderEpoch) -> Self {
         let tasks = TermTaskGroup::default();
         let (services, running) = (config.services.clone(), tasks.clone());
         tasks.spawn(async move {
             tokio::select! {
-                () = start_leader(config, term, running.clone()) => {}
+                () = start_leader(config, epoch, running.clone()) => {}
                 () = running.stopped() => {}
             }
         });
-        Self { term, services, tasks }
+        Self { services, tasks }
     }
 
     async fn stop(self) {
-        tracing::info!(term = self.term, "this master is no longer the leader");
         self.services.send_replace(None);
         self.tasks.end().await;
-        // This term's startup task may have published the services again in the meantime.
+        // This period's startup task may have published the services again in the meantime.
         self.services.send_replace(None);
     }
 }
 
-/// Waits for a state of this term, then starts the leader's tasks.
-async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTaskGroup) {
+/// Waits for a current state, then starts the leader's tasks.
+async fn start_leader(config: LeaderConfig, epoch: LeaderEpoch, tasks: TermTaskGroup) {
     while let Err(error) = config.store.linearize().await {
         tracing::info!(error = &error as &dyn Error, "elected; waiting for a quorum");
         sleep(RETRY_AFTER).await;
+    }
+    if epoch.number > 0 {
+        flush_log(&config.store).await;
     }
     let cluster_id = form_cluster(&config.store, config.forms_routed).await;
     record_tls(&config, &tasks).await;
     let observer = Arc::new(Observer::new(config.store.clone()));
     let sessions = SessionContext {
         cluster_id,
-        term,
+        epoch,
         first_revision: config.store.snapshot().revision(),
         store: config.store.clone(),
         security: config.security.clone(),
@@ -262,8 +262,19 @@ async fn start_leader(config: LeaderConfig, term: u64, tasks: TermTaskGroup) {
     };
     let services = ErasedArc::new(services(&config, sessions));
     start_controllers(&config, &services);
-    tracing::info!(term, "this master is the leader");
+    tracing::info!(term = epoch.term, epoch = epoch.number, "this master is the leader");
     config.services.send_replace(Some(services));
+}
+
+/// Commits an empty command, as an election does. Otherwise, commands of the previous epoch could still be in the log,
+/// and take effect after the new tasks have made their decisions without them.
+async fn flush_log(store: &Store) {
+    let empty =
+        Command::by(Actor::Controller("leader".to_owned()), CommandKind::Observe { reports: Vec::new() });
+    while let Err(error) = store.propose(empty.clone()).await {
+        tracing::info!(error = &error as &dyn Error, "leading again; waiting for a quorum");
+        sleep(RETRY_AFTER).await;
+    }
 }
 
 /// Builds the services that the API uses from the session context.
@@ -284,7 +295,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
     };
     let volumes = VolumeStreams::new("volume tasks", dispatch.registry.clone(), tasks.clone());
     let images = LeaderImages::new(&sessions);
-    let holders = HolderLinks::new(images.clone(), sessions.term);
+    let holders = HolderLinks::new(images.clone(), sessions.epoch);
     let volumes =
         LeaderVolumes::new(config.store.clone(), config.security.clone(), Arc::new(volumes), holders);
     let logs = Arc::new(LogStreams::new("logs", dispatch.registry.clone(), tasks.clone()));
@@ -305,7 +316,7 @@ fn services(config: &LeaderConfig, sessions: SessionContext) -> LeaderServices {
     }
 }
 
-/// Starts the control loops, which stop with the leader's term. Loops that change what runs do not start until an open
+/// Starts the control loops, which stop with the leader's epoch. Loops that change what runs do not start until an open
 /// recovery has finished.
 fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>) {
     let LeaderServices { sessions, measurements, metrics, .. } = &**services;
@@ -318,7 +329,7 @@ fn start_controllers(config: &LeaderConfig, services: &ErasedArc<LeaderServices>
     tasks.spawn_vital("backups", |stop| backups::run(store.clone(), backups, stop));
     tasks.spawn_vital("recorder", |stop| recorder::run(metrics.clone(), stop));
     let stored = config.stored_metrics.clone();
-    tasks.spawn_until_end(stored.follow(store.clone(), measurements.history.clone(), sessions.term));
+    tasks.spawn_until_end(stored.follow(store.clone(), measurements.history.clone(), sessions.epoch));
     tasks.spawn_vital("upgrade", |stop| upgrade::run(store.clone(), stop));
     tasks.spawn_vital("comparison", |stop| state_comparison::run(store.clone(), stop));
     // Users restore volumes during a recovery.

@@ -26,6 +26,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use skein_common::{ClusterId, NodeId, Revision, monitoring::SamplingSettings};
 use skein_master_consensus::store::Store;
 use skein_master_leader::dispatch::DispatchBooks;
+use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_planner::{liveness::LivenessConfig, monitored::MonitoredInstance};
 use skein_proto::v1::{self, session_response::Message};
 use tokio::sync::{Notify, watch};
@@ -75,7 +76,7 @@ pub struct ReportSinks {
 #[derive(Debug)]
 pub struct SessionContext {
     pub cluster_id: ClusterId,
-    pub term: u64,
+    pub epoch: LeaderEpoch,
     /// No leader of an earlier term has had a later revision.
     pub first_revision: Revision,
     pub store: Store,

@@ -7,6 +7,7 @@
 mod fault;
 mod history;
 mod replicas;
+mod stall;
 
 use std::{fmt, time::Duration};
 
@@ -51,7 +52,12 @@ pub async fn run(case: ChaosCase, first_seed: u64, seeds: u64) -> Result<CaseRep
 
 async fn run_once(case: ChaosCase, seed: u64) -> Result<history::HistorySummary> {
     let mut random = StdRng::seed_from_u64(seed);
-    let masters = Deployment::start(fault::MASTERS, 0, &DeploymentSetup::default()).await?;
+    let takes_backups = case == ChaosCase::StallLeader;
+    let masters =
+        Deployment::start(fault::MASTERS, takes_backups.into(), &DeploymentSetup::default()).await?;
+    if takes_backups {
+        stall::prepare(&masters).await?;
+    }
     let history = HistoryRecorder::begin(masters.client.clone()).await?;
     for _ in 0..STRIKES {
         fault::inject_and_repair(case, &masters, &mut random).await?;
@@ -60,6 +66,9 @@ async fn run_once(case: ChaosCase, seed: u64) -> Result<history::HistorySummary>
         history.progress().await?;
     }
     let record = history.end().await;
+    if takes_backups {
+        masters.skein(&["stack", "rm", "app"]).await?;
+    }
     let summary = record.compare(&replicas::converged(&masters).await?);
     if summary.violations.is_empty() {
         masters.machines.passed();

@@ -100,6 +100,8 @@ pub(crate) enum DisconnectReason {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Welcome {
     pub(crate) term: u64,
+    /// How often the leader has restarted its tasks in this term.
+    pub(crate) epoch: u32,
     pub(crate) interval: Duration,
     pub(crate) masters: Vec<String>,
     /// Removed nodes that still have containers on this node's engine.
@@ -120,8 +122,8 @@ pub(crate) struct SessionComponents {
     pub(crate) engine: watch::Receiver<bool>,
     pub(crate) checks: NodeChecks,
     pub(crate) usage: watch::Receiver<UsageReport>,
-    /// The term of the last leader that received the usage history.
-    pub(crate) heard: Option<u64>,
+    /// The term and epoch of the last leader that received the usage history.
+    pub(crate) heard: Option<(u64, u32)>,
     /// The sampling intervals.
     pub(crate) monitoring: watch::Sender<Arc<SamplingSettings>>,
     pub(crate) logs: LogPusher,
@@ -277,6 +279,7 @@ fn read_welcome(wire: v1::Welcome, cluster: ClusterId) -> Result<Welcome, Invali
     }
     Ok(Welcome {
         term: wire.term,
+        epoch: wire.epoch,
         interval: interval.clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL),
         masters: wire.masters,
         join_token: wire.join_token,
@@ -377,7 +380,8 @@ impl SessionLoop<'_> {
                 () = self.machine.due() => self.beat_due = true,
                 _ = beats.tick() => {
                     self.beat_due = true;
-                    self.past_due = self.parts.heard != Some(self.welcome.term) && past_at <= Instant::now();
+                    let leader = (self.welcome.term, self.welcome.epoch);
+                    self.past_due = self.parts.heard != Some(leader) && past_at <= Instant::now();
                 }
             }
         }
@@ -432,9 +436,9 @@ impl SessionLoop<'_> {
         None
     }
 
-    /// Returns the usage history, once per leader.
+    /// Returns the usage history, once per leader's epoch.
     fn history(&mut self) -> Option<v1::UsageHistory> {
-        self.parts.heard = Some(self.welcome.term);
+        self.parts.heard = Some((self.welcome.term, self.welcome.epoch));
         let usage = self.parts.usage.borrow();
         let unwanted = usage.history.moments().len().saturating_sub(self.welcome.history_moments);
         let moments =

@@ -1,6 +1,6 @@
 //! The I/O that controllers request, and the events that report its results.
 //!
-//! Invariant: a driver sends each event to the controller that requested the effect, unless the term has ended.
+//! Invariant: a driver sends each event to the controller that requested the effect, unless the epoch has ended.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -5,10 +5,12 @@
 
 mod alerts;
 mod autoscaler;
+pub mod backup_turns;
 pub mod controller;
 mod deployments;
 pub mod dispatch;
 pub mod effect;
+pub mod epoch;
 pub mod inputs;
 mod liveness;
 mod observer;
@@ -44,7 +46,7 @@ impl LeaderSettings {
     pub const AUTOSCALE_EVERY: Duration = Duration::from_secs(5);
     pub const FULL_PASS_EVERY: Duration = Duration::from_secs(30);
 
-    /// The controllers that start with the term.
+    /// The controllers that start with the epoch.
     #[must_use]
     pub fn observing_controllers(&self, state: &ClusterState, time: LeaderTime) -> Vec<Runner> {
         vec![observer::runner(), liveness::runner(self.liveness.clone(), state, time), alerts::runner()]

@@ -1,7 +1,7 @@
 //! Decides which blocks of stored metrics a master keeps, fetches, summarizes and reads.
 //!
 //! Invariant: a block is immutable, and holds what one leader recorded in one span of time. Of two blocks with the same
-//! span and term, the one that covers more wins. Masters therefore converge, in whatever order they exchange blocks.
+//! span and epoch, the one that covers more wins. Masters therefore converge, in whatever order they exchange blocks.
 //!
 //! See `master/src/measurements/stored` for the files.
 
@@ -59,7 +59,8 @@ impl Tier {
 pub struct BlockId {
     pub tier: Tier,
     pub start: Timestamp,
-    pub term: u64,
+    /// The tag of the leader's epoch. Each epoch starts without samples, so it must not replace another's block.
+    pub epoch: u64,
     /// For samples, the seconds from the start to the last recording. For summaries, the sum over their samples.
     pub coverage: u64,
 }
@@ -67,9 +68,9 @@ pub struct BlockId {
 impl BlockId {
     /// The block that ends with the recording at this time.
     #[must_use]
-    pub fn of_recording(at: Timestamp, term: u64) -> Self {
+    pub fn of_recording(at: Timestamp, epoch: u64) -> Self {
         let start = align(at, Tier::Samples.span());
-        Self { tier: Tier::Samples, start, term, coverage: at.since(start).as_secs() + 1 }
+        Self { tier: Tier::Samples, start, epoch, coverage: at.since(start).as_secs() + 1 }
     }
 
     /// Accepts only names that this type displays.
@@ -81,7 +82,7 @@ impl BlockId {
         let id = Self {
             tier,
             start: Timestamp::from_unix_ms(numbers.next()?),
-            term: numbers.next()?,
+            epoch: numbers.next()?,
             coverage: numbers.next()?,
         };
         (id.coverage <= tier.span().as_secs() && id.to_string() == name).then_some(id)
@@ -94,7 +95,7 @@ impl BlockId {
 
 impl fmt::Display for BlockId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}.{}", self.start.unix_ms(), self.term, self.coverage, self.tier.extension())
+        write!(f, "{}-{}-{}.{}", self.start.unix_ms(), self.epoch, self.coverage, self.tier.extension())
     }
 }
 
@@ -105,7 +106,7 @@ pub struct Retention {
     pub now: Timestamp,
 }
 
-/// The blocks of one term within the span of one summary.
+/// The blocks of one epoch within the span of one summary.
 #[derive(Default)]
 struct Period {
     summary: Option<BlockId>,
@@ -128,14 +129,14 @@ impl BlockSet {
     /// The blocks that no other block replaces, oldest first within each tier.
     fn current(&self) -> Vec<(BlockId, u64)> {
         let latest: BTreeMap<_, _> =
-            self.0.iter().map(|(id, bytes)| ((id.tier, id.start, id.term), (*id, *bytes))).collect();
+            self.0.iter().map(|(id, bytes)| ((id.tier, id.start, id.epoch), (*id, *bytes))).collect();
         latest.into_values().collect()
     }
 
     fn periods(&self) -> BTreeMap<(Timestamp, u64), Period> {
         let mut periods = BTreeMap::<_, Period>::new();
         for (id, _) in self.current() {
-            let period = periods.entry((align(id.start, Tier::Summaries.span()), id.term)).or_default();
+            let period = periods.entry((align(id.start, Tier::Summaries.span()), id.epoch)).or_default();
             match id.tier {
                 Tier::Summaries => period.summary = Some(id),
                 Tier::Samples => {
@@ -184,8 +185,8 @@ impl BlockSet {
     /// The summaries to write, each with its samples. A summary is written again if more samples arrive.
     #[must_use]
     pub fn due_summaries(&self, retention: Retention) -> Vec<(BlockId, Vec<BlockId>)> {
-        let due = |((start, term), period): ((Timestamp, u64), Period)| {
-            let id = BlockId { tier: Tier::Summaries, start, term, coverage: period.sampled };
+        let due = |((start, epoch), period): ((Timestamp, u64), Period)| {
+            let id = BlockId { tier: Tier::Summaries, start, epoch, coverage: period.sampled };
             let is_due = period.sampled > period.summarized()
                 && id.end() + Tier::Samples.span() <= retention.now
                 && !self.wanted_from(Self([(id, 0)].into()), retention).is_empty();

@@ -131,7 +131,7 @@ struct TrackedNode {
     believed: Liveness,
 }
 
-/// The failure detector. Each leader term starts with a new one.
+/// The failure detector. Each leader epoch starts with a new one.
 #[derive(Debug, Clone)]
 pub struct FailureDetector {
     config: LivenessConfig,

@@ -139,7 +139,7 @@ pub type ProviderListings = BTreeMap<PoolId, ProviderListing>;
 
 type Obstacles = BTreeMap<(PoolId, PoolObstacle), String>;
 
-/// In-memory state of the leader's pool controller. Each leader term starts with a new one.
+/// In-memory state of the leader's pool controller. Each leader epoch starts with a new one.
 #[derive(Debug, Clone)]
 pub struct PoolController {
     /// No node is removed before this time, because agents must first reach the new leader.

@@ -24,7 +24,7 @@ const CUT_OFF_PASSES: u32 = 20;
 /// Long enough for a restarted agent or a new leader to find a fault again.
 const HEALTHY_PASSES: u32 = 15;
 
-/// Lives as long as the leader's term.
+/// Lives as long as the leader's epoch.
 #[derive(Debug, Default)]
 pub struct WithdrawalJudge {
     /// For how many consecutive passes a node has deserved to be withdrawn (`true`) or restored.

@@ -1,6 +1,6 @@
 //! The loop that obtains and renews automatic certificates.
 //!
-//! Invariant: at most one task runs for each host, and none outlives the leader's term.
+//! Invariant: at most one task runs for each host, and none outlives the leader's epoch.
 //!
 //! See `skein-master-acme` for the schedule and the protocol.
 

@@ -42,7 +42,7 @@ impl NodeContacts {
         Self { started: Instant::now(), contacts, held: Mutex::default(), renewed_keys: Mutex::default() }
     }
 
-    /// The monotonic time of this term.
+    /// The monotonic time of this epoch.
     pub(crate) fn now(&self) -> Duration {
         self.started.elapsed()
     }

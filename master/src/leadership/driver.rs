@@ -32,7 +32,7 @@ pub(super) fn time(leader: &LeaderServices) -> LeaderTime {
     LeaderTime { now: leader.sessions.store.now(), elapsed: leader.sessions.receivers.heard.now() }
 }
 
-/// Drives the controllers until the term ends.
+/// Drives the controllers until the epoch ends.
 pub(super) fn start(runners: Vec<Runner>, leader: &ErasedArc<LeaderServices>, providers: &ProviderContext) {
     for runner in runners {
         let (sender, events) = mpsc::unbounded_channel();

@@ -1,6 +1,6 @@
 //! Performs the I/O that controllers request, and sends them the results.
 //!
-//! Invariant: each effect runs in a task of its own, which the end of the term cancels. Provider executables run to
+//! Invariant: each effect runs in a task of its own, which the end of the epoch cancels. Provider executables run to
 //! completion.
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -24,6 +24,7 @@ use skein_common::{
     metric::{SeriesSelector, catalogue::MASTERS},
 };
 use skein_master_consensus::{state_scans, store::Store};
+use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_metrics::{
     blocks::{BlockId, BlockSet, MAX_STORED_BYTES, Retention},
     frames::{Frame, StoredSeries},
@@ -128,11 +129,11 @@ impl StoredMetrics {
     }
 
     /// Writes the current block after each recording of this leader.
-    pub async fn follow(self: Arc<Self>, store: Store, history: Arc<MetricHistory>, term: u64) {
+    pub async fn follow(self: Arc<Self>, store: Store, history: Arc<MetricHistory>, epoch: LeaderEpoch) {
         let mut recorded = history.recorded();
         while recorded.changed().await.is_ok() {
             // The history rounds times down, possibly into the previous block.
-            let id = BlockId::of_recording(*recorded.borrow() - Duration::from_millis(TICK_MS), term);
+            let id = BlockId::of_recording(*recorded.borrow() - Duration::from_millis(TICK_MS), epoch.tag());
             // Earlier points come from agents. The previous leader's are more complete.
             let from = id.start.max(store.now() - history.recording_for());
             let (state, history) = (store.snapshot(), Arc::clone(&history));

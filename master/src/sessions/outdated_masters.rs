@@ -22,17 +22,17 @@ pub(super) async fn check(context: &SessionContext, hello: &Hello, seen: Revisio
     let (common, is_comparable) = match contacts.rejection(hello.node_id) {
         // Agents before version 0.5 report no revision.
         Some(AgentRejection::OutdatedMasters { common }) => (common, seen != Revision::default()),
-        _ if hello.term < context.term => (context.first_revision, true),
+        _ if hello.term < context.epoch.term => (context.first_revision, true),
         _ => (context.store.snapshot().revision(), true),
     };
     // The revision of an agent that has lost its identity may be another cluster's.
-    if hello.term <= context.term && (hello.cluster_id.is_none() || (is_comparable && seen <= common)) {
+    if hello.term <= context.epoch.term && (hello.cluster_id.is_none() || (is_comparable && seen <= common)) {
         return remember(context, hello.node_id, None).await;
     }
     // An agent is also ahead of a deposed leader.
     let has_quorum = context.store.linearize().await.is_ok();
-    if !has_quorum || context.store.leadership().borrow().term != context.term {
-        return Err(SessionError::OldTerm { theirs: hello.term, ours: context.term }.into());
+    if !has_quorum || context.store.leadership().borrow().term != context.epoch.term {
+        return Err(SessionError::OldTerm { theirs: hello.term, ours: context.epoch.term }.into());
     }
     if context.store.snapshot().node(hello.node_id).is_some() {
         contacts.reject(hello.node_id, AgentRejection::OutdatedMasters { common });

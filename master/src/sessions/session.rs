@@ -160,7 +160,7 @@ impl<'a> Session<'a> {
         Ok(Self {
             interval: context.liveness.heartbeat(agents),
             masters: context.store.api_addresses(),
-            sync: SessionSync::new(hello.node_id, context.term, hello.description.balances, position),
+            sync: SessionSync::new(hello.node_id, context.epoch.term, hello.description.balances, position),
             network: SessionNetwork::new(hello.network.clone()),
             routing: SessionRouting::default(),
             saved_revision: SavedRevision::default(),
@@ -193,7 +193,8 @@ impl<'a> Session<'a> {
         self.send(Message::Welcome(v1::Welcome {
             cluster_id: self.context.cluster_id.to_string(),
             session_id: self.entry.mailbox.session.to_string(),
-            term: self.context.term,
+            term: self.context.epoch.term,
+            epoch: self.context.epoch.number,
             heartbeat_interval: Some(duration_to_wire(self.interval)),
             masters: self.masters.clone(),
             monitoring: Some(monitoring),
@@ -398,7 +399,7 @@ impl<'a> Session<'a> {
         let status = wire.machine.unwrap_or_default().try_into()?;
         let orders = machine::exchange(&self.context, &self.entry.mailbox, status).await?;
         self.send(Message::Heartbeat(v1::HeartbeatAnswer {
-            term: self.context.term,
+            term: self.context.epoch.term,
             revision: store.snapshot().revision().0,
             probes,
             watch,

@@ -10,6 +10,10 @@ use futures_util::{StreamExt as _, future::join_all, stream};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 use skein_common::{NodeId, node::Liveness};
+use skein_master_leader::{
+    backup_turns::{Access, BackupTurns},
+    epoch::LeaderEpoch,
+};
 use skein_master_planner::volume_tasks::holders::{self, FileStep, Files, StoredCopy};
 use skein_master_state::storage::{backup_holders::BackupHolders, volume_tasks::VolumeEffect};
 use skein_proto::v1::{
@@ -23,37 +27,18 @@ use crate::{images::LeaderImages, status::ImageError};
 const CHUNK_BYTES: u64 = 1 << 20;
 const CONCURRENT_LISTINGS: usize = 16;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Access {
-    Read,
-    Write,
-    Exclusive,
-}
-
-/// The connections to the holders in one term.
+/// The connections to the holders in one epoch.
 #[derive(Debug)]
 pub struct HolderLinks {
     /// Its pooled streams also carry the files of backups.
     images: Arc<LeaderImages>,
-    term: u64,
-    /// The latest [`v1::BackupFileTask::turn`], and who has it.
-    turn: Mutex<(u64, Access)>,
+    turns: Mutex<BackupTurns>,
 }
 
 impl HolderLinks {
     #[must_use]
-    pub const fn new(images: Arc<LeaderImages>, term: u64) -> Self {
-        Self { images, term, turn: Mutex::new((0, Access::Exclusive)) }
-    }
-
-    fn take_turn(&self, access: Access) -> u64 {
-        let mut turn = self.turn.lock();
-        match (turn.1, access) {
-            (_, Access::Read) => return 0,
-            (Access::Write, Access::Write) => {}
-            _ => *turn = (turn.0 + 1, access),
-        }
-        turn.0
+    pub fn new(images: Arc<LeaderImages>, epoch: LeaderEpoch) -> Self {
+        Self { images, turns: Mutex::new(BackupTurns::new(epoch)) }
     }
 }
 
@@ -95,12 +80,13 @@ impl LeaderVolumes {
 
     fn relay(&self, access: Access, nodes: Vec<NodeId>) -> Relay {
         let state = self.store.snapshot();
+        let (term, turn) = self.holders.turns.lock().take(access);
         let template = v1::BackupFileTask {
             request: None,
             cluster_id: state.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
             disk_percent: state.settings().config.volume_backups.disk_percent(),
-            term: self.holders.term,
-            turn: self.holders.take_turn(access),
+            term,
+            turn,
             exclusive: access == Access::Exclusive,
         };
         Relay { images: self.holders.images.clone(), access, template, nodes: Mutex::new(nodes) }
@@ -124,8 +110,12 @@ impl LeaderVolumes {
         let relay =
             self.relay(Access::Exclusive, self.planner().possible_holders().map(|node| node.id).collect());
         let listings = relay.listings(&request(Action::List, String::new())).await;
+        let cause = state.backup_holders().find_map(|node| listings.get(&node.id)?.as_ref().err()).cloned();
         let copies = listings.into_iter().filter_map(|(node, copy)| Some((node, copy.ok()?))).collect();
-        let plan = holders::plan(&self.store.snapshot(), copies)?;
+        let plan = holders::plan(&self.store.snapshot(), copies).map_err(|problem| match cause {
+            Some(cause) => format!("{problem} ({cause})"),
+            None => problem,
+        })?;
         let size = |step: &FileStep| if let FileStep::Copy { size, .. } = step { *size } else { 0 };
         let mut progress =
             v1::VolumeProgress { total_bytes: plan.steps.iter().map(size).sum(), ..Default::default() };

@@ -60,7 +60,7 @@ pub async fn eventually<T>(mut ask: impl AsyncFnMut() -> Option<T>) -> T {
 }
 
 /// Long timeouts, so that a busy machine does not trigger an election.
-fn calm() -> RaftTiming {
+pub fn calm() -> RaftTiming {
     RaftTiming { heartbeat_ms: 300, election_min_ms: 2000, election_max_ms: 2400, ..RaftTiming::default() }
 }
 

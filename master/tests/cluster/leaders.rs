@@ -8,8 +8,10 @@ use skein_common::{
     metric::usage::HostUsage,
     node::Liveness,
 };
+use skein_master::server::{Master, MasterHandle};
 use skein_master_consensus::store::RaftTiming;
 use skein_master_planner::testing::{replicated, spec};
+use skein_master_state::{Command, CommandKind, command::Actor};
 use skein_proto::v1::{
     self, alert_service_client::AlertServiceClient, session_request, session_response::Message,
 };
@@ -17,7 +19,7 @@ use tonic::Code;
 
 use super::{
     agent::{ScriptedAgent, hello, report},
-    harness::{MasterTestCluster, apply_request, reason, until, within_timeout},
+    harness::{MasterTestCluster, apply_request, calm, reason, restartable, until, within_timeout},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,6 +59,58 @@ async fn a_new_leader_takes_over_the_sessions() {
     let state = cluster.master(leader).store().snapshot();
     assert_eq!(state.node(again.node_id).unwrap().modified_revision, revision, "nothing new was written");
     cluster.stop().await;
+}
+
+async fn welcome(master: &MasterHandle) -> v1::Welcome {
+    until("a session", async || {
+        match ScriptedAgent::connect(master.api_address(), hello(1)).await.next().await {
+            Ok(Message::Welcome(welcome)) => Some(welcome),
+            _ => None,
+        }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_regains_its_quorum_starts_a_new_epoch_after_its_earlier_commands() {
+    let data = crate::data_directory::create().unwrap();
+    let mut configs = ["m1", "m2"].map(|name| restartable(name, &data.path().join(name)));
+    let initial = configs.clone().map(|config| (config.name, config.cluster_address.to_string()));
+    let mut masters = Vec::new();
+    for config in &mut configs {
+        (config.initial_masters, config.timing) = (initial.to_vec(), calm());
+        masters.push(Master::start(config.clone()).await.unwrap());
+    }
+    let leads = |master: &MasterHandle| master.store().leadership().borrow().is_self;
+    let index = until("a leader", async || masters.iter().position(leads)).await;
+    let (leader, mut follower) = (masters.remove(index), configs[1 - index].clone());
+    let before = welcome(&leader).await;
+
+    masters.remove(0).halt().await;
+    let late = Command::by(Actor::User, CommandKind::Observe { reports: Vec::new() });
+    leader.store().propose(late).await.unwrap_err();
+    let pending = leader.store().status().last_log;
+    // It never campaigns, so the term stays.
+    (follower.timing.election_min_ms, follower.timing.election_max_ms) = (600_000, 1_200_000);
+    let follower = Master::start(follower).await.unwrap();
+    let after = welcome(&leader).await;
+    assert!(leader.store().snapshot().revision().0 > pending, "the epoch has not started with an entry");
+    assert!(after.term == before.term && after.epoch > before.epoch, "{after:?} follows {before:?}");
+    tokio::join!(leader.halt(), follower.halt());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sole_master_restarts_in_a_new_term() {
+    let data = crate::data_directory::create().unwrap();
+    let mut config = restartable("m1", data.path());
+    config.initial_masters = vec![("m1".to_owned(), config.cluster_address.to_string())];
+    let mut term = 0;
+    for _ in 0..2 {
+        let master = Master::start(config.clone()).await.unwrap();
+        let earlier = std::mem::replace(&mut term, welcome(&master).await.term);
+        assert!(term > earlier, "the new process would count the epochs of term {term} again");
+        master.halt().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

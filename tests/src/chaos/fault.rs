@@ -42,6 +42,8 @@ pub enum ChaosCase {
     PowerOffAll,
     /// The leader stands still, and goes on later.
     PauseLeader,
+    /// The leader stalls for less than a second, and continues without an election.
+    StallLeader,
     /// The other masters do not reach the leader, and it does not reach them. Clients reach all.
     IsolateLeader,
     /// The same with a follower.
@@ -82,6 +84,7 @@ pub async fn inject_and_repair(case: ChaosCase, masters: &Deployment, random: &m
             wait::let_pass(time).await;
             masters.masters[leader].resume()
         }
+        ChaosCase::StallLeader => super::stall::inject(masters, random).await,
         ChaosCase::IsolateLeader => cut(masters, &isolated(leader), time).await,
         ChaosCase::IsolateFollower => cut(masters, &isolated(follower), time).await,
         ChaosCase::DeafLeader => cut(masters, &others(leader).map(|other| (other, leader)), time).await,

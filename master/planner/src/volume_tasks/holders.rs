@@ -122,11 +122,7 @@ pub fn plan(state: &ClusterState, mut copies: BTreeMap<NodeId, StoredCopy>) -> R
     let original = complete.max_by_key(|(id, copy)| (record.nodes.contains(*id), size(&copy.files)));
     if original.is_none_or(|(id, _)| !record.nodes.contains(id)) {
         if let Some(absent) = state.backup_holders().find(|node| !copies.contains_key(&node.id)) {
-            let name = &absent.description.name;
-            return Err(format!(
-                "{name} may have the only copy of the backups, and does not respond: start it, or abandon them with \
-                 skein node rm {name} --force"
-            ));
+            return Err(only_copy_is_unavailable(absent));
         }
         // Whatever other nodes have is all that is left, and may lack the latest backups.
         record.former.clear();
@@ -166,6 +162,17 @@ pub fn plan(state: &ClusterState, mut copies: BTreeMap<NodeId, StoredCopy>) -> R
         .extend(sources().filter(|(_, copy)| !copy.files.is_empty()).map(|(id, _)| id).chain(&record.nodes));
     former.retain(|id| !nodes.contains(id) && state.node(*id).is_some());
     Ok(Replication { steps, holders: BackupHolders { nodes, former, since: record.since } })
+}
+
+/// One failed request is no reason to remove a node, which also abandons its volumes.
+fn only_copy_is_unavailable(holder: &Node) -> String {
+    let name = &holder.description.name;
+    let remedy = if holder.liveness == Liveness::Down {
+        format!("is down: start it, or abandon them with skein node rm {name} --force")
+    } else {
+        "has not listed its files: run skein doctor on that node if this persists".to_owned()
+    };
+    format!("{name} may have the only copy of the backups, and {remedy}")
 }
 
 /// A holder stays unless it is drained or full, and another node is not.

@@ -101,6 +101,18 @@ fn neither_an_empty_nor_a_foreign_copy_replaces_a_holder() {
 }
 
 #[test]
+fn removal_is_advised_only_for_a_holder_that_is_down() {
+    let mut leader = Leader::with_holders();
+    for (liveness, is_advised) in
+        [(Liveness::Unknown, false), (Liveness::Ready, false), (Liveness::Down, true)]
+    {
+        leader.0.judge(leader.0.node("n2"), liveness);
+        let error = plan(&leader.0.state, [(leader.0.node("n1"), StoredCopy::default())].into()).unwrap_err();
+        assert_eq!(error.contains("skein node rm n2 --force"), is_advised, "{error}");
+    }
+}
+
+#[test]
 fn one_copy_suffices_only_in_a_cluster_of_one_node() {
     let mut leader = Leader::with_holders();
     leader.remove_node("n2");
