@@ -83,13 +83,17 @@ test: ## Run the integration tests that need only Rust: in-process clusters, CLI
 check: ## Run `make test` and the unit tests of every crate
 	@tests/run.sh --unit $(ARGS)
 
+.PHONY: test-repeat
+test-repeat: ## Repeat `make test` with new seeds, next to busy loops and on one core (ARGS='20 rebalance::')
+	@tests/repeat.sh $(ARGS)
+
 .PHONY: test-system
 test-system: setup build ## Install Docker and other tools, and run the tests that use them; needs root
 	@tests/run.sh --system $(ARGS)
 
 # The stages measure time and share the machine, so they must not overlap.
 .NOTPARALLEL:
-RELEASE_STAGES := $(addprefix test-all-,workflows schema simulator slow packages demo)
+RELEASE_STAGES := $(addprefix test-all-,workflows schema repeat simulator slow packages demo)
 OTHER_STAGES := $(addprefix test-all-,macos unit system docker upgrade source)
 SLOW_TESTS := SKEIN_TEST_ALL=1 SKEIN_TEST_BINARIES=$(TARGET)/checked tests/run.sh --system
 PACKAGE_TESTS := test(/^install::release::|debian_13/)
@@ -114,6 +118,9 @@ test-all-schema: build ## Compare the JSON Schema with the Compose parser
 test-all-unit: ## Run `make check` with its slow repetitions
 	SKEIN_TEST_ALL=1 tests/run.sh --unit $(ARGS)
 
+test-all-repeat: ## Run `make test-repeat`
+	tests/repeat.sh
+
 test-all-simulator: build-checked ## Run 2,000 seeds of the simulator
 	seq 0 500 1500 | xargs -n 1 -P "$$(nproc)" $(TARGET)/checked/simulator --count 500
 	$(TARGET)/checked/simulator 0 --count 100 --workload unattended
@@ -130,7 +137,7 @@ test-all-docker: setup build ## Run the end-to-end tests on the current Docker
 	SKEIN_TEST_DOCKER=current tests/run.sh --e2e $(ARGS)
 
 test-all-upgrade: setup build ## Upgrade a cluster from every release
-	tests/upgrade.sh 0.5 0.4 0.3 0.2 0.1
+	tests/upgrade.sh 0.6 0.5 0.4 0.3 0.2 0.1
 
 test-all-packages: setup build-checked ## Check the files of a release, and run stacks from each package
 	@for step in packaging guest; do tests/setup.sh $$step; done
@@ -176,7 +183,7 @@ fuzz: ## Fuzz the parsers of network input, for 10 minutes each (ARGS='dns 60')
 
 .PHONY: upgrade-test
 upgrade-test: setup build ## Upgrade a cluster from the last release to this build and back, under load; needs root
-	@tests/upgrade.sh $(or $(ARGS),0.5)
+	@tests/upgrade.sh $(or $(ARGS),0.6)
 
 .PHONY: lint
 lint: ## Check the formatting and run clippy (and cargo-deny where installed)

@@ -12,6 +12,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 cargo="${CARGO:-cargo}"
 PATH="$PATH:$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools/nextest/bin"
+# A rare counterexample must not fail a change that has nothing to do with it. tests/repeat.sh tries new seeds.
+export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-${SKEIN_TEST_SEED:-1}}"
 
 tier=--integration
 if [[ "${1:-}" =~ ^--(unit|system|e2e)$ ]]; then tier="$1" && shift; fi

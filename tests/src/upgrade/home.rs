@@ -72,7 +72,10 @@ pub(super) async fn run(cluster: &Deployment, earlier_level: u32) -> Result<()> 
     for machine in [home, other] {
         let result = compose(machine, EARLIER_BINARIES, "up -d").await.map_err(|error| error.to_string());
         if earlier_level < HOMES_LEVEL {
-            ensure!(result.as_ref().is_err_and(|text| text.contains("only in the project's home")), "{result:?}");
+            ensure!(
+                result.as_ref().is_err_and(|text| text.contains("only in the project's home")),
+                "{result:?}"
+            );
         } else if machine.name() == home.name() {
             ensure!(result.is_ok(), "{result:?}");
         }
