@@ -31,6 +31,7 @@ use self::{
 use crate::{
     app::App,
     failure::Failure,
+    legacy::instance_names,
     names::{self, NameKind},
 };
 
@@ -209,6 +210,20 @@ pub async fn not_found(app: &App, kind: NameKind, name: &str) -> Failure {
     let suggestion = suggestion.map(|question| format!("\n{question}")).unwrap_or_default();
     let what = kind.word();
     Failure::Failed(format!("{what} {name} does not exist{suggestion}\nnext: skein {what} ls"))
+}
+
+/// Explains an empty history of something that does not exist. It may have been removed, so this is not a failure.
+pub async fn note_if_unknown(app: &App, name: &str) {
+    let is_missing = |failure: Failure| failure.is_not_found();
+    if !name.is_empty()
+        && app.api.service(name).await.is_err_and(is_missing)
+        && instance_names::find(&app.api, name).await.is_err_and(is_missing)
+        && app.api.node(name).await.is_err_and(is_missing)
+    {
+        let meant = suggestion(app, NameKind::Service, name).await;
+        let meant = meant.map(|question| format!("; {question}")).unwrap_or_default();
+        app.terminal.note(&format!("no service, instance or node is named {name}{meant}"));
+    }
 }
 
 /// Runs an action on each object. A failure is reported immediately and does not stop the remaining actions.

@@ -4,6 +4,7 @@
 
 pub mod capabilities;
 pub mod earlier_name;
+pub mod instance_names;
 pub mod lifecycle;
 pub mod one_off;
 pub mod readiness;

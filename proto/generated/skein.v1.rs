@@ -8575,7 +8575,7 @@ pub struct RestartInstanceRequest {
     /// ID or name of the service.
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// ID of one of its instances.
+    /// ID or name of one of its instances, or of that instance's container.
     #[prost(string, tag = "2")]
     pub instance: ::prost::alloc::string::String,
     /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
@@ -10914,7 +10914,7 @@ impl ImageOrigin {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainRequest {
-    /// An instance ID, or a name (web.3) to select the latest instance with that name.
+    /// ID or name of an instance or of its container. A name (web.3) prefers an instance that has not terminated.
     #[prost(string, tag = "1")]
     pub instance: ::prost::alloc::string::String,
     /// Maximum number of top-ranked nodes to return. Default: 5.
@@ -11241,7 +11241,7 @@ pub struct Endpoint {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetInstanceRequest {
-    /// ID of the instance.
+    /// ID or name of an instance or of its container.
     #[prost(string, tag = "1")]
     pub instance: ::prost::alloc::string::String,
     /// Default: linearizable.
@@ -11393,7 +11393,7 @@ pub mod stream_logs_request {
     /// The source of the logs. Required.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Source {
-        /// ID of an instance.
+        /// ID or name of an instance or of its container.
         #[prost(string, tag = "1")]
         Instance(::prost::alloc::string::String),
         /// ID or name of a service. Selects its running instances and, for each replica that is not running, the last
@@ -11526,7 +11526,8 @@ pub struct StdinEnd {}
 /// What to run, and where.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecStart {
-    /// An instance ID or name (`web.3`), or a service ID or name to select its running instance with the lowest slot.
+    /// ID or name of an instance or of its container. A name (`web.3`) prefers a running instance. The ID or name of a
+    /// service selects its running instance with the lowest slot.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
     /// The command and its arguments, not interpreted by a shell. Required unless connect_to is set.
@@ -11704,7 +11705,7 @@ pub struct ExecExit {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListInstanceEventsRequest {
-    /// ID of the instance.
+    /// ID or name of an instance or of its container.
     #[prost(string, tag = "1")]
     pub instance: ::prost::alloc::string::String,
     /// Default: linearizable.
@@ -12091,7 +12092,7 @@ pub mod instance_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns an instance by ID. Fails with NOT_FOUND if it does not exist.
+        /// Returns an instance. Fails with NOT_FOUND if it does not exist.
         pub async fn get_instance(
             &mut self,
             request: impl tonic::IntoRequest<super::GetInstanceRequest>,
@@ -12235,7 +12236,7 @@ pub mod instance_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with InstanceServiceServer.
     #[async_trait]
     pub trait InstanceService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns an instance by ID. Fails with NOT_FOUND if it does not exist.
+        /// Returns an instance. Fails with NOT_FOUND if it does not exist.
         async fn get_instance(
             &self,
             request: tonic::Request<super::GetInstanceRequest>,
@@ -13931,6 +13932,10 @@ pub struct Welcome {
     /// How many of its latest moments the agent sends in UsageHistory. If unset, it sends all.
     #[prost(uint32, optional, tag = "11")]
     pub history_moments: ::core::option::Option<u32>,
+    /// How often the leader has restarted its tasks in this term, as it does after a stall. It has then lost what it kept
+    /// in memory, so the agent sends its UsageHistory again.
+    #[prost(uint32, tag = "12")]
+    pub epoch: u32,
 }
 /// Sampling settings. Sent again whenever they change.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -18466,7 +18471,8 @@ pub struct Subject {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListEventsRequest {
-    /// If set, lists only events about this object (ID or name). A service includes its instances.
+    /// If set, lists only events about this object (ID or name), which can be a deleted one. A service includes its
+    /// instances, and a container stands for its replica. Fails with NOT_FOUND if no object can have had this ID or name.
     #[prost(string, tag = "1")]
     pub subject: ::prost::alloc::string::String,
     /// Maximum number of results per page. The default is 100, and values above 1,000 are treated as 1,000.
@@ -24709,7 +24715,7 @@ pub mod create_volume_backup_response {
 #[prost(skip_debug)]
 pub struct ListVolumeBackupsRequest {
     /// Name or ID of a service, which can be a deleted one, or the name of a replica such as db.1. If empty, lists all
-    /// backups.
+    /// backups. Fails with NOT_FOUND if no service or replica can have had this name.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
     /// Include the backups that other clusters have saved in the same repository.

@@ -38,7 +38,7 @@ pub fn explain(
     target: &str,
     port: (Protocol, u16),
 ) -> Option<ConnectionExplanation> {
-    let from = by_full_name(state, source)?;
+    let from = by_reference(state, source)?;
     let mut explanation = ConnectionExplanation::default();
     explanation.failed = explanation.follow(state, from, target, port).err();
     Some(explanation)
@@ -58,8 +58,12 @@ impl ConnectionExplanation {
         port: (Protocol, u16),
     ) -> Result<(), ConnectionStep> {
         let unknown = || ("target", unknown_target(state, from, target));
-        let to = by_full_name(state, target)
+        // What the client resolves takes precedence over the name of an unrelated container.
+        let named = by_reference(state, target);
+        let to = named
+            .filter(|party| party.name(state) == target)
             .or_else(|| by_network_name(state, from, target))
+            .or(named)
             .ok_or_else(unknown)?;
         let kind = if to.instance.is_some() { "instance" } else { "service" };
         self.check("target", Ok(format!("{kind} {}", to.name(state))))?;
@@ -131,12 +135,12 @@ impl<'a> Party<'a> {
     }
 }
 
-/// `shop_web` or `shop_web.2`.
-fn by_full_name<'a>(state: &'a ClusterState, name: &str) -> Option<Party<'a>> {
+/// A service by its full name, or a live instance.
+fn by_reference<'a>(state: &'a ClusterState, name: &str) -> Option<Party<'a>> {
     if let Some(service) = state.service_by_name(name) {
         return Some(Party { service, instance: None, is_direct: false });
     }
-    let instance = state.instances().find(|one| one.is_live() && state.instance_name(one) == name)?;
+    let instance = state.resolve_instances(name).into_iter().find(|one| one.is_live())?;
     Some(Party { service: state.service(instance.service)?, instance: Some(instance), is_direct: true })
 }
 

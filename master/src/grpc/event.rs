@@ -1,10 +1,10 @@
 //! The EventService handlers.
 
-use std::iter;
+use std::{collections::BTreeSet, iter};
 
 use skein_common::event::Event;
 use skein_master_consensus::store::ChangeBatch;
-use skein_master_state::{ClusterState, state::StateChange};
+use skein_master_state::{ClusterState, Rejection, state::StateChange};
 use skein_proto::{
     convert::timestamp_from_wire,
     v1::{self, event_service_server::EventService},
@@ -36,7 +36,7 @@ impl EventService for Api {
         };
         let (since, until) = (time("since", request.since)?, time("until", request.until)?);
         let state = read::state(&self.store, request.consistency).await?;
-        let topic = EventTopic { subject: request.subject };
+        let topic = EventTopic::look(&state, &request.subject).map_err(CallError::from)?;
         let is_wanted = |event: &Event| {
             since.is_none_or(|since| event.at >= since)
                 && until.is_none_or(|until| event.at <= until)
@@ -64,19 +64,40 @@ impl EventService for Api {
         request: Request<v1::WatchEventsRequest>,
     ) -> RpcResult<Self::WatchEventsStream> {
         let request = request.into_inner();
-        let topic = EventTopic { subject: request.subject };
+        let topic = read::find(&self.store, |state| EventTopic::look(state, &request.subject)).await?;
         Ok(Response::new(self.watches.start(request.after_revision, topic).await?))
     }
 }
 
 /// A watch of events: all, or those about one object.
 struct EventTopic {
-    subject: String,
+    /// Names and IDs, as events record them. Empty = all events.
+    subjects: BTreeSet<String>,
 }
 
 impl EventTopic {
+    /// Events do not record containers, so a container stands for its replica, unless another object has or had its name.
+    fn look(state: &ClusterState, subject: &str) -> Result<Self, Rejection> {
+        if subject.is_empty() {
+            return Ok(Self { subjects: BTreeSet::new() });
+        }
+        let literal = Self { subjects: [subject.to_owned()].into() };
+        if read::node(state, subject).is_ok()
+            || subject.parse().is_ok_and(|id| state.instance(id).is_some())
+            || state.events().rev().any(|event| literal.is_about(event))
+        {
+            return Ok(literal);
+        }
+        let subjects = read::replica_names(state, subject);
+        if subjects.is_empty() {
+            read::check_could_exist(subject).map(|()| literal)
+        } else {
+            Ok(Self { subjects })
+        }
+    }
+
     fn is_about(&self, event: &Event) -> bool {
-        self.subject.is_empty() || view::is_about(event, &self.subject)
+        self.subjects.is_empty() || self.subjects.iter().any(|subject| view::is_about(event, subject))
     }
 }
 

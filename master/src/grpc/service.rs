@@ -206,6 +206,11 @@ impl ServiceService for Api {
             decode::restart_instance(request.into_inner()).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
         let successor = InstanceId::from_random(rand::random());
+        // On a lagging master, a name could mean an instance that has been replaced.
+        self.store.linearize().await.map_err(CallError::from)?;
+        let look = |state: &ClusterState| read::instance(state, &instance).map(|found| found.id);
+        // A retry returns the original outcome, so any ID will do once the instance is gone.
+        let instance = write.target(&self.store, look, |_| Some(successor)).await?;
         let written =
             write.run(&self.store, CommandKind::RestartInstance { id, instance, successor }).await?;
         Ok(Response::new(v1::RestartInstanceResponse { service: Some(shown(&written)?) }))

@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use self::replica::{authorize_replicas, replica};
+use self::replica::{authorize_replicas, replica, resolve_target};
 use super::{
     Api, RpcResult,
     request::{
@@ -165,7 +165,7 @@ impl VolumeService for Api {
         let name = request.into_inner().replica;
         required(&[("replica", &name)])?;
         let state = self.present_state().await?;
-        let replica = replica(&state, &name)?;
+        let replica = replica(&state, &resolve_target(&state, &name)?)?;
         authorize_replicas(&state, [&replica])?;
         leader
             .volumes

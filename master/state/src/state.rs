@@ -16,6 +16,7 @@ mod deployments;
 mod hold;
 mod images;
 mod index;
+mod instance_names;
 mod lifecycle;
 mod maintenance;
 mod owners;

@@ -233,3 +233,29 @@ async fn conflicts_and_plans_do_not_name_the_other_stack() {
     }
     fixture.cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_instance_of_another_stack_looks_like_an_unknown_one() {
+    let fixture = Box::pin(Fixture::start()).await;
+    let deployer = fixture.restricted("deployer", Role::Deployer).await;
+    let state = fixture.store().snapshot();
+    let name = format!("{}.1", FOREIGN.name());
+    let id = state.resolve_instances(&name)[0].id.to_string();
+    for (rpc, field) in [
+        ("InstanceService/GetInstance", "instance"),
+        ("InstanceService/Explain", "instance"),
+        ("EventService/ListEvents", "subject"),
+        ("VolumeService/ListVolumeBackups", "target"),
+        ("VolumeService/CreateVolumeBackup", "target"),
+        ("VolumeService/RestoreVolumeBackup", "replica"),
+        ("VolumeService/ReleaseVolumes", "replica"),
+    ] {
+        let unknown = call(&deployer, rpc, &json!({ field: "unknown.1" })).await;
+        for request in [json!({ field: name }), json!({ field: id })] {
+            let reply = call(&deployer, rpc, &request).await;
+            let reveals = Traces::of(&state, FOREIGN).are_in(&reply, &request);
+            assert!(reply.code == unknown.code && !reveals, "{rpc} {request}: {reply:?}");
+        }
+    }
+    fixture.cluster.stop().await;
+}

@@ -1,5 +1,6 @@
 //! Backups and copies of volumes: scripted agents save and restore, while the leader stops, moves and starts replicas.
 
+mod names;
 mod tasks;
 
 use std::{

@@ -2,6 +2,7 @@
 
 mod deployments;
 mod docker_habits;
+mod instance_names;
 mod preparation;
 mod readiness;
 

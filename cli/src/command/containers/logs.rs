@@ -16,7 +16,11 @@ use skein_proto::v1::{Service, stream_logs_request::Source};
 
 use self::reader::LogStreamReader;
 use crate::{
-    app::App, command::workloads::job::order_of_runs, completion, failure::Failure, legacy::capabilities,
+    app::App,
+    command::workloads::job::order_of_runs,
+    completion,
+    failure::Failure,
+    legacy::{capabilities, instance_names},
     time_argument,
 };
 
@@ -117,7 +121,9 @@ pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
             options.follow && job.schedule.is_some() && capabilities::resolves_log_names(app).await
         }
         (Err(failure), Some((_, slot))) if options.searches() && failure.is_not_found() => {
-            slot.parse::<u32>().is_ok() || capabilities::resolves_log_names(app).await
+            // The name of a container can also contain a dot.
+            instance_names::find(&app.api, &target).await.is_ok_and(|instance| instance.name == target)
+                && (slot.parse::<u32>().is_ok() || capabilities::resolves_log_names(app).await)
         }
         (Err(_), _) => false,
     };
@@ -194,23 +200,17 @@ async fn resolve(
         Err(failure) if failure.is_not_found() => failure,
         Err(failure) => return Err(failure),
     };
-    match app.api.instance(target).await {
-        Ok(instance) => return Ok((Source::Instance(instance.id), previous)),
-        Err(failure) if failure.is_not_found() => {}
-        Err(failure) => return Err(failure),
-    }
-    let Some((service, _)) = target.rsplit_once('.') else { return Err(not_found) };
-    let instances = match app.api.instances(service, "").await {
-        Ok(instances) => instances,
+    let latest = match instance_names::find(&app.api, target).await {
         Err(failure) if failure.is_not_found() => return Err(not_found),
-        Err(failure) => return Err(failure),
+        found => found?,
     };
-    let mut named: Vec<_> = instances.into_iter().filter(|instance| instance.name == target).collect();
-    named.sort_by_key(|instance| std::cmp::Reverse(instance.created_revision));
-    let Some(newest) = named.first() else { return Err(not_found) };
-    let was_restarted = newest.observed.as_ref().is_some_and(|observed| observed.attempt > 1);
-    match named.get(1) {
-        Some(replaced) if previous && !was_restarted => Ok((Source::Instance(replaced.id.clone()), false)),
-        _ => Ok((Source::Instance(newest.id.clone()), previous)),
+    let was_restarted = latest.observed.as_ref().is_some_and(|observed| observed.attempt > 1);
+    if previous && !was_restarted && latest.name == target {
+        let instances = app.api.instances(&latest.service_id, "").await?.into_iter();
+        let earlier = instances.filter(|one| one.name == target && one.id != latest.id);
+        if let Some(replaced) = earlier.max_by_key(|one| one.created_revision) {
+            return Ok((Source::Instance(replaced.id), false));
+        }
     }
+    Ok((Source::Instance(latest.id), previous))
 }

@@ -6,6 +6,7 @@ use skein_proto::v1::Event;
 
 use crate::{
     app::App,
+    command::note_if_unknown,
     completion,
     failure::Failure,
     watch::{EventsSubject, ResumableWatch, WatchUpdate},
@@ -42,7 +43,11 @@ pub struct ClusterEventsArgs {
 /// When the command fails.
 pub async fn run(app: &App, args: ClusterEventsArgs) -> Result<(), Failure> {
     if !args.watch {
-        return app.print_list(&app.api.events(&args.subject, args.tail).await?);
+        let events = app.api.events(&args.subject, args.tail).await?;
+        if events.is_empty() && args.subject != "cluster" {
+            note_if_unknown(app, &args.subject).await;
+        }
+        return app.print_list(&events);
     }
     app.until_stdout_closes(Box::pin(follow(app, &args))).await
 }

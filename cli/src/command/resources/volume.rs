@@ -331,6 +331,8 @@ async fn list_backups(app: &App, args: &BackupsArgs) -> Result<(), Failure> {
         let count = listed.other_clusters_backups;
         app.terminal
             .note(&format!("Backups of other clusters: {count}. Add --all-clusters -o wide to list them."));
+    } else if listed.backups.is_empty() {
+        crate::command::note_if_unknown(app, &args.target).await;
     }
     warn(app, &listed.warnings);
     Ok(())

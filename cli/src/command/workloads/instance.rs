@@ -9,6 +9,7 @@ use crate::{
     app::App,
     completion,
     failure::Failure,
+    legacy::instance_names,
     names::NameKind,
     progress::{self, WaitArgs, WaitGoal},
     watch::live::{self, RefreshTrigger},
@@ -116,19 +117,10 @@ pub async fn run(app: &App, command: InstanceCommand) -> Result<(), Failure> {
 }
 
 async fn find(app: &App, reference: &str) -> Result<Instance, Failure> {
-    match app.api.instance(reference).await {
-        Err(failure) if failure.is_not_found() => {}
-        found => return found,
-    }
-    if let Some((service, _)) = reference.rsplit_once('.') {
-        let instances = match app.api.instances(service, "").await {
-            Err(failure) if failure.is_not_found() => Vec::new(),
-            instances => instances?,
-        };
-        let named = instances.into_iter().filter(|instance| instance.name == reference);
-        if let Some(newest) = named.max_by_key(|instance| instance.created_revision) {
-            return Ok(newest);
+    match instance_names::find(&app.api, reference).await {
+        Err(failure) if failure.is_not_found() => {
+            Err(crate::command::not_found(app, NameKind::Instance, reference).await)
         }
+        found => found,
     }
-    Err(crate::command::not_found(app, NameKind::Instance, reference).await)
 }

@@ -317,25 +317,23 @@ fn find(
             running(state, instance)
         }
     };
-    if let Ok(instance) = read::instance(state, target) {
-        return accessible(instance);
-    }
-    if let Ok(service) = read::service(state, target) {
+    // A service takes precedence over the name of an instance, but not over its ID.
+    if let Ok(service) = read::service(state, target)
+        && !target.parse().is_ok_and(|id| state.instance(id).is_some())
+    {
         let candidates = state.instances_of(service.id).filter(|instance| is_up(instance));
         let is_away = |instance: &Instance| instance.node.and_then(|node| sessions.of(node)).is_none();
         let first =
             candidates.min_by_key(|instance| (is_away(instance), instance.slot, instance.id)).cloned();
         return first.ok_or_else(|| ExecError::NoneRunning { name: target.to_owned() }.into());
     }
-    let service = target.rsplit_once('.').map_or(target, |(service, _)| service);
-    let service = read::service(state, service)?;
-    let named = state.instances_of(service.id).filter(|one| state.instance_name(one) == target);
-    // Prefer a running instance. Otherwise use the latest one, so that the error can explain why it is not running.
-    let best = named.max_by_key(|one| (is_up(one), one.created_revision)).cloned();
-    match best {
-        Some(instance) => accessible(instance),
-        None => Ok(read::instance(state, target)?),
+    // If none is running, the latest one lets the error explain why.
+    let found = read::preferred_instance(state, target, is_up);
+    if found.is_err() {
+        // A mistyped service is the more likely cause.
+        read::service(state, target.rsplit_once('.').map_or(target, |(service, _)| service))?;
     }
+    accessible(found?)
 }
 
 /// The container of a stopped service's earlier definition never starts again, and may mount other volumes.

@@ -18,7 +18,8 @@ pub fn explain(
     measured: &BTreeMap<NodeId, u16>,
     request: &v1::ExplainRequest,
 ) -> Result<v1::ExplainResponse, Rejection> {
-    let instance = named(&read::visible(state.clone()), &request.instance)?;
+    let instance =
+        read::preferred_instance(&read::visible(state.clone()), &request.instance, Instance::is_live)?;
     let wanted = usize::try_from(request.nodes).unwrap_or(MAX_NODES).min(MAX_NODES);
     let wanted = if wanted == 0 { DEFAULT_NODES } else { wanted };
     let hindrance =
@@ -38,15 +39,6 @@ pub fn explain(
         Some(explained) => encode(state, answer, &explained),
         None => answer,
     })
-}
-
-/// Finds an instance by ID, or the latest instance with that name.
-fn named(state: &ClusterState, reference: &str) -> Result<Arc<Instance>, Rejection> {
-    let found = read::instance(state, reference);
-    let Some((service, _)) = reference.rsplit_once('.').filter(|_| found.is_err()) else { return found };
-    let Some(service) = state.service_by_name(service) else { return found };
-    let of_name = state.instances_of(service.id).filter(|i| state.instance_name(i) == reference);
-    of_name.max_by_key(|i| (i.is_live(), i.created_revision)).cloned().map_or(found, Ok)
 }
 
 fn encode(

@@ -134,6 +134,11 @@ fn start(agents: &Arc<LogReads>, mut request: v1::StreamLogsRequest) -> Result<L
     request.resume.take_if(|_| request.all || request.previous);
     let is_resumable = request.resume.is_some();
     let (state, scope) = (read::snapshot(&agents.store), current_call::scope());
+    if let Some(Source::Instance(reference)) = &mut request.source
+        && request.all
+    {
+        *reference = search::instance_target(&state, reference)?;
+    }
     let selection = (!request.all).then(|| Selection::new(&state, &request, scope.clone())).transpose()?;
     let searches = request.all || request.previous && !matches!(request.source, Some(Source::Instance(_)));
     let (merge, merged) = LogMerge::start(search::MERGE_DELAY, StreamLogsResponse::line_time);

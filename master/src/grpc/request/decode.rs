@@ -162,19 +162,21 @@ pub fn run_one_off(wire: v1::RunOneOffRequest) -> DecodeResult<(String, Arc<OneO
     Ok((reference, Arc::new(one_off), write))
 }
 
-/// Returns the service's ID or name, and the instance.
-pub fn restart_instance(
-    wire: v1::RestartInstanceRequest,
-) -> DecodeResult<(String, InstanceId, WriteOptions)> {
+/// Returns the references to the service and to the instance.
+pub fn restart_instance(wire: v1::RestartInstanceRequest) -> DecodeResult<(String, String, WriteOptions)> {
     let mut checks = RequestValidator::default();
     let service = checks.reference("service", wire.service);
-    let instance = wire.instance.parse::<InstanceId>().ok();
-    if instance.is_none() {
-        checks.add("instance", "must be the ID of an instance");
-    }
-    let write =
-        checks.write(wire.request_id, wire.validate_only, &("restart_instance", &service, instance))?;
-    Ok((service, present(instance)?, write))
+    let instance = checks.reference("instance", wire.instance);
+    // Masters before 0.7 fingerprint the parsed ID, and may have received the first attempt.
+    let write = match instance.parse::<InstanceId>() {
+        Ok(id) => {
+            checks.write(wire.request_id, wire.validate_only, &("restart_instance", &service, Some(id)))
+        }
+        Err(_) => {
+            checks.write(wire.request_id, wire.validate_only, &("restart_instance", &service, &instance))
+        }
+    }?;
+    Ok((service, instance, write))
 }
 
 /// Decodes a request to suspend or resume a schedule.

@@ -4,7 +4,7 @@
 //! a linearizable read before it is returned, so a lagging master never returns it for an object that another master
 //! has acknowledged. States contain only what the caller may read, except for [`complete_state`].
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use skein_common::{Violations, instance::Instance, node::Node};
@@ -13,6 +13,9 @@ use skein_master_state::{ClusterState, Rejection, command::ObjectKind, state::Se
 use skein_proto::v1::Consistency;
 
 use crate::{current_call, status::CallError};
+
+/// The longest name of a service or a node.
+const MAX_NAME: usize = 63;
 
 /// The part of a state that the caller may read.
 #[must_use]
@@ -85,11 +88,38 @@ pub fn node(state: &ClusterState, reference: &str) -> Result<Arc<Node>, Rejectio
         .ok_or_else(|| missing(ObjectKind::Node, reference))
 }
 
-/// The instance with this id, or the latest one whose container has this name in a project.
+/// The latest instance that the reference can mean.
 pub fn instance(state: &ClusterState, reference: &str) -> Result<Arc<Instance>, Rejection> {
-    let by_id = reference.parse().ok().and_then(|id| state.instance(id));
-    let found = by_id.or_else(|| state.instance_by_container_name(reference));
+    preferred_instance(state, reference, |_| true)
+}
+
+/// Like [`instance`], but an earlier instance wins if only that one is preferred.
+pub fn preferred_instance(
+    state: &ClusterState,
+    reference: &str,
+    is_preferred: impl Fn(&Instance) -> bool,
+) -> Result<Arc<Instance>, Rejection> {
+    let found = state.resolve_instances(reference).into_iter().max_by_key(|one| is_preferred(one));
     found.cloned().ok_or_else(|| missing(ObjectKind::Instance, reference))
+}
+
+/// The names of the replicas that the reference can mean. The containers of a global service all have the same name.
+#[must_use]
+pub fn replica_names(state: &ClusterState, reference: &str) -> BTreeSet<String> {
+    state.resolve_instances(reference).into_iter().map(|one| state.instance_name(one)).collect()
+}
+
+/// Events, logs and backups outlive their objects, so an unknown reference is an error only if it cannot be the name or
+/// ID of any service, replica or node. That includes the full ID of a container.
+pub fn check_could_exist(reference: &str) -> Result<(), Rejection> {
+    let is_name = |text: &str| {
+        (1..=MAX_NAME).contains(&text.len())
+            && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+    };
+    let is_replica_at =
+        |(dot, _): (usize, &str)| is_name(&reference[..dot]) && is_name(&reference[dot + 1..]);
+    let could_exist = is_name(reference) || reference.match_indices('.').any(is_replica_at);
+    if could_exist { Ok(()) } else { Err(missing(ObjectKind::Instance, reference)) }
 }
 
 /// Applies `look` to a filter; an empty filter matches everything.

@@ -11,7 +11,7 @@ use skein_proto::v1::{
 
 use super::{
     VolumeResponseStream, read,
-    replica::{BackupSelector, authorize_replicas, replicas},
+    replica::{BackupSelector, authorize_replicas, replicas, resolve_backup_target, resolve_target},
     required, respond,
 };
 use crate::{
@@ -28,7 +28,7 @@ pub(super) async fn back_up(
 ) -> Result<VolumeResponseStream<v1::CreateVolumeBackupResponse>, CallError> {
     let v1::CreateVolumeBackupRequest { target, fresh_start } = request;
     required(&[("target", &target)])?;
-    let replicas = replicas(state, &target)?;
+    let replicas = replicas(state, &resolve_target(state, &target)?)?;
     authorize_replicas(state, &replicas)?;
     leader.volumes.check()?;
     let (volumes, state) = (leader.volumes.clone(), state.clone());
@@ -67,8 +67,10 @@ pub(super) async fn list(
     state: &ClusterState,
     request: v1::ListVolumeBackupsRequest,
 ) -> Result<v1::ListVolumeBackupsResponse, CallError> {
-    let selector = BackupSelector::parse(state, &request.target);
-    let replicas = replicas(state, &request.target).unwrap_or_default();
+    let target = resolve_backup_target(leader, state, &request.target).await?;
+    read::filter(&target, read::check_could_exist)?;
+    let selector = BackupSelector::parse(state, &target);
+    let replicas = replicas(state, &target).unwrap_or_default();
     let near = replicas.iter().find_map(|replica| replica.node(state));
     let mut backups = leader.volumes.list(&selector.service, selector.slot, near).await?;
     backups.retain(|backup| selector.admits(state, &snapshot(backup)));

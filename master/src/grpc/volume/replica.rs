@@ -11,7 +11,12 @@ pub(super) use skein_master_planner::volume_tasks::restore_request::Replica;
 use skein_master_state::{ClusterState, Rejection, authorization, command::ObjectKind, state::Service};
 
 use super::read;
-use crate::{current_call, status::CallError, volumes::VolumeError};
+use crate::{
+    current_call,
+    leadership::LeaderServices,
+    status::CallError,
+    volumes::{VolumeError, snapshot},
+};
 
 /// Selects backups by the name of a service or replica, which need not exist any more.
 #[derive(Debug)]
@@ -27,7 +32,7 @@ impl BackupSelector {
         let name = |text: &str| {
             visible_service(state, text).map_or_else(|_| text.to_owned(), |one| one.spec.name.clone())
         };
-        match target.rsplit_once('.').filter(|_| visible_service(state, target).is_err()) {
+        match split_replica_name(state, target).filter(|_| visible_service(state, target).is_err()) {
             Some((service, suffix)) => {
                 let is_global = visible_service(state, service).is_ok_and(|one| one.spec.mode.is_per_node());
                 let slot = suffix.parse().ok().filter(|_| !is_global);
@@ -53,6 +58,16 @@ impl BackupSelector {
     }
 }
 
+/// The service and the slot. In a global service, the slot is the name of a node, which can contain dots.
+fn split_replica_name<'a>(state: &ClusterState, name: &'a str) -> Option<(&'a str, &'a str)> {
+    let is_global = |(service, node): &(&str, &str)| {
+        state.node_by_name(node).is_some()
+            && visible_service(state, service).is_ok_and(|one| one.spec.mode.is_per_node())
+    };
+    let mut splits = name.rmatch_indices('.').map(|(dot, _)| (&name[..dot], &name[dot + 1..]));
+    splits.find(is_global).or_else(|| name.rsplit_once('.'))
+}
+
 /// A test for the stacks whose backups and tasks the caller may see; `None` = it sees all of them.
 pub(super) fn confined_stacks() -> Option<impl Fn(&str) -> bool> {
     let Caller::User(user) = current_call::caller() else { return None };
@@ -75,6 +90,40 @@ pub(super) fn deployer() -> Option<Arc<User>> {
     }
 }
 
+/// Replaces a reference to an instance with the name of its replica. Any other target stays as it is.
+pub(super) fn resolve_target(state: &ClusterState, target: &str) -> Result<String, CallError> {
+    let mut names = read::replica_names(&read::visible(Arc::new(state.clone())), target).into_iter();
+    match (names.next(), names.next()) {
+        (Some(first), Some(_)) => {
+            let message =
+                format!("several replicas have a container named {target}: specify one, such as {first}");
+            Err(VolumeError::Rejected(message).into())
+        }
+        (only, _) => Ok(only.unwrap_or_else(|| target.to_owned())),
+    }
+}
+
+/// Like [`resolve_target`], but a removed service keeps its name while it has backups. Its restore would otherwise
+/// overwrite the data of a container with that name.
+pub(super) async fn resolve_backup_target(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    target: &str,
+) -> Result<String, CallError> {
+    let resolved = resolve_target(state, target);
+    if resolved.as_ref().is_ok_and(|name| name == target) || read::check_could_exist(target).is_err() {
+        return resolved;
+    }
+    let removed = BackupSelector::parse(state, target);
+    let near = read::instance(state, target).ok().and_then(|instance| instance.node);
+    let backups = leader.volumes.list(&removed.service, removed.slot, near).await?;
+    if backups.iter().any(|backup| removed.admits(state, &snapshot(backup))) {
+        Ok(target.to_owned())
+    } else {
+        resolved
+    }
+}
+
 /// The replica that a name such as `db.1` refers to, or a service's only replica.
 pub(super) fn replica(state: &ClusterState, name: &str) -> Result<Replica, CallError> {
     let unknown = || Rejection::NotFound { kind: ObjectKind::Instance, id: name.to_owned() };
@@ -82,7 +131,7 @@ pub(super) fn replica(state: &ClusterState, name: &str) -> Result<Replica, CallE
         let only = (service.spec.replicas() == Some(1)).then_some(Slot::Number(1)).ok_or_else(unknown)?;
         return Ok(Replica::new(state, &service, only));
     }
-    let (service, slot) = name.rsplit_once('.').ok_or_else(unknown)?;
+    let (service, slot) = split_replica_name(state, name).ok_or_else(unknown)?;
     let service = visible_service(state, service)?;
     let slot = if service.spec.mode.is_per_node() {
         Slot::Node(read::node(state, slot)?.id)

@@ -26,7 +26,7 @@ use skein_proto::{
 
 use super::{
     VolumeResponseStream, check_volume_name, invalid, read,
-    replica::{BackupSelector, Replica, authorize_replicas, deployer, replica},
+    replica::{BackupSelector, Replica, authorize_replicas, deployer, replica, resolve_backup_target},
     required, respond,
 };
 use crate::{
@@ -45,6 +45,8 @@ pub(super) async fn restore(
 ) -> Result<VolumeResponseStream<v1::RestoreVolumeBackupResponse>, CallError> {
     required(&[("replica", &request.replica)])?;
     request.path = relative_path(&request.path)?;
+    request.replica = resolve_backup_target(leader, state, &request.replica).await?;
+    request.from_replica = resolve_backup_target(leader, state, &request.from_replica).await?;
     let service = BackupSelector::parse(state, &request.replica).service;
     let is_undeployed = state.service_by_name(&service).is_none() && !request.node.is_empty();
     let replica = (!is_undeployed).then(|| replica(state, &request.replica)).transpose()?;

@@ -80,30 +80,6 @@ impl ClusterState {
             && instance.node.and_then(|id| self.node(id)).is_some_and(|node| node.takes_instances())
     }
 
-    /// The latest instance whose container has this name or ID. A name that could also mean anything else finds none, so that
-    /// no project can capture the commands for another.
-    #[must_use]
-    pub fn instance_by_container_name(&self, name: &str) -> Option<&Arc<Instance>> {
-        let same = self.instances().filter(|one| !name.is_empty() && one.observed.container_id == name);
-        let by_id = same.max_by_key(|one| one.created_revision);
-        let prefix = name.rsplit_once('.').map_or(name, |(service, _)| service);
-        if name.parse().is_ok_and(|id| self.service(id).is_some())
-            || [name, prefix].iter().any(|one| self.service_by_name(one).is_some())
-        {
-            return None;
-        }
-        let services = self.services().filter(|one| one.has_container_name());
-        let mut found = services.filter_map(|service| {
-            let is_named = |slot| {
-                service.spec.container_name(if let Slot::Number(number) = slot { number } else { 0 }) == name
-            };
-            self.instances_of(service.id)
-                .filter(|one| is_named(one.slot))
-                .max_by_key(|one| one.created_revision)
-        });
-        by_id.or_else(|| found.next().filter(|_| found.next().is_none()))
-    }
-
     fn has_yielded(&self, successor: &Instance) -> bool {
         let holder = successor.beside.and_then(|id| self.instance(id));
         holder.is_some_and(|holder| {

@@ -22,7 +22,14 @@ use skein_proto::v1::{
 };
 
 use super::{ProgressMeter, ended_early};
-use crate::{app::App, command::each, completion, failure::Failure, legacy::capabilities, time_argument};
+use crate::{
+    app::App,
+    command::each,
+    completion,
+    failure::Failure,
+    legacy::{capabilities, instance_names},
+    time_argument,
+};
 
 /// A backup that is dated further in the future was taken while a clock was wrong.
 const CLOCK_TOLERANCE: Duration = Duration::from_mins(10);
@@ -87,8 +94,7 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
     let target = args.replica.as_deref().unwrap_or_default();
     if args.cancel {
         app.api.release_volumes(target).await?;
-        super::warn_of_unrestored(app, &[target.rsplit_once('.').map_or(target, |(service, _)| service)])
-            .await;
+        super::warn_of_unrestored(app, &[&service_of(app, target).await]).await;
         return app.report(&format!("{target} will use its volumes as they are\n"));
     }
     if [&args.node, &args.from, &args.from_cluster, &args.into, &args.path, &args.volume]
@@ -100,6 +106,16 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
     match &args.node {
         Some(node) => restore_node(app, args, node).await,
         None => restore(app, args, target).await,
+    }
+}
+
+/// The name of the replica's service, which need not be deployed.
+async fn service_of(app: &App, replica: &str) -> String {
+    match replica.rsplit_once('.').filter(|(_, slot)| slot.parse::<u32>().is_ok()) {
+        Some((service, _)) => service.to_owned(),
+        None => instance_names::find(&app.api, replica)
+            .await
+            .map_or_else(|_| replica.to_owned(), |one| one.service_name),
     }
 }
 
@@ -367,7 +383,7 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
                 let name = args.into.as_deref().unwrap_or(target);
                 app.report(&format!("{name} restored on {}\n", restored.node))?;
                 if args.into.is_none() {
-                    let service = target.split_once('.').map_or(target, |(service, _)| service);
+                    let service = service_of(app, target).await;
                     app.terminal
                         .note(&format!("next: skein service ps {service} shows when the replica is ready"));
                 }

@@ -14,7 +14,7 @@ use skein_common::{
     node::Liveness,
     service::ServiceMode,
 };
-use skein_master_state::ClusterState;
+use skein_master_state::{ClusterState, Rejection};
 use skein_os::log_merge::{LogMerge, MergeDelay};
 use skein_proto::v1::{self, StreamLogsResponse, start_logs::Task, stream_logs_request::Source};
 use tokio::{sync::mpsc, time::timeout};
@@ -70,6 +70,14 @@ pub(super) fn start(
         agents.tasks.spawn_until_end(search.run(start, node.description.name.clone()));
     }
     tokio::spawn(keep_latest(lines, tail, caller));
+}
+
+/// Agents know the IDs and names of instances, even of removed ones, but not those of containers.
+pub(super) fn instance_target(state: &ClusterState, reference: &str) -> Result<String, Rejection> {
+    match read::instance(state, reference) {
+        Ok(instance) if state.instance_name(&instance) != reference => Ok(instance.id.to_string()),
+        _ => read::check_could_exist(reference).map(|()| reference.to_owned()),
+    }
 }
 
 /// The service and the node of a name such as `agent.n2`. Agents know only numbered replicas by name.
