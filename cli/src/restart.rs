@@ -2,13 +2,33 @@
 
 use std::time::SystemTime;
 
-use skein_common::service::ServiceSpec;
+use skein_common::service::{PortPublishing, ServiceSpec};
 use skein_compose::Stack;
-use skein_proto::v1::{ReadinessState, Service};
+use skein_output::instance::is_ready;
+use skein_proto::v1::{Instance, ReadinessState, Service};
 
 /// A new value for the label that makes a service replace its containers.
 pub fn now() -> String {
     humantime::format_rfc3339_nanos(SystemTime::now()).to_string()
+}
+
+/// Why a restart keeps the containers of a project's service despite `order: start-first`. New containers lack the files
+/// of the old ones, so they are worthwhile only if both can run together.
+pub fn overlap_obstacle(spec: &ServiceSpec, instances: &[Instance]) -> Option<&'static str> {
+    let mut volumes = instances.iter().filter_map(|one| one.observed.as_ref()).flat_map(|one| &one.volumes);
+    let has_host_port = spec.ports.iter().any(|port| matches!(port.publish, PortPublishing::Host { .. }));
+    if spec.mode.is_job() || !instances.iter().any(is_ready) {
+        Some("none of them is serving")
+    } else if has_host_port || spec.networking.uses_host() || !spec.container.options().network_of.is_empty()
+    {
+        Some("two cannot listen on the same port")
+    } else if spec.exclusive_mounts().next().is_some()
+        || volumes.any(|volume| volume.anonymous && spec.protects(&volume.target))
+    {
+        Some("two would write to the same data; to allow that, use skein service update --force")
+    } else {
+        None
+    }
 }
 
 /// Whether all containers of the service have exited, and none is going to start.
@@ -44,4 +64,27 @@ pub fn dependents(stack: &Stack, keys: &[String]) -> Vec<String> {
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::service::ContainerSpec;
+    use skein_proto::v1::{Observed, ObservedVolume, Phase};
+
+    use super::*;
+
+    #[test]
+    fn only_ready_containers_without_data_in_anonymous_volumes_overlap() {
+        let overlaps = |phase: Phase, volumes| {
+            let observed = Some(Observed { phase: phase.into(), volumes, ..Observed::default() });
+            let spec = ServiceSpec::new("shop_db", ContainerSpec::new("db:1"));
+            overlap_obstacle(&spec, &[Instance { observed, ..Instance::default() }]).is_none()
+        };
+        assert!(overlaps(Phase::Ready, vec![]));
+        assert!(!overlaps(Phase::Stopped, vec![]));
+        assert!(!overlaps(
+            Phase::Ready,
+            vec![ObservedVolume { anonymous: true, ..ObservedVolume::default() }]
+        ));
+    }
 }

@@ -60,7 +60,8 @@ pub struct UpdateArgs {
 ///
 /// The restart is a rollout, so the service's update policy determines how many instances are replaced at a time.
 /// An image with no tag or the latest tag is updated to its current version; any other image stays the same.
-/// A Compose project keeps its containers unless the image changes.
+/// A Compose project keeps its containers unless the image changes, or the service has `order: start-first` and
+/// no writable data.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  skein service restart shop_web\n  skein service restart shop_web shop_worker --detach"
@@ -205,6 +206,7 @@ async fn change(
         if let Some(mut kept) = images::spec_of(&known)
             .map(|spec| spec.container)
             .filter(|own| change.is_restart && own.is_kept())
+            && !overlaps(app, &known).await?
         {
             kept.mark_restart(&crate::restart::now());
             spec.container.get_or_insert_default().labels.extend(kept.labels.remove_entry(RESTARTED));
@@ -217,6 +219,19 @@ async fn change(
             answer => return answer,
         }
     }
+}
+
+/// Whether a restart of a project's service starts new containers alongside the old ones.
+async fn overlaps(app: &App, service: &Service) -> Result<bool, Failure> {
+    let spec = images::spec_of(service)
+        .filter(|spec| UpdateOrder::from(spec.update.order) == UpdateOrder::StartFirst);
+    let Some(spec) = spec else { return Ok(false) };
+    let obstacle = crate::restart::overlap_obstacle(&spec, &app.api.instances(&service.id, "").await?);
+    app.terminal.note(&match obstacle {
+        Some(why) => format!("start-first does not replace the containers of {}, because {why}", spec.name),
+        None => format!("start-first gives {} new containers; skein compose restart keeps them", spec.name),
+    });
+    Ok(obstacle.is_none())
 }
 
 impl SpecChangeArgs {
