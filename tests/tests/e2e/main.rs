@@ -16,6 +16,7 @@ mod cluster;
 mod commands;
 mod configs;
 mod console;
+mod contract;
 mod data;
 mod deployments;
 mod examples;
@@ -286,6 +287,18 @@ fn slow_tests() -> Vec<MachineTest> {
     tests
 }
 
+fn contract_tests() -> Vec<MachineTest> {
+    let mut tests = tests![
+        contract::comparison::only_new_fields_and_listed_changes_pass,
+        contract::recording::edits_and_invalid_reasons_are_rejected,
+    ];
+    for path in contract::recordings() {
+        let name = format!("contract::{}", path.file_stem().unwrap_or_default().display());
+        tests.push(test(&name, async move || contract::run(&path).await));
+    }
+    tests
+}
+
 fn main() -> ExitCode {
     let mut tests = regular_tests();
     tests.extend(data_tests());
@@ -293,6 +306,7 @@ fn main() -> ExitCode {
     tests.extend(network_mode_tests("::host_ports", DeploymentSetup::plaintext_with_host_ports));
     tests.extend(example_tests());
     tests.extend(setup_tests());
+    tests.extend(contract_tests());
     tests.extend(slow_setup_tests().into_iter().map(slow));
     tests.extend(slow_tests().into_iter().chain(slow_project_tests()).map(slow));
     for lost in ["a", "b", "c"] {
