@@ -1,8 +1,8 @@
 //! Clients that send requests continuously, over persistent and new connections. They alternate between reads and
 //! writes; a balancer must not retry the writes.
 //!
-//! Invariant: everything except a complete response with status 200 within the timeout is a failure, and its reason is
-//! kept. The number of requests is counted too, so that a run without failures shows what it covers.
+//! Invariant: everything except a complete response with status 200 is a failure, as is a request that stalls or times
+//! out. Reasons are kept. The number of requests is counted too, so that a run without failures shows what it covers.
 //! See `bench` for performance.
 
 use std::{
@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -22,7 +22,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::wait;
 
-/// A request without a complete response after this long counts as hanging.
+/// A request has stalled after this much [`wait::responsive_time`]. That allows for two lost packets, but not for
+/// waiting out the default stop grace period of 10 s.
+const STALL_LIMIT: Duration = Duration::from_secs(7);
+/// A request without a complete response after this long counts as hanging, however busy the host is.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of clients whose node may vanish. Two lost packets at the start of a connection alone cost 3 s.
 pub const OUTAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -165,7 +168,11 @@ impl TrafficClient {
     async fn note<T>(&self, kind: TrafficMethod, asked: impl Future<Output = Result<T>>) -> Option<T> {
         let asked_at = Instant::now();
         self.counts.lock().open.push(asked_at);
-        let answer = time::timeout(self.timeout, asked).await.context("no whole answer").flatten();
+        let answer = tokio::select! {
+            biased;
+            answer = time::timeout(self.timeout, asked) => answer.context("no whole answer").flatten(),
+            () = wait::responsive_time(STALL_LIMIT) => Err(anyhow!("stalled while the host was responsive")),
+        };
         let mut counts = self.counts.lock();
         counts.open.retain(|sent| *sent != asked_at);
         counts.slowest = counts.slowest.max(asked_at.elapsed());

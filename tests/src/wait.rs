@@ -13,6 +13,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Long waits poll less often, because many checks start a process and tests share the CPUs.
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+/// A host with CPU time to spare wakes a sleeping task within this time.
+const WAKE_UP_DELAY: Duration = Duration::from_millis(5);
 
 /// Checks repeatedly until the condition holds.
 ///
@@ -66,6 +68,19 @@ pub async fn throughout(
 /// Lets a fault last for this time. Only soak tests use it, never a test that waits for a condition.
 pub async fn let_pass(time: Duration) {
     tokio::time::sleep(time).await; // polls: nothing, the time itself is the fault
+}
+
+/// Returns once the host has been responsive for this long in total. Only sleeps that end on time count, so the wait
+/// grows with the delays that an overloaded or frozen host imposes on every process.
+pub async fn responsive_time(mut remaining: Duration) {
+    let step = 2 * WAKE_UP_DELAY;
+    while !remaining.is_zero() {
+        let due = tokio::time::Instant::now() + step;
+        tokio::time::sleep_until(due).await; // polls: the host's scheduler
+        if due.elapsed() <= WAKE_UP_DELAY {
+            remaining = remaining.saturating_sub(step);
+        }
+    }
 }
 
 /// Returns the result of a check.

@@ -21,4 +21,5 @@ mod reflection;
 mod rollouts;
 mod service;
 mod tidy;
+mod traffic;
 mod transfers;
