@@ -44,6 +44,14 @@ prints() {
     grep -qE -- "$1" <<<"$output"
 }
 
+# fails_with PATTERN COMMAND...: its exit code must be 1.
+fails_with() {
+    local output code=0
+    output="$("${@:2}" 2>&1)" || code=$?
+    echo "$output"
+    [ "$code" = 1 ] && grep -qE -- "$1" <<<"$output"
+}
+
 load_images() { docker load --quiet --input /opt/images/postgres.tar; }
 invite() { skein cluster join-token "$@" | save_token; }
 save_token() { grep -oE 'skj_[^ ]+' | tail -n 1 >/mnt/token; }
