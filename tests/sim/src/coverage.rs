@@ -71,8 +71,10 @@ pub enum Excuse {
     GivenUp,
     /// The service waits for a dependency, a migration or the receiver of its traffic, which is judged on its own.
     Dependency,
-    /// An engine refuses to start, stop or remove a container of the service.
+    /// An engine refuses to stop or remove the container for which the replica, rollout or removal waits.
     BrokenEngine,
+    /// An engine has not responded to a call for this instance, and a late start cannot create a second writer.
+    StalledStart,
     /// Three machines have been lost within an hour, so the pool takes it for a common cause.
     RepairLimit,
 }

@@ -87,6 +87,8 @@ pub struct SimEngine {
     pub unavailable: bool,
     pub is_full: bool,
     pub hung: HungCalls,
+    /// The instances for which a call got no response.
+    pub unanswered: BTreeSet<InstanceId>,
     /// Percentage of steps that fail.
     pub failing: u64,
     /// Whether every pull fails.
@@ -113,6 +115,7 @@ impl SimEngine {
         dice: &mut SimRng,
     ) -> Result<ActionOutput, RuntimeError> {
         if self.unavailable {
+            self.unanswered.extend(action.instance());
             return Err(RuntimeError::Unavailable("connection refused".to_owned()));
         }
         if let EngineAction::Start { container, .. } = action

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use skein_agent_core::SeenContainer;
 use skein_common::{
-    instance::{DesiredState, Instance},
+    ServiceId,
+    instance::{DesiredState, Instance, Slot},
     node::{Availability, Liveness},
     service::rollout::RolloutPhase,
 };
@@ -59,13 +61,13 @@ impl SimCluster {
 
     /// Any other wait must end with the progress deadline.
     fn cause_of_open_deployment(&self, stack: &str) -> Option<Excuse> {
-        let services = self.raft.state.services().filter(|service| service.spec.stack() == stack);
-        let mut excuses =
-            services.flat_map(|service| self.findings_of(service)).filter_map(|(_, excuse)| excuse);
+        let mut services = self.raft.state.services().filter(|service| service.spec.stack() == stack);
         let is_removal = self.raft.state.removal(stack).is_some_and(|one| !one.is_finished());
-        excuses.find(|excuse| {
-            matches!(excuse, Excuse::Dependency | Excuse::MassOutage)
-                || is_removal && *excuse == Excuse::BrokenEngine
+        services.find_map(|service| {
+            self.findings_of(service).into_iter().filter_map(|(_, excuse)| excuse).find(|excuse| {
+                matches!(excuse, Excuse::Dependency | Excuse::MassOutage)
+                    || is_removal && service.deleting && *excuse == Excuse::BrokenEngine
+            })
         })
     }
 
@@ -111,14 +113,17 @@ impl SimCluster {
             let is_held = service.held_generation() == Some(one.generation) && !self.has_container(one);
             let is_of_version = |excuse: &Excuse| matches!(excuse, Excuse::Defect | Excuse::GivenUp);
             let of_service = self.cause_of_wait(service).filter(|excuse| !is_held || !is_of_version(excuse));
-            let broken = self.has_unstoppable_container(service).then_some(Excuse::BrokenEngine);
+            let broken = self.awaits_unstoppable(one).then_some(Excuse::BrokenEngine);
             Some((finding, of_service.or(broken).or_else(|| self.cause_of_missing_container(one))))
         });
-        let slots = BTreeSet::from_iter(wanted().map(|one| one.slot)).len();
-        let held = slots + finished_without_instance(state, service);
+        let slots = BTreeSet::from_iter(wanted().map(|one| one.slot));
+        let held = slots.len() + finished_without_instance(state, service);
         let replicas = service.spec.replicas().filter(|replicas| held != *replicas as usize);
         let count = replicas.map(|replicas| {
-            (format!("{name} has {held} of {replicas} instances"), self.cause_of_wait(service))
+            let blocked = self.unstoppable_slots(service.id).difference(&slots).count();
+            let broken =
+                (held..=held + blocked).contains(&(replicas as usize)).then_some(Excuse::BrokenEngine);
+            (format!("{name} has {held} of {replicas} instances"), self.cause_of_wait(service).or(broken))
         });
         waiting.chain(count).collect()
     }
@@ -151,7 +156,7 @@ impl SimCluster {
         {
             Some(Excuse::Dependency)
         } else {
-            self.has_unstoppable_container(service).then_some(Excuse::BrokenEngine)
+            None
         }
     }
 
@@ -190,28 +195,45 @@ impl SimCluster {
         if service.deleting && state.is_held_for_handover(service.id) {
             return Some(Excuse::Dependency);
         }
-        let mut related = state.services().filter(|other| {
+        let related = state.services().filter(|other| {
             other.id == service.id
                 || other.owner == Some(service.id)
                 || other.spec.depends_on.iter().any(|one| one.service == service.spec.name)
         });
-        related.find_map(|other| {
-            let mut hosts = state.instances_of(other.id).filter_map(|one| self.host_of(one));
-            hosts.find_map(|node| match self.nodes[node].fault {
-                _ if self.is_mute(node) => self.is_mass_outage().then_some(Excuse::MassOutage),
-                fault => {
-                    fault.filter(|fault| fault.kind == Fault::EngineErrors).map(|_| Excuse::BrokenEngine)
-                }
-            })
+        related.flat_map(|other| state.instances_of(other.id)).find_map(|one| {
+            if self.is_mute(self.host_of(one)?) {
+                self.is_mass_outage().then_some(Excuse::MassOutage)
+            } else {
+                self.stuck_container(one).map(|_| Excuse::BrokenEngine)
+            }
         })
     }
 
-    /// Whether the masters have given up a container of the service, and its engine refuses to stop it.
-    fn has_unstoppable_container(&self, service: &Service) -> bool {
-        let broken =
-            self.nodes.iter().filter(|node| node.fault.is_some_and(|one| one.kind == Fault::EngineErrors));
-        let mut own =
-            broken.flat_map(|node| node.engine.processes()).filter(|(_, one)| one.service == service.id);
-        own.any(|(_, process)| self.raft.state.instance(process.instance).is_some_and(|one| !one.is_live()))
+    /// The container of an instance that the masters have given up, if its engine refuses to stop and remove it.
+    fn stuck_container(&self, instance: &Instance) -> Option<&SeenContainer> {
+        let machine = &self.nodes[self.host_of(instance)?];
+        machine.fault.filter(|fault| fault.kind == Fault::EngineErrors && !instance.is_live())?;
+        machine
+            .engine
+            .containers
+            .values()
+            .filter(|one| one.instance == instance.id)
+            .max_by_key(|one| one.attempt)
+    }
+
+    fn unstoppable_slots(&self, service: ServiceId) -> BTreeSet<Slot> {
+        let runs = |one: &Instance| self.stuck_container(one).is_some_and(|own| own.status.is_running());
+        self.raft.state.instances_of(service).filter(|one| runs(one)).map(|one| one.slot).collect()
+    }
+
+    /// A container that does not stop holds up its own successor, and with it the update of the other replicas. It does
+    /// not keep them from running.
+    fn awaits_unstoppable(&self, instance: &Instance) -> bool {
+        let slots = self.unstoppable_slots(instance.service);
+        if self.has_container(instance) {
+            !slots.is_empty() && !self.raft.state.is_current(instance)
+        } else {
+            slots.contains(&instance.slot)
+        }
     }
 }

@@ -16,7 +16,7 @@ use skein_master_state::{
 
 use super::room;
 use crate::{
-    cluster::{SimCluster, clients::lifecycle::finished_without_instance, rules},
+    cluster::{SimCluster, clients::lifecycle::finished_without_instance, engine::storage_of, rules},
     coverage::Excuse,
     promise::Promise,
 };
@@ -61,17 +61,8 @@ impl SimCluster {
             return Some(Excuse::NodeOutage);
         };
         let Some(service) = state.service(instance.service) else { return Some(Excuse::Requested) };
-        if node.withdrawn.is_some()
-            && instance.has_stalled_start()
-            && self.host_of(instance).is_some_and(|host| self.is_disturbed(host))
-        {
-            let spec = &service.spec;
-            let may_run_twice = spec.replicas() > Some(1)
-                || spec.autoscale.is_some()
-                || spec.update.order == UpdateOrder::StartFirst;
-            if !change.lost || may_run_twice {
-                return Some(Excuse::BrokenEngine);
-            }
+        if node.withdrawn.is_some() && self.may_abandon_start(state, service, instance, change.lost) {
+            return Some(Excuse::StalledStart);
         }
         if node.availability == Availability::Drained {
             return self.reason_to_drain(self.host_of(instance)?);
@@ -110,6 +101,34 @@ impl SimCluster {
         } else {
             super::interruptions::escapes_kill(state, &service.spec, instance).then_some(Excuse::OutOfMemory)
         }
+    }
+
+    /// Whether the engine has stalled this start, and the instance can safely continue on another node. `is_lost`: its
+    /// successor does not wait for it, although the start may still complete.
+    fn may_abandon_start(
+        &self,
+        state: &ClusterState,
+        service: &Service,
+        instance: &Instance,
+        is_lost: bool,
+    ) -> bool {
+        let (Some(host), Some(spec)) = (self.host_of(instance), state.spec_of(instance)) else {
+            return false;
+        };
+        let has_stalled = instance.has_stalled_start()
+            && self.is_disturbed(host)
+            && self.nodes[host].engine.unanswered.contains(&instance.id);
+        let has_alternative =
+            state.nodes().any(|node| node.withdrawn.is_none() && node.availability == Availability::Active);
+        let may_run_twice = service.spec.replicas() > Some(1)
+            || service.spec.autoscale.is_some()
+            || service.spec.update.order == UpdateOrder::StartFirst;
+        let writes = storage_of(&spec.name, &spec.container).is_some()
+            && spec.container.mounts.iter().any(|mount| !mount.read_only);
+        // To stop an instance that has a container, the agent would need the same engine.
+        let can_leave =
+            if is_lost { may_run_twice && !writes } else { instance.observed.container_id.is_empty() };
+        has_stalled && has_alternative && can_leave
     }
 
     fn reason_to_move(&self, state: &ClusterState, instance: &Instance) -> Option<Excuse> {

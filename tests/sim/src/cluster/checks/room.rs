@@ -162,8 +162,7 @@ impl SimCluster {
     fn may_leave_data(&self, node: usize, spec: &ServiceSpec) -> bool {
         let machine = &self.nodes[node];
         let is_named = spec.container.mounts.iter().any(|mount| mount.kind == MountKind::Volume);
-        let has_rebooted = machine.system.rebooted_at.is_some_and(|at| self.is_within(at, REBOOT_WAIT));
-        let limit = if machine.system.is_in_maintenance() || has_rebooted { REBOOT_WAIT } else { DATA_WAIT };
+        let limit = if self.is_rebooting(node) { REBOOT_WAIT } else { DATA_WAIT };
         let fault = machine.fault.filter(|fault| fault.takes_machine() && !self.is_mass_outage());
         // A reader stays with the service that writes to its storage.
         let storage = storage_of(&spec.name, &spec.container);
@@ -172,6 +171,12 @@ impl SimCluster {
         !is_named
             && !sharers.chain([spec]).any(waits_for_only_copy)
             && fault.is_some_and(|fault| !self.is_within(fault.since, limit))
+    }
+
+    /// Whether a rolling reboot may still be waiting for the machine.
+    fn is_rebooting(&self, node: usize) -> bool {
+        let system = &self.nodes[node].system;
+        system.is_in_maintenance() || system.rebooted_at.is_some_and(|at| self.is_within(at, REBOOT_WAIT))
     }
 
     fn takes(&self, index: usize, instance: &Instance, spec: &ServiceSpec, count: usize) -> bool {
@@ -183,9 +188,7 @@ impl SimCluster {
         specs.extend(others.map(|(_, one)| one));
         let specs = specs.into_iter().chain(std::iter::repeat_n(spec, count));
         // Only a pool or a reboot may close a node without the user.
-        let may_be_closed = index >= self.settings.nodes
-            || machine.system.is_in_maintenance()
-            || machine.system.rebooted_at.is_some();
+        let may_be_closed = index >= self.settings.nodes || self.is_rebooting(index);
         !self.is_disturbed(index)
             && (node.availability == Availability::Active || !may_be_closed)
             && self.user.availability.get(&node.id).is_none_or(|one| *one == Availability::Active)
@@ -196,33 +199,35 @@ impl SimCluster {
             && !(self.may_wait_for_memory(instance) && overfills(state, node, instance))
     }
 
-    /// Only an additional container waits for measured memory, not the first one or a replacement.
+    /// Only an extra replica or a move that Skein chooses waits for measured memory. A service's first instance does
+    /// not, nor does the replacement after a failure, an update or a user's drain.
     fn may_wait_for_memory(&self, instance: &Instance) -> bool {
         let state = &self.raft.state;
-        let mut earlier = state.instances_in(instance.service, instance.slot);
-        let is_new = earlier.all(|one| one.node.is_none() || one.desired == DesiredState::Remove);
-        let pending = state.instances_of(instance.service).filter(|one| one.is_live() && one.node.is_none());
-        // A slot that is empty after a failure is also missing, and its own successor fills it.
-        let is_replacement = |one: &Instance| {
-            let records = || state.instances_in(one.service, one.slot);
-            let last = records().filter(|old| old.node.is_some()).max_by_key(|old| old.created_revision);
-            let has_failed = last.is_some_and(|old| old.has_failed() && old.desired == DesiredState::Stop);
-            records().any(|old| old.lost) || one.beside.is_none() && has_failed
+        let live = || state.instances_of(instance.service).filter(|one| one.is_live());
+        let is_optional = if let Some(old) = predecessor(state, instance) {
+            old.is_live() && instance.moves_to.is_some()
+                || self.host_of(old).is_some_and(|host| self.is_drained_by_skein(host))
+        } else {
+            // It stands in for a lost replica, unless each of those has a successor in its own slot.
+            let fills_gap = |one: &Instance| predecessor(state, one).is_some_and(|old| !old.is_live());
+            self.missing_replicas(state, instance.service) <= live().filter(|one| fills_gap(one)).count()
         };
-        let replacements = pending.filter(|one| is_replacement(one)).count();
-        // Skein chooses the drain for a reboot.
-        let is_chosen = state.instances_in(instance.service, instance.slot).any(|one| {
-            self.host_of(one).is_some_and(|host| {
-                self.nodes[host].system.is_in_maintenance() && !self.user.has_drained(self.nodes[host].id)
-            })
-        });
-        let has_instance = state.instances_of(instance.service).any(|one| one.occupies().is_some());
-        self.settings.story
-            && has_instance
-            && (instance.beside.is_some()
-                || is_chosen
-                || is_new && self.missing_replicas(state, instance.service) <= replacements)
+        self.settings.story && is_optional && live().any(|one| one.node.is_some())
     }
+
+    fn is_drained_by_skein(&self, node: usize) -> bool {
+        let id = self.nodes[node].id;
+        (node >= self.settings.nodes || self.is_rebooting(node))
+            && !self.user.has_drained(id)
+            && self.raft.state.node(id).is_some_and(|one| one.availability == Availability::Drained)
+    }
+}
+
+/// The instance that holds the slot, or held it last. A slot that a scale-down has emptied has none.
+fn predecessor<'a>(state: &'a ClusterState, instance: &Instance) -> Option<&'a Arc<Instance>> {
+    let placed = state.instances_in(instance.service, instance.slot).filter(|one| one.node.is_some());
+    let last = placed.max_by_key(|one| (one.is_live(), one.created_revision))?;
+    (last.lost || last.desired != DesiredState::Remove).then_some(last)
 }
 
 fn overfills(state: &ClusterState, node: &Node, instance: &Instance) -> bool {
@@ -256,5 +261,19 @@ mod tests {
         assert!(cluster.lacks_room(large));
         assert!(!cluster.lacks_room(&Instance { node: None, ..Instance::clone(small) }));
         assert!(!is_preempted(state, &Plan::default(), small));
+    }
+
+    #[test]
+    fn extra_replicas_and_moves_may_wait_for_memory_but_updates_may_not() {
+        let mut cluster = SimCluster::new(1, SimSettings::of_story(1));
+        cluster.wait(10_000);
+        cluster.create_server("web", "plain:1", false);
+        cluster.wait(30_000);
+        let old = cluster.raft.state.instances().next().unwrap();
+        let extra = Instance { node: None, slot: Slot::Number(2), ..Instance::clone(old) };
+        let update = Instance { node: None, beside: Some(old.id), ..Instance::clone(old) };
+        assert!(cluster.may_wait_for_memory(&extra));
+        assert!(!cluster.may_wait_for_memory(&update));
+        assert!(cluster.may_wait_for_memory(&Instance { moves_to: old.node, ..update }));
     }
 }

@@ -29,6 +29,7 @@ impl SimCluster {
             _ => return false,
         }
         calls.entry(instance).or_insert((action.clone(), self.now));
+        machine.engine.unanswered.insert(instance);
         self.record_failure(instance);
         if matches!(action, EngineAction::Stop { .. } | EngineAction::Remove { .. }) {
             self.record_failed_stop(instance);
