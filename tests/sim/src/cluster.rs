@@ -201,6 +201,7 @@ pub struct SimCluster {
     /// Volume backups, oldest first.
     repository: Vec<(Snapshot, Rows)>,
     saved_backups: Vec<volumes::holders::SavedBackup>,
+    latest_turn: Option<volumes::turns::TakenTurn>,
     /// The state before each step of the story.
     state_backups: Vec<ClusterState>,
     data: DataLedger,
@@ -256,6 +257,7 @@ impl SimCluster {
             lifecycle: lifecycle::LifecycleLedger::default(),
             repository: Vec::new(),
             saved_backups: Vec::new(),
+            latest_turn: None,
             state_backups: Vec::new(),
             data: DataLedger::default(),
             bindings: bindings::Bindings::default(),
@@ -273,7 +275,7 @@ impl SimCluster {
             trace: VecDeque::new(),
             violations: BTreeMap::new(),
         };
-        world.after(0, 1, SimEvent::Elect { term: 0 });
+        world.after(0, 1, SimEvent::Elect { epoch: world.raft.epoch });
         (0..settings.nodes).for_each(|node| world.start_agent(node));
         world
     }

@@ -23,6 +23,8 @@ pub enum Promise {
     BackupsAreNotSuperseded,
     /// A backup that was saved in the cluster can be restored after the loss of any one node.
     BackupsSurviveANode,
+    /// The holders of backups never take a new task for a late one, even after a stall of the leader.
+    BackupTurnsIncrease,
     /// A one-off command starts at most once, unless its node is lost. Only the user repeats a completed service.
     CommandsRunOnce,
     /// When a stack stops, a service keeps running until its dependents have exited.

@@ -70,6 +70,9 @@ pub enum Action {
     CrashLeader,
     /// The leader crashes right after it has proposed this many more commands.
     CrashLeaderAfter(u64),
+    /// The leader restarts its tasks without an election.
+    StallLeader,
+    StallLeaderAfter(u64),
     /// A client of its own deploys the stack, even while others wait for their responses.
     DeployStack(Release),
     RollBackStack,

@@ -26,6 +26,7 @@ pub enum SimFault {
     CutOneWay,
     ResetStream,
     CrashLeader,
+    StallLeader,
     CutLeader,
     CrashFollower,
     EngineAway,
@@ -46,7 +47,8 @@ pub const ALL: &[(u64, SimFault)] = &[
     (6, SimFault::Cut),
     (3, SimFault::CutOneWay),
     (8, SimFault::ResetStream),
-    (6, SimFault::CrashLeader),
+    (4, SimFault::CrashLeader),
+    (2, SimFault::StallLeader),
     (4, SimFault::CutLeader),
     (2, SimFault::CrashFollower),
     (3, SimFault::EngineAway),
@@ -62,7 +64,8 @@ pub const ALL: &[(u64, SimFault)] = &[
 pub const CONTROL_PLANE: &[(u64, SimFault)] = &[
     (5, SimFault::RestartAgent),
     (5, SimFault::ResetStream),
-    (5, SimFault::CrashLeader),
+    (3, SimFault::CrashLeader),
+    (2, SimFault::StallLeader),
     (4, SimFault::CutLeader),
     (2, SimFault::CrashFollower),
 ];
@@ -105,6 +108,7 @@ impl SimCluster {
                     self.crash_master(leader);
                 }
             }
+            SimFault::StallLeader => self.stall_leader(),
             SimFault::CutLeader => {
                 if let Some(leader) = self.raft.leader {
                     self.cut_master(leader);

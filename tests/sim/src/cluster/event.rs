@@ -7,7 +7,7 @@ use skein_agent_core::{
     RuntimeError, StartupCheck,
 };
 use skein_common::InstanceId;
-use skein_master_leader::effect::Effect;
+use skein_master_leader::{effect::Effect, epoch::LeaderEpoch};
 use skein_master_state::storage::volume_tasks::VolumeTask;
 
 use super::{
@@ -45,19 +45,19 @@ pub enum SimEvent {
     AgeFailures,
     StreamResets,
     Commit { id: u64 },
-    Elect { term: u64 },
-    StepDown { master: usize, term: u64 },
+    Elect { epoch: LeaderEpoch },
+    StepDown { master: usize, epoch: LeaderEpoch },
     MasterStarts { master: usize },
     MasterHeals { master: usize },
-    Tick { master: usize, term: u64 },
-    RunController { master: usize, term: u64, index: usize },
-    LeaderEffect { master: usize, term: u64, index: usize, effect: Box<Effect> },
-    Tell { master: usize, term: u64, node: usize },
-    Feed { master: usize, term: u64 },
-    Dispatch { master: usize, term: u64 },
+    Tick { master: usize, epoch: LeaderEpoch },
+    RunController { master: usize, epoch: LeaderEpoch, index: usize },
+    LeaderEffect { master: usize, epoch: LeaderEpoch, index: usize, effect: Box<Effect> },
+    Tell { master: usize, epoch: LeaderEpoch, node: usize },
+    Feed { master: usize, epoch: LeaderEpoch },
+    Dispatch { master: usize, epoch: LeaderEpoch },
     MachineReclaimed { node: usize },
-    DriveVolumes { master: usize, term: u64 },
-    VolumeStep { master: usize, term: u64, task: Arc<VolumeTask> },
+    DriveVolumes { master: usize, epoch: LeaderEpoch },
+    VolumeStep { master: usize, epoch: LeaderEpoch, task: Arc<VolumeTask> },
     Observe,
     EvaluateAlerts,
     DemandChanges,
@@ -68,6 +68,8 @@ pub enum SimEvent {
     UserArrives { sequence: u64, master: usize },
     StackClientTries { version: usize },
     LeaderCrashes,
+    LeaderStalls,
+    LeaderResumes { master: usize },
     Fault,
     Heal,
     Activate,
@@ -113,21 +115,23 @@ impl SimCluster {
             SimEvent::EngineHeals { node } => self.heal_engine(node),
             SimEvent::StreamResets => self.reset_any_stream(),
             SimEvent::Commit { id } => self.commit(id),
-            SimEvent::Elect { term } => self.elect(term),
-            SimEvent::StepDown { master, term } => self.step_down(master, term),
+            SimEvent::Elect { epoch } => self.elect(epoch),
+            SimEvent::StepDown { master, epoch } => self.step_down(master, epoch),
             SimEvent::MasterStarts { master } => self.start_master(master),
             SimEvent::MasterHeals { master } => self.reconnect_master(master),
-            SimEvent::Tick { master, term } => self.tick(master, term),
-            SimEvent::RunController { master, term, index } => self.run_controller(master, term, index),
-            SimEvent::LeaderEffect { master, term, index, effect } => {
-                self.finish_effect(master, term, index, *effect);
+            SimEvent::Tick { master, epoch } => self.tick(master, epoch),
+            SimEvent::RunController { master, epoch, index } => self.run_controller(master, epoch, index),
+            SimEvent::LeaderEffect { master, epoch, index, effect } => {
+                self.finish_effect(master, epoch, index, *effect);
             }
-            SimEvent::Tell { master, term, node } => _ = self.send_session_updates(master, term, node, false),
-            SimEvent::Feed { master, term } => self.fed(master, term),
-            SimEvent::Dispatch { master, term } => _ = self.dispatch_when_due(master, term),
+            SimEvent::Tell { master, epoch, node } => {
+                _ = self.send_session_updates(master, epoch, node, false)
+            }
+            SimEvent::Feed { master, epoch } => self.fed(master, epoch),
+            SimEvent::Dispatch { master, epoch } => _ = self.dispatch_when_due(master, epoch),
             SimEvent::MachineReclaimed { node } => self.destroy(node),
-            SimEvent::DriveVolumes { master, term } => self.drive_volumes(master, term),
-            SimEvent::VolumeStep { master, term, task } => self.finish_volume_step(master, term, &task),
+            SimEvent::DriveVolumes { master, epoch } => self.drive_volumes(master, epoch),
+            SimEvent::VolumeStep { master, epoch, task } => self.finish_volume_step(master, epoch, &task),
             SimEvent::EvaluateAlerts => self.watch_alerts(),
             SimEvent::Observe => self.observe(),
             SimEvent::DemandChanges => self.change_demand(),
@@ -138,6 +142,8 @@ impl SimCluster {
             SimEvent::UserArrives { sequence, master } => self.user_arrives(sequence, master),
             SimEvent::StackClientTries { version } => self.stack_client_tries(version),
             SimEvent::LeaderCrashes => self.crash_leader(),
+            SimEvent::LeaderStalls => self.stall_leader(),
+            SimEvent::LeaderResumes { master } => self.resume_leader(master),
             SimEvent::Fault => self.fault_turn(),
             SimEvent::Heal => self.heal(),
             SimEvent::Activate => self.activate(),

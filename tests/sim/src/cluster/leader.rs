@@ -1,6 +1,6 @@
 //! What a simulated leader keeps in memory.
 //!
-//! Invariant: all of it is discarded with the term.
+//! Invariant: all of it is discarded with the epoch.
 
 use std::{
     cell::RefCell,
@@ -12,6 +12,7 @@ use skein_master_autoscaler::Autoscaler;
 use skein_master_leader::{
     controller::Runner,
     dispatch::{DispatchBooks, Dispatcher},
+    epoch::LeaderEpoch,
     inputs::Contacts,
     report_queue::ReportQueue,
     session::{PendingNews, SessionSync},
@@ -26,8 +27,8 @@ use crate::PlainRouting;
 
 #[derive(Debug, Default)]
 pub struct SimLeader {
-    pub term: u64,
-    /// Start of the term, used to check its verdicts on nodes.
+    pub epoch: LeaderEpoch,
+    /// Start of the epoch, used to check its verdicts on nodes.
     pub since: u64,
     /// The last state that it applied. It no longer changes once the master is cut off.
     pub(super) state: ClusterState,
@@ -50,7 +51,7 @@ pub struct SimLeader {
     pub(super) volumes: VolumeDriver,
     /// When each node last sent a message. Kept separately from `contacts`, to check it.
     pub heard: BTreeMap<NodeId, u64>,
-    /// Nodes that were late when the term began.
+    /// Nodes that were late when the epoch began.
     pub late: BTreeSet<NodeId>,
     /// Half of all leaders run no periodic pass, because that would hide a missing wake-up of the planner.
     pub(super) lacks_periodic_pass: bool,

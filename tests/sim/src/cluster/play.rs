@@ -134,7 +134,15 @@ impl SimCluster {
                 return None;
             }
             Action::CrashLeaderAfter(proposals) => {
-                self.raft.crash_after(proposals);
+                self.raft.fail_after(proposals, SimEvent::LeaderCrashes);
+                return None;
+            }
+            Action::StallLeader => {
+                self.stall_leader();
+                return None;
+            }
+            Action::StallLeaderAfter(proposals) => {
+                self.raft.fail_after(proposals, SimEvent::LeaderStalls);
                 return None;
             }
             Action::DeployStack(release) => {

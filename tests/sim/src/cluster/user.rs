@@ -182,12 +182,12 @@ impl SimCluster {
 
     pub(super) fn user_arrives(&mut self, sequence: u64, master: usize) {
         let Some(asked) = self.user.open.clone().filter(|asked| asked.sequence == sequence) else { return };
-        let Some(term) = self.masters[master].leads.as_ref().map(|leader| leader.term) else { return };
+        let Some(epoch) = self.masters[master].leads.as_ref().map(|leader| leader.epoch) else { return };
         let Some(kind) = self.translate(&asked) else { return self.record_command_outcome(sequence, None) };
         let request = Some(RequestKey { id: format!("user-{sequence}"), fingerprint: sequence });
         let actor = if self.settings.legacy { Actor::User } else { Actor::Person("admin".to_owned()) };
         let command = Command { request, at: self.master_time(master), actor, kind };
-        self.propose(master, term, command, ProposalOrigin::User { sequence });
+        self.propose(master, epoch, command, ProposalOrigin::User { sequence });
     }
 
     /// Converts the command for the core. Returns `None` if the service or node does not exist.

@@ -5,3 +5,4 @@ pub(super) mod bindings;
 pub(super) mod data;
 pub(super) mod holders;
 pub(super) mod storage;
+pub(super) mod turns;

@@ -97,8 +97,8 @@ impl SimCluster {
         self.write_routine_rows();
         self.note(format!("the clocks jump by {} minutes", length / 60_000));
         if let Some(master) = self.raft.leader {
-            self.wake_controllers(master, self.raft.term);
-            self.signal(master, self.raft.term, Signal::Changes, None);
+            self.wake_controllers(master, self.raft.epoch);
+            self.signal(master, self.raft.epoch, Signal::Changes, None);
         }
         for node in 0..self.nodes.len() {
             self.wake(node, self.nodes[node].life);

@@ -135,6 +135,13 @@ pub(super) fn add_to(story: &mut Story) {
         let seconds = Some(rng.range(100..300));
         insert_fault(story, &[(1, Fault::HungContainerd), (1, Fault::HungRunc)], seconds, &mut rng);
     }
+    for step in &mut story.steps {
+        step.action = match step.action {
+            Action::CrashLeader if rng.percent(33) => Action::StallLeader,
+            Action::CrashLeaderAfter(proposals) if rng.percent(33) => Action::StallLeaderAfter(proposals),
+            action => action,
+        };
+    }
 }
 
 fn insert_fault(story: &mut Story, faults: &[(u64, Fault)], seconds: Option<u64>, rng: &mut SimRng) {

@@ -22,6 +22,11 @@ fn stride() -> usize {
     if std::env::var_os("SKEIN_TEST_ALL").is_some() { 1 } else { 10 }
 }
 
+/// `make test-repeat` sets this to try other seeds.
+fn first_seed() -> u64 {
+    std::env::var("SKEIN_TEST_SEED").map_or(0, |seed| seed.parse().expect("SKEIN_TEST_SEED is a number"))
+}
+
 /// Checks that the seeds cover these events, if all of them have run.
 #[track_caller]
 fn assert_covers(survey: &Survey, events: &[&str]) {
@@ -33,7 +38,7 @@ fn assert_covers(survey: &Survey, events: &[&str]) {
 /// Runs the seeds. Reports the first failure in full, and each of the others in one line.
 #[track_caller]
 fn run_all(workload: Workload, seeds: impl Iterator<Item = u64>) -> Survey {
-    let survey = workload.survey(seeds.step_by(stride()));
+    let survey = workload.survey(seeds.step_by(stride()).map(|seed| first_seed() + seed));
     println!("{}", survey.coverage);
     if let Some((promise, seeds)) = survey.violations.first_key_value() {
         panic!("{}\n{promise:?} is broken by: {seeds:#?}", workload.explain(seeds[0].0, *promise, false));
@@ -53,6 +58,8 @@ fn stories_keep_the_promises() {
         "ComposeRefused",
         "ContainerReused",
         "DaysPassed",
+        "LeaderCrashed",
+        "LeaderResumed",
         "MachineRemoved",
         "MachineReverted",
         "MachineOmitted",
@@ -191,7 +198,7 @@ fn jobs_converge() {
 
 #[test]
 fn mixed_storms_converge() {
-    run_all(Workload::MixedStorm, 0..SEEDS / 2);
+    assert_covers(&run_all(Workload::MixedStorm, 0..SEEDS / 2), &["LeaderResumed"]);
 }
 
 /// When masters and agents die and streams break, the same containers must keep running.

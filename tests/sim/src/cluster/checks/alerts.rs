@@ -53,7 +53,7 @@ impl SimCluster {
         let Some(master) = self.raft.leader else { return };
         let now = self.master_time(master);
         let Some(leader) = self.masters[master].leads.as_deref_mut() else { return };
-        let (state, term, metrics) = (&leader.state, leader.term, &mut leader.metrics);
+        let (state, epoch, metrics) = (&leader.state, leader.epoch, &mut leader.metrics);
         metrics.counters.update_from_state(state);
         let facts = ClusterFacts {
             now,
@@ -77,7 +77,7 @@ impl SimCluster {
         metrics.store.record(now, catalogue::of_cluster(&facts, 0));
         let since = metrics.recording.map_or(RecordingSince { recording_since: now }, |(_, since)| since);
         metrics.recording = Some((now, since));
-        self.signal(master, term, Signal::Recording, None);
+        self.signal(master, epoch, Signal::Recording, None);
     }
 
     /// The working and the desired containers of a service. One that is about to crash does not work.
@@ -203,7 +203,7 @@ mod tests {
         let master = cluster.raft.leader.unwrap();
         let kind = CommandKind::ConfigureAlerts { expected: None, config: config.into() };
         let command = Command { at: cluster.master_time(master), ..Command::by(Actor::User, kind) };
-        cluster.propose(master, cluster.raft.term, command, ProposalOrigin::Unawaited);
+        cluster.propose(master, cluster.raft.epoch, command, ProposalOrigin::Unawaited);
         cluster.wait(10_000);
         cluster.watch_alerts();
         cluster

@@ -228,7 +228,7 @@ mod tests {
             cluster.propose_as(
                 "planner",
                 cluster.raft.leader.unwrap(),
-                cluster.raft.term,
+                cluster.raft.epoch,
                 plan,
                 ProposalOrigin::Unawaited,
             );

@@ -52,7 +52,7 @@ impl SimCluster {
         let kind = CommandKind::ControlStack(Arc::new(StackCommand::new(STACK, action)));
         let command =
             Command { at: self.master_time(master), ..Command::by(Actor::Person("admin".to_owned()), kind) };
-        self.propose(master, self.raft.term, command, ProposalOrigin::Unawaited);
+        self.propose(master, self.raft.epoch, command, ProposalOrigin::Unawaited);
         Some(line)
     }
 

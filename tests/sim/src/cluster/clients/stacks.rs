@@ -61,7 +61,7 @@ impl SimCluster {
             actor: Actor::Person("admin".to_owned()),
             kind: CommandKind::DeployStack(Arc::new(deploy)),
         };
-        self.propose(master, self.raft.term, command, ProposalOrigin::StackClient { version });
+        self.propose(master, self.raft.epoch, command, ProposalOrigin::StackClient { version });
     }
 
     pub(in crate::cluster) fn stack_client_answered(&mut self, version: usize, applied: &AppliedCommand) {

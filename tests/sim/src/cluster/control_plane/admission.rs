@@ -9,6 +9,7 @@ use skein_common::{
     access::Digest,
     routed::{NetworkStatus, TUNNEL_PORT, TunnelKey},
 };
+use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_state::{
     ClusterState, CommandKind,
     access::{AccessCommand, JoinRules, Token, TokenKind},
@@ -28,7 +29,7 @@ fn key_from(bits: u64) -> [u8; 32] {
 impl SimCluster {
     /// Gives a new or removed node a token, with which it registers its key. A pool's machine gets one only while
     /// the pool has a record of it, because an operator knows of no other.
-    pub(in crate::cluster) fn admit(&mut self, master: usize, term: u64, node: usize) {
+    pub(in crate::cluster) fn admit(&mut self, master: usize, epoch: LeaderEpoch, node: usize) {
         let is_recorded = self.raft.state.pools().any(|pool| pool.nodes.contains_key(&self.nodes[node].name));
         if !is_recorded && self.pool_machines().contains(&node) {
             return;
@@ -46,14 +47,14 @@ impl SimCluster {
         });
         let join = AccessCommand::JoinNode { token: digest, node, name, key: Digest(key_from(node.get())) };
         for command in [AccessCommand::CreateToken { token }, join] {
-            self.propose_as("join", master, term, CommandKind::Access(command), ProposalOrigin::Unawaited);
+            self.propose_as("join", master, epoch, CommandKind::Access(command), ProposalOrigin::Unawaited);
         }
     }
 
     /// Records the tunnel that an agent reports in its Hello and its heartbeats.
-    pub(in crate::cluster) fn record_tunnel(&mut self, master: usize, term: u64, node: usize) {
+    pub(in crate::cluster) fn record_tunnel(&mut self, master: usize, epoch: LeaderEpoch, node: usize) {
         let (node, is_routed) = (self.nodes[node].id, !self.settings.legacy);
-        let known = self.leader(master, term).and_then(|leader| leader.state.node(node));
+        let known = self.leader(master, epoch).and_then(|leader| leader.state.node(node));
         let Some(known) = known.filter(|known| is_routed && known.network.status.is_none()) else { return };
         let key = TunnelKey(key_from(node.get()));
         let status = NetworkStatus {
@@ -65,6 +66,6 @@ impl SimCluster {
             ipv6: false,
         };
         let report = NetworkCommand::Report { node, incarnation: known.incarnation, status: Some(status) };
-        self.propose_as("networks", master, term, CommandKind::Network(report), ProposalOrigin::Unawaited);
+        self.propose_as("networks", master, epoch, CommandKind::Network(report), ProposalOrigin::Unawaited);
     }
 }

@@ -5,7 +5,10 @@
 use std::{collections::BTreeSet, mem};
 
 use skein_common::InstanceId;
-use skein_master_leader::dispatch::{DispatchPass, SessionNews, Trigger};
+use skein_master_leader::{
+    dispatch::{DispatchPass, SessionNews, Trigger},
+    epoch::LeaderEpoch,
+};
 use skein_master_state::StateChange;
 
 use crate::{
@@ -18,37 +21,37 @@ use crate::{
 
 impl SimCluster {
     /// Passes applied changes to the dispatcher after a short delay, as the real feed does.
-    pub(in crate::cluster) fn feed(&mut self, master: usize, term: u64, changes: &[StateChange]) {
-        let Some(leader) = self.leader(master, term) else { return };
+    pub(in crate::cluster) fn feed(&mut self, master: usize, epoch: LeaderEpoch, changes: &[StateChange]) {
+        let Some(leader) = self.leader(master, epoch) else { return };
         let is_first = leader.feed.is_empty();
         leader.feed.extend_from_slice(changes);
         if is_first && !changes.is_empty() {
-            self.after(0, 20, SimEvent::Feed { master, term });
+            self.after(0, 20, SimEvent::Feed { master, epoch });
         }
     }
 
-    pub(in crate::cluster) fn fed(&mut self, master: usize, term: u64) {
-        let Some(leader) = self.leader(master, term) else { return };
+    pub(in crate::cluster) fn fed(&mut self, master: usize, epoch: LeaderEpoch) {
+        let Some(leader) = self.leader(master, epoch) else { return };
         let (revision, changes) = (leader.state.revision(), mem::take(&mut leader.feed));
-        self.dispatch(master, term, Trigger::Changes(revision, &Vec::from_iter(&changes)));
+        self.dispatch(master, epoch, Trigger::Changes(revision, &Vec::from_iter(&changes)));
     }
 
-    pub(in crate::cluster) fn dispatch_when_due(&mut self, master: usize, term: u64) -> Option<()> {
+    pub(in crate::cluster) fn dispatch_when_due(&mut self, master: usize, epoch: LeaderEpoch) -> Option<()> {
         let now = self.now;
-        let leader = self.leader(master, term)?;
+        let leader = self.leader(master, epoch)?;
         leader.dispatch_at.take_if(|at| *at == now)?;
         let (_, trigger) = leader.dispatcher.next_pass()?;
-        self.dispatch(master, term, trigger)
+        self.dispatch(master, epoch, trigger)
     }
 
     pub(in crate::cluster) fn dispatch(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         trigger: Trigger<'_>,
     ) -> Option<()> {
         let (time, now) = (self.leader_time(master), self.now);
-        let leader = self.leader(master, term)?;
+        let leader = self.leader(master, epoch)?;
         let (state, books) = (&leader.state, &leader.books);
         let notices = leader.dispatcher.pass(trigger, &DispatchPass { state, books, clock: &|| time });
         let next = leader
@@ -57,7 +60,7 @@ impl SimCluster {
             .and_then(|(at, _)| u64::try_from(at.as_micros().div_ceil(1_000)).ok());
         let next = next.map(|at| at.max(now));
         if let Some(at) = next.filter(|_| mem::replace(&mut leader.dispatch_at, next) != next) {
-            self.at(at, SimEvent::Dispatch { master, term });
+            self.at(at, SimEvent::Dispatch { master, epoch });
         }
         let mut woken = BTreeSet::new();
         for (id, news) in notices {
@@ -71,7 +74,7 @@ impl SimCluster {
                 }
             }
         }
-        woken.into_iter().for_each(|node| self.after(0, 12, SimEvent::Tell { master, term, node }));
+        woken.into_iter().for_each(|node| self.after(0, 12, SimEvent::Tell { master, epoch, node }));
         Some(())
     }
 
@@ -79,11 +82,11 @@ impl SimCluster {
     pub(in crate::cluster) fn send_session_updates(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         node: usize,
         is_full: bool,
     ) -> Option<()> {
-        let leader = self.leader(master, term)?;
+        let leader = self.leader(master, epoch)?;
         let (state, books, session) = (&leader.state, &leader.books, leader.sessions.get_mut(&node)?);
         let updates = if is_full {
             session.sync.full_update(state, books)
@@ -118,8 +121,8 @@ impl SimCluster {
         busy: BTreeSet<InstanceId>,
     ) -> Option<()> {
         let leader = self.masters[master].leads.as_deref_mut()?;
-        let (term, session) = (leader.term, leader.sessions.get_mut(&node)?);
+        let (epoch, session) = (leader.epoch, leader.sessions.get_mut(&node)?);
         session.busy = session.sync.confirm(&leader.books, generation, busy.clone()).then_some(busy)?;
-        self.dispatch(master, term, Trigger::Drains)
+        self.dispatch(master, epoch, Trigger::Drains)
     }
 }

@@ -10,6 +10,7 @@ use skein_master_autoscaler::Autoscaler;
 use skein_master_leader::{
     controller::{LeaderTime, Runner, Signal},
     effect::{Effect, Event},
+    epoch::LeaderEpoch,
     inputs::{Contacts, Inputs, Load, Locked},
     pools,
     report_queue::ReportQueue,
@@ -39,12 +40,17 @@ impl SimCluster {
         LeaderTime { now: self.master_time(master), elapsed: Duration::from_millis(self.now) }
     }
 
-    pub(in crate::cluster) fn start_controllers(&mut self, master: usize, term: u64, runners: Vec<Runner>) {
+    pub(in crate::cluster) fn start_controllers(
+        &mut self,
+        master: usize,
+        epoch: LeaderEpoch,
+        runners: Vec<Runner>,
+    ) {
         for runner in runners {
-            let Some(leader) = self.leader(master, term) else { return };
+            let Some(leader) = self.leader(master, epoch) else { return };
             let index = leader.controllers.len();
             leader.controllers.push(SimController { runner: runner.into(), in_flight: 0, due_at: None });
-            self.update_controller(master, term, index, |_| {});
+            self.update_controller(master, epoch, index, |_| {});
         }
     }
 
@@ -52,23 +58,23 @@ impl SimCluster {
     pub(in crate::cluster) fn signal(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         signal: Signal,
         changes: Option<&[StateChange]>,
     ) {
-        let Some(leader) = self.leader(master, term) else { return };
+        let Some(leader) = self.leader(master, epoch) else { return };
         let listens = |one: &SimController| one.runner.borrow().policy.signal == Some(signal);
         let Some(index) = leader.controllers.iter().position(listens) else { return };
-        self.update_controller(master, term, index, |one| match signal {
+        self.update_controller(master, epoch, index, |one| match signal {
             Signal::Changes => one.runner.get_mut().observe(changes),
             _ => one.runner.get_mut().wake(),
         });
     }
 
     /// Runs the passes that wait for a timer, which they then reset.
-    pub(in crate::cluster) fn wake_controllers(&mut self, master: usize, term: u64) {
-        for index in 0..self.leader(master, term).map_or(0, |leader| leader.controllers.len()) {
-            self.update_controller(master, term, index, |one| {
+    pub(in crate::cluster) fn wake_controllers(&mut self, master: usize, epoch: LeaderEpoch) {
+        for index in 0..self.leader(master, epoch).map_or(0, |leader| leader.controllers.len()) {
+            self.update_controller(master, epoch, index, |one| {
                 if one.due_at.is_some() {
                     one.runner.get_mut().wake();
                 }
@@ -80,12 +86,12 @@ impl SimCluster {
     fn update_controller(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         index: usize,
         change: impl FnOnce(&mut SimController),
     ) {
         let now = self.now;
-        let Some(leader) = self.leader(master, term) else { return };
+        let Some(leader) = self.leader(master, epoch) else { return };
         let controller = &mut leader.controllers[index];
         change(controller);
         let runner = controller.runner.get_mut();
@@ -95,13 +101,13 @@ impl SimCluster {
         let at = if is_timer { at.max(now + shortest_pause(runner.policy.name)) } else { at };
         if controller.due_at.is_none_or(|known| at < known) {
             controller.due_at = Some(at);
-            self.at(at, SimEvent::RunController { master, term, index });
+            self.at(at, SimEvent::RunController { master, epoch, index });
         }
     }
 
-    pub(in crate::cluster) fn run_controller(&mut self, master: usize, term: u64, index: usize) {
+    pub(in crate::cluster) fn run_controller(&mut self, master: usize, epoch: LeaderEpoch, index: usize) {
         let (time, now) = (self.leader_time(master), self.now);
-        let leader = self.masters[master].leads.as_deref().filter(|leader| leader.term == term);
+        let leader = self.masters[master].leads.as_deref().filter(|leader| leader.epoch == epoch);
         let Some(leader) = leader.filter(|leader| leader.controllers[index].due_at == Some(now)) else {
             return;
         };
@@ -120,19 +126,24 @@ impl SimCluster {
             self.check_command(master, &kind);
             let origin =
                 if times_out { ProposalOrigin::Unawaited } else { ProposalOrigin::Controller { index } };
-            self.propose_as(policy.name, master, term, kind, origin);
+            self.propose_as(policy.name, master, epoch, kind, origin);
         }
         for effect in output.effects {
-            self.start_effect(master, term, index, effect);
+            self.start_effect(master, epoch, index, effect);
         }
-        self.update_controller(master, term, index, |one| {
+        self.update_controller(master, epoch, index, |one| {
             (one.due_at, one.in_flight) = (None, in_flight);
             one.runner.get_mut().finish(!times_out, Duration::ZERO, time.elapsed);
         });
     }
 
-    pub(in crate::cluster) fn controller_committed(&mut self, master: usize, term: u64, index: usize) {
-        self.update_controller(master, term, index, |one| one.in_flight -= 1);
+    pub(in crate::cluster) fn controller_committed(
+        &mut self,
+        master: usize,
+        epoch: LeaderEpoch,
+        index: usize,
+    ) {
+        self.update_controller(master, epoch, index, |one| one.in_flight -= 1);
     }
 
     /// Checks a decision against the state that it was made for.
@@ -156,10 +167,10 @@ impl SimCluster {
         Some(())
     }
 
-    fn start_effect(&mut self, master: usize, term: u64, index: usize, effect: Effect) {
+    fn start_effect(&mut self, master: usize, epoch: LeaderEpoch, index: usize, effect: Effect) {
         let longest = match &effect {
             Effect::PublishHeldNodes(nodes) => {
-                self.leader(master, term)
+                self.leader(master, epoch)
                     .into_iter()
                     .for_each(|one| one.held = nodes.iter().copied().collect());
                 return;
@@ -171,17 +182,17 @@ impl SimCluster {
             Effect::Pull(_) | Effect::AttachLogs(_) => 3_000,
             _ => 300,
         };
-        self.after(1, longest, SimEvent::LeaderEffect { master, term, index, effect: Box::new(effect) });
+        self.after(1, longest, SimEvent::LeaderEffect { master, epoch, index, effect: Box::new(effect) });
     }
 
     pub(in crate::cluster) fn finish_effect(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         index: usize,
         effect: Effect,
     ) {
-        if self.leader(master, term).is_none() {
+        if self.leader(master, epoch).is_none() {
             return;
         }
         let events = match effect {
@@ -195,13 +206,13 @@ impl SimCluster {
                 vec![Event::Listed(provider.pool, at, Ok(Box::new(self.listing(at))))]
             }
             Effect::Call(provider, calls) => {
-                let called = calls.into_iter().filter_map(|call| self.call_provider(master, term, call));
+                let called = calls.into_iter().filter_map(|call| self.call_provider(master, epoch, call));
                 called.chain([Event::CallsFinished(provider.pool)]).collect()
             }
             Effect::Notify(notice) => vec![Event::Notified(notice, Ok(()))],
             Effect::PublishHeldNodes(_) | Effect::PublishPools(_) | Effect::PublishAlerts(_) => return,
         };
-        self.update_controller(master, term, index, |one| {
+        self.update_controller(master, epoch, index, |one| {
             events.into_iter().for_each(|event| one.runner.get_mut().send(event));
         });
     }
@@ -219,11 +230,11 @@ impl SimCluster {
         Some(result.map(drop).map_err(|error| error.to_string()))
     }
 
-    fn call_provider(&mut self, master: usize, term: u64, call: ProviderCall) -> Option<Event> {
+    fn call_provider(&mut self, master: usize, epoch: LeaderEpoch, call: ProviderCall) -> Option<Event> {
         if call.verb == NodeOperation::Create {
             call.nodes.iter().for_each(|record| self.create_machine(record.name.clone()));
         } else {
-            self.raft.leader.filter(|leader| *leader == master && self.raft.term == term)?;
+            self.raft.leader.filter(|leader| *leader == master && self.raft.epoch == epoch)?;
             let permit =
                 DeletionPermit::issue(&self.raft.state, call.pool, &call.nodes, self.master_time(master))?;
             ProviderCall::from(permit).nodes.iter().for_each(|record| self.delete_machine(&record.name));

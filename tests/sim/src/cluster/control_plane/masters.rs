@@ -1,4 +1,4 @@
-//! Simulates a leader's term and its sessions with agents.
+//! Simulates a leader's epoch and its sessions with agents.
 //!
 //! See `leader` for its memory, `driver` for its controllers, `dispatch` for its messages and `raft` for the log.
 
@@ -9,6 +9,7 @@ use skein_master_leader::{
     LeaderSettings,
     controller::Signal,
     dispatch::Trigger,
+    epoch::LeaderEpoch,
     session::{PendingNews, SessionSync},
 };
 use skein_master_planner::liveness::LivenessConfig;
@@ -45,21 +46,21 @@ impl SimCluster {
         &mut self,
         controller: &str,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         kind: CommandKind,
         origin: ProposalOrigin,
     ) {
         let command = self.command(master, Actor::Controller(controller.to_owned()), kind);
-        self.propose(master, term, command, origin);
+        self.propose(master, epoch, command, origin);
     }
 
-    pub(in crate::cluster) fn leader(&mut self, master: usize, term: u64) -> Option<&mut SimLeader> {
-        self.masters[master].leads.as_deref_mut().filter(|leader| leader.term == term)
+    pub(in crate::cluster) fn leader(&mut self, master: usize, epoch: LeaderEpoch) -> Option<&mut SimLeader> {
+        self.masters[master].leads.as_deref_mut().filter(|leader| leader.epoch == epoch)
     }
 
-    /// Starts the term of a leader.
+    /// Starts the epoch of a leader.
     pub(in crate::cluster) fn lead(&mut self, master: usize) {
-        let (term, state) = (self.raft.term, self.raft.state.clone());
+        let (epoch, state) = (self.raft.epoch, self.raft.state.clone());
         let (time, lacks_periodic_pass) = (self.leader_time(master), self.dice.percent(50));
         let settings = LeaderSettings {
             liveness: LivenessConfig::default(),
@@ -76,53 +77,53 @@ impl SimCluster {
         let late =
             state.nodes().filter(|node| node.liveness == Liveness::Unknown).map(|node| node.id).collect();
         let leader =
-            SimLeader { term, since: self.now, state, late, lacks_periodic_pass, ..SimLeader::default() };
+            SimLeader { epoch, since: self.now, state, late, lacks_periodic_pass, ..SimLeader::default() };
         self.masters[master].leads = Some(Box::new(leader));
         if self.raft.state.cluster_id().is_none() {
             let id = skein_common::ClusterId::from_random(self.dice.bits());
             let form =
                 CommandKind::FormCluster { id, level: self.settings.level, routed: !self.settings.legacy };
-            self.propose_as("bootstrap", master, term, form, ProposalOrigin::Unawaited);
+            self.propose_as("bootstrap", master, epoch, form, ProposalOrigin::Unawaited);
         }
         if !self.settings.legacy && !self.raft.state.access().requires_tls {
             let secure = CommandKind::Access(AccessCommand::RequireTls);
-            self.propose_as("bootstrap", master, term, secure, ProposalOrigin::Unawaited);
+            self.propose_as("bootstrap", master, epoch, secure, ProposalOrigin::Unawaited);
         }
         if self.settings.story {
-            self.drive_volumes(master, term);
+            self.drive_volumes(master, epoch);
         }
-        self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
-        self.dispatch(master, term, Trigger::NewTerm(None));
-        self.start_controllers(master, term, runners);
+        self.after(TICK, TICK + 1, SimEvent::Tick { master, epoch });
+        self.dispatch(master, epoch, Trigger::NewTerm(None));
+        self.start_controllers(master, epoch, runners);
     }
 
     pub(in crate::cluster) fn committed(&mut self, origin: ProposalOrigin, applied: AppliedCommand) {
         let Some(master) = self.raft.leader else { return };
-        let (term, state) = (self.raft.term, self.raft.state.clone());
-        if let Some(leader) = self.leader(master, term) {
+        let (epoch, state) = (self.raft.epoch, self.raft.state.clone());
+        if let Some(leader) = self.leader(master, epoch) {
             leader.state = state;
         }
-        self.feed(master, term, &applied.changes);
-        self.signal(master, term, Signal::Changes, Some(&applied.changes));
-        self.signal(master, term, Signal::Commit, None);
+        self.feed(master, epoch, &applied.changes);
+        self.signal(master, epoch, Signal::Changes, Some(&applied.changes));
+        self.signal(master, epoch, Signal::Commit, None);
         match origin {
             ProposalOrigin::Unawaited => {}
-            ProposalOrigin::Controller { index } => self.controller_committed(master, term, index),
+            ProposalOrigin::Controller { index } => self.controller_committed(master, epoch, index),
             ProposalOrigin::Volumes { call } => {
-                self.transition_committed(master, term, call, applied.outcome.is_ok());
+                self.transition_committed(master, epoch, call, applied.outcome.is_ok());
             }
             ProposalOrigin::Registration { stream } => {
-                self.registered(master, term, stream, applied.outcome.is_ok());
+                self.registered(master, epoch, stream, applied.outcome.is_ok());
             }
             ProposalOrigin::User { sequence } => self.user_answered(sequence, applied.outcome),
             ProposalOrigin::StackClient { version } => self.stack_client_answered(version, &applied),
         }
-        self.close_removed_node_sessions(master, term);
+        self.close_removed_node_sessions(master, epoch);
     }
 
-    pub(in crate::cluster) fn tick(&mut self, master: usize, term: u64) {
+    pub(in crate::cluster) fn tick(&mut self, master: usize, epoch: LeaderEpoch) {
         let now = self.now;
-        let Some(leader) = self.leader(master, term) else { return };
+        let Some(leader) = self.leader(master, epoch) else { return };
         let silent: Vec<_> =
             leader.sessions.values().filter(|s| now - s.heard > SILENCE).map(|s| s.stream).collect();
         silent.into_iter().for_each(|stream| self.end_session(master, stream));
@@ -130,11 +131,11 @@ impl SimCluster {
         // Only these moves may depend on the planner's periodic pass.
         let time = self.master_time(master);
         let is_due = |leader: &&mut SimLeader| leader.lacks_periodic_pass && now % MOVES_EVERY < TICK;
-        let state = self.leader(master, term).filter(is_due).map(|leader| &leader.state);
+        let state = self.leader(master, epoch).filter(is_due).map(|leader| &leader.state);
         if state.is_some_and(|state| state.settings().rebalance.is_none() && has_moves(state, time)) {
-            self.signal(master, term, Signal::Changes, None);
+            self.signal(master, epoch, Signal::Changes, None);
         }
-        self.after(TICK, TICK + 1, SimEvent::Tick { master, term });
+        self.after(TICK, TICK + 1, SimEvent::Tick { master, epoch });
     }
 
     /// Connected agents report the machines that have stopped responding to them.
@@ -167,7 +168,7 @@ impl SimCluster {
             }
             return;
         }
-        let Some(term) = self.masters[master].leads.as_ref().map(|leader| leader.term) else {
+        let Some(epoch) = self.masters[master].leads.as_ref().map(|leader| leader.epoch) else {
             let leader = self.raft.leader;
             if !matches!(message, SimMessage::Closed) {
                 self.send(stream, Direction::ToAgent, SimMessage::Redirect { leader });
@@ -177,28 +178,28 @@ impl SimCluster {
         match message {
             SimMessage::Hello { incarnation, term: obeyed, held } => {
                 // The agent must not rely on this check, so it happens only sometimes.
-                if obeyed > term && self.dice.percent(50) {
+                if obeyed > epoch.term && self.dice.percent(50) {
                     return self.send(stream, Direction::ToAgent, SimMessage::Closed);
                 }
-                self.register(master, term, stream, (incarnation, held));
+                self.register(master, epoch, stream, (incarnation, held));
             }
             SimMessage::Closed => self.forget_session(master, stream),
             SimMessage::Heartbeat(status) => {
                 if self.in_session(master, node, stream) {
                     self.record_node_contact(master, node, true);
-                    self.record_tunnel(master, term, node);
-                    self.exchange_revisions(master, term, node);
-                    let orders = self.exchange_status(master, term, node, status);
+                    self.record_tunnel(master, epoch, node);
+                    self.exchange_revisions(master, epoch, node);
+                    let orders = self.exchange_status(master, epoch, node, status);
                     self.send(stream, Direction::ToAgent, SimMessage::HeartbeatAnswer(orders));
                 }
             }
             SimMessage::Report(reports) => {
                 if self.in_session(master, node, stream) {
                     self.record_node_contact(master, node, false);
-                    self.collect(master, term, node, reports);
+                    self.collect(master, epoch, node, reports);
                 }
             }
-            SimMessage::Resync => _ = self.resync(master, term, node, stream),
+            SimMessage::Resync => _ = self.resync(master, epoch, node, stream),
             SimMessage::EndpointsApplied { generation, busy } => {
                 if self.in_session(master, node, stream) {
                     self.record_node_contact(master, node, true);
@@ -232,13 +233,19 @@ impl SimCluster {
         }
     }
 
-    fn register(&mut self, master: usize, term: u64, stream: StreamId, hello: (u64, Vec<InstanceReport>)) {
+    fn register(
+        &mut self,
+        master: usize,
+        epoch: LeaderEpoch,
+        stream: StreamId,
+        hello: (u64, Vec<InstanceReport>),
+    ) {
         let Some(node) = self.network.streams.get(&stream).map(|known| known.node) else { return };
         let (incarnation, held) = hello;
         let (id, description) = (self.nodes[node].id, self.nodes[node].description.clone());
-        let Some(leader) = self.leader(master, term) else { return };
+        let Some(leader) = self.leader(master, epoch) else { return };
         if !is_admitted(&leader.state, id) {
-            self.admit(master, term, node);
+            self.admit(master, epoch, node);
             return self.send(stream, Direction::ToAgent, SimMessage::Closed);
         }
         leader.hellos.insert(stream, held);
@@ -249,27 +256,27 @@ impl SimCluster {
                 && node.liveness == Liveness::Ready
                 && node.description == *description
         });
-        if !self.reset_restored_node(master, term, node, incarnation) && known {
-            return self.registered(master, term, stream, true);
+        if !self.reset_restored_node(master, epoch, node, incarnation) && known {
+            return self.registered(master, epoch, stream, true);
         }
         let kind = CommandKind::RegisterNode { id, description, incarnation, replaces: None };
         let command = self.command(master, Actor::Agent(id), kind);
-        self.propose(master, term, command, ProposalOrigin::Registration { stream });
+        self.propose(master, epoch, command, ProposalOrigin::Registration { stream });
     }
 
-    fn registered(&mut self, master: usize, term: u64, stream: StreamId, accepted: bool) {
+    fn registered(&mut self, master: usize, epoch: LeaderEpoch, stream: StreamId, accepted: bool) {
         let now = self.now;
         let Some(node) = self.network.streams.get(&stream).map(|known| known.node) else { return };
         let (id, balances) = (self.nodes[node].id, self.nodes[node].description.balances);
         let digest = self.routing_digest(node);
-        let Some(leader) = self.leader(master, term) else { return };
+        let Some(leader) = self.leader(master, epoch) else { return };
         let Some(held) = leader.hellos.remove(&stream) else { return };
         if !accepted {
             return self.send(stream, Direction::ToAgent, SimMessage::Closed);
         }
         self.record_node_contact(master, node, false);
-        let Some(leader) = self.leader(master, term) else { return };
-        let sync = SessionSync::new(id, term, balances, digest);
+        let Some(leader) = self.leader(master, epoch) else { return };
+        let sync = SessionSync::new(id, epoch.term, balances, digest);
         let held = sync.with_removals(&leader.state, held);
         let session =
             SimSession { stream, sync, news: PendingNews::default(), busy: BTreeSet::new(), heard: now };
@@ -277,31 +284,31 @@ impl SimCluster {
         if let Some(before) = before.filter(|before| before.stream != stream) {
             self.send(before.stream, Direction::ToAgent, SimMessage::Closed);
         }
-        self.record_tunnel(master, term, node);
-        self.collect(master, term, node, held);
-        self.send(stream, Direction::ToAgent, SimMessage::Welcome { term });
-        self.send_session_updates(master, term, node, true);
+        self.record_tunnel(master, epoch, node);
+        self.collect(master, epoch, node, held);
+        self.send(stream, Direction::ToAgent, SimMessage::Welcome { term: epoch.term });
+        self.send_session_updates(master, epoch, node, true);
     }
 
-    fn resync(&mut self, master: usize, term: u64, node: usize, stream: StreamId) -> Option<()> {
+    fn resync(&mut self, master: usize, epoch: LeaderEpoch, node: usize, stream: StreamId) -> Option<()> {
         self.in_session(master, node, stream).then_some(())?;
-        self.leader(master, term)?.sessions.get_mut(&node)?.sync.restart_routing();
-        self.send_session_updates(master, term, node, true)
+        self.leader(master, epoch)?.sessions.get_mut(&node)?.sync.restart_routing();
+        self.send_session_updates(master, epoch, node, true)
     }
 
-    fn collect(&mut self, master: usize, term: u64, node: usize, reports: Vec<InstanceReport>) {
+    fn collect(&mut self, master: usize, epoch: LeaderEpoch, node: usize, reports: Vec<InstanceReport>) {
         let id = self.nodes[node].id;
-        let Some(leader) = self.leader(master, term) else { return };
+        let Some(leader) = self.leader(master, epoch) else { return };
         let reports =
             reports.into_iter().map(|r| AgentInstanceReport { node: id, instance: r.instance, news: r.news });
         reports.for_each(|report| leader.reports.get_mut().push(&leader.state, report));
-        self.signal(master, term, Signal::Reports, None);
+        self.signal(master, epoch, Signal::Reports, None);
     }
 
     /// Closes the sessions of nodes that were removed by force. Such a node must register again.
-    fn close_removed_node_sessions(&mut self, master: usize, term: u64) {
+    fn close_removed_node_sessions(&mut self, master: usize, epoch: LeaderEpoch) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
-        let Some(leader) = self.leader(master, term) else { return };
+        let Some(leader) = self.leader(master, epoch) else { return };
         let is_member = |id| leader.state.node(id).is_some() && is_admitted(&leader.state, id);
         let unknown = leader.sessions.iter().filter(|(node, _)| !is_member(ids[**node]));
         let unknown: Vec<_> = unknown.map(|(_, session)| session.stream).collect();

@@ -79,7 +79,7 @@ impl SimCluster {
             return;
         }
         self.depose();
-        self.after(800, 8_000, SimEvent::StepDown { master: leader, term: self.raft.term });
+        self.after(800, 8_000, SimEvent::StepDown { master: leader, epoch: self.raft.epoch });
         // Agents probe the machine of a leader whose response is overdue.
         let abandoned = self.machines().filter(|node| self.is_master_silent(leader, *node));
         let streams = abandoned.filter_map(|node| Some(self.nodes[node].agent.as_ref()?.stream.as_ref()?.id));

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use skein_common::Revision;
+use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_state::{
     AppliedCommand, ClusterState, Command, CommandKind, command::DesiredChange, state::StateChange,
 };
@@ -22,7 +23,7 @@ pub struct Proposal {
 
 #[derive(Debug, Default)]
 pub struct SimRaft {
-    pub term: u64,
+    pub epoch: LeaderEpoch,
     /// The master that can currently commit.
     pub leader: Option<usize>,
     pub state: ClusterState,
@@ -30,8 +31,8 @@ pub struct SimRaft {
     in_flight: VecDeque<Proposal>,
     proposed: u64,
     commits_at: u64,
-    /// The leader crashes after the proposal with this ID.
-    last_proposal: u64,
+    /// The fault that follows the proposal with this ID.
+    planned_fault: Option<(u64, SimEvent)>,
 }
 
 impl SimRaft {
@@ -40,8 +41,8 @@ impl SimRaft {
         self.commits_at = self.commits_at.max(until);
     }
 
-    pub const fn crash_after(&mut self, proposals: u64) {
-        self.last_proposal = self.proposed + proposals;
+    pub fn fail_after(&mut self, proposals: u64, fault: SimEvent) {
+        self.planned_fault = Some((self.proposed + proposals, fault));
     }
 }
 
@@ -68,11 +69,11 @@ impl SimCluster {
     pub(in crate::cluster) fn propose(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         command: Command,
         origin: ProposalOrigin,
     ) -> bool {
-        if self.raft.leader != Some(master) || self.raft.term != term {
+        if self.raft.leader != Some(master) || self.raft.epoch != epoch {
             return false;
         }
         let command = self.adapt_to_level(command);
@@ -85,8 +86,8 @@ impl SimCluster {
         let (id, at) = (raft.proposed, raft.commits_at);
         raft.in_flight.push_back(Proposal { id, command, origin });
         self.at(at, SimEvent::Commit { id });
-        if id == self.raft.last_proposal {
-            self.at(self.now, SimEvent::LeaderCrashes);
+        if let Some((_, fault)) = self.raft.planned_fault.take_if(|(last, _)| *last == id) {
+            self.at(self.now, fault);
         }
         true
     }
@@ -149,19 +150,19 @@ impl SimCluster {
         let survive = self.dice.index(self.raft.in_flight.len() + 1);
         let lost = self.raft.in_flight.split_off(survive);
         self.note(format!("m{master} deposed: {survive} proposals survive, {} do not", lost.len()));
-        self.after(600, 1_800, SimEvent::Elect { term: self.raft.term });
+        self.after(600, 1_800, SimEvent::Elect { epoch: self.raft.epoch });
     }
 
-    pub(in crate::cluster) fn elect(&mut self, term: u64) {
-        if self.raft.leader.is_some() || self.raft.term != term {
+    pub(in crate::cluster) fn elect(&mut self, epoch: LeaderEpoch) {
+        if self.raft.leader.is_some() || self.raft.epoch != epoch {
             return;
         }
         let able: Vec<_> = (0..self.masters.len()).filter(|master| self.can_vote(*master)).collect();
         let winner = self.dice.pick(&able).filter(|_| able.len() * 2 > self.masters.len());
         let Some(winner) = winner else {
-            return self.after(300, 900, SimEvent::Elect { term });
+            return self.after(300, 900, SimEvent::Elect { epoch });
         };
-        self.raft.term += self.dice.range(1..3);
+        self.raft.epoch = epoch.next(epoch.term + self.dice.range(1..3));
         for proposal in std::mem::take(&mut self.raft.in_flight) {
             self.apply(proposal.command);
         }
@@ -174,8 +175,41 @@ impl SimCluster {
         self.raft.state = loaded;
         self.raft.leader = Some(winner);
         self.record_election();
-        self.note(format!("m{winner} leads in term {}", self.raft.term));
+        self.note(format!("m{winner} leads in term {}", self.raft.epoch.term));
         self.lead(winner);
+    }
+
+    /// The leader misses its quorum for less than an election timeout. It loses its memory and its sessions, but its
+    /// proposals stay in the log.
+    pub(in crate::cluster) fn stall_leader(&mut self) {
+        let Some(master) = self.raft.leader.take_if(|_| !self.calm) else { return };
+        self.narrate("the leader stalls");
+        self.record_lost_leader();
+        self.step_down(master, self.raft.epoch);
+        self.raft.in_flight.iter_mut().for_each(|proposal| proposal.origin = ProposalOrigin::Unawaited);
+        // No master restarts this quickly, so it is the same process that resumes.
+        self.after(50, 500, SimEvent::LeaderResumes { master });
+    }
+
+    /// Starts another epoch in the same term. A new term would first commit the earlier proposals; here, the new tasks
+    /// can start without having seen them.
+    pub(in crate::cluster) fn resume_leader(&mut self, master: usize) {
+        let epoch = self.raft.epoch;
+        self.raft.leader = Some(master);
+        self.record_election();
+        self.count_votes();
+        if self.raft.leader.is_none() {
+            return;
+        }
+        self.raft.epoch = epoch.next(epoch.term);
+        self.raft.stall(self.now + self.dice.range(1..100));
+        for id in Vec::from_iter(self.raft.in_flight.iter().map(|proposal| proposal.id)) {
+            self.count_event("ProposalOutlivedEpoch");
+            self.at(self.raft.commits_at, SimEvent::Commit { id });
+        }
+        self.count_event("LeaderResumed");
+        self.note(format!("m{master} leads again in term {}", epoch.term));
+        self.lead(master);
     }
 
     /// Kills a master process, which restarts as a follower.
@@ -201,8 +235,8 @@ impl SimCluster {
         self.count_votes();
     }
 
-    pub(in crate::cluster) fn step_down(&mut self, master: usize, term: u64) {
-        if self.masters[master].leads.as_ref().is_some_and(|leader| leader.term == term) {
+    pub(in crate::cluster) fn step_down(&mut self, master: usize, epoch: LeaderEpoch) {
+        if self.masters[master].leads.as_ref().is_some_and(|leader| leader.epoch == epoch) {
             self.masters[master].leads = None;
             self.note(format!("m{master} knows that it no longer leads"));
             self.close_streams_of(master);

@@ -167,7 +167,7 @@ impl SimCluster {
         })?;
         let removal = CommandKind::DeleteNode { id: lost.id, expected: None, force: true };
         self.narrate(&format!("the user removes {}", lost.name));
-        self.propose_as("operator", leader, self.raft.term, removal, ProposalOrigin::Unawaited);
+        self.propose_as("operator", leader, self.raft.epoch, removal, ProposalOrigin::Unawaited);
         Some(())
     }
 

@@ -7,6 +7,7 @@ use skein_agent_core::{
     shutdown::ORDER_LIMIT,
 };
 use skein_common::node::maintenance::{MachineOrders, MachineStatus, RebootOptions};
+use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_planner::reboots::MasterHealth;
 use skein_master_state::{CommandKind, maintenance::MaintenanceCommand};
 
@@ -67,7 +68,7 @@ impl SimCluster {
         }
         let nodes = self.nodes.iter().map(|node| node.id).collect();
         let options = RebootOptions { allow_interruption, force, ..RebootOptions::default() };
-        self.propose_maintenance(leader, self.raft.term, MaintenanceCommand::Queue { nodes, options });
+        self.propose_maintenance(leader, self.raft.epoch, MaintenanceCommand::Queue { nodes, options });
         Some(format!("reboot all nodes{}", if allow_interruption { ", allowing interruptions" } else { "" }))
     }
 
@@ -85,25 +86,25 @@ impl SimCluster {
     pub(in crate::cluster) fn exchange_status(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         node: usize,
         status: MachineStatus,
     ) -> Option<MachineOrders> {
         let (node, now, is_story) = (self.nodes[node].id, self.master_time(master), self.settings.story);
-        let state = &self.leader(master, term).filter(|_| is_story)?.state;
+        let state = &self.leader(master, epoch).filter(|_| is_story)?.state;
         let known = state.node(node)?;
         let (orders, incarnation) = (state.machine_orders(known, now), known.incarnation);
         if known.maintenance.machine != status {
-            self.propose_maintenance(master, term, MaintenanceCommand::Report { node, incarnation, status });
+            self.propose_maintenance(master, epoch, MaintenanceCommand::Report { node, incarnation, status });
         }
         Some(orders)
     }
 
-    fn propose_maintenance(&mut self, master: usize, term: u64, command: MaintenanceCommand) {
+    fn propose_maintenance(&mut self, master: usize, epoch: LeaderEpoch, command: MaintenanceCommand) {
         self.propose_as(
             "reboots",
             master,
-            term,
+            epoch,
             CommandKind::Maintenance(command),
             ProposalOrigin::Unawaited,
         );

@@ -7,6 +7,7 @@ use skein_common::{
     InstanceId, Revision,
     instance::{Instance, assignment::Assignment},
 };
+use skein_master_leader::epoch::LeaderEpoch;
 use skein_master_planner::{disruption::Purpose, liveness::restored::ReturningAgent};
 use skein_master_state::{CommandKind, command::RecoveryCommand};
 
@@ -47,7 +48,7 @@ pub struct MachineSnapshot {
 
 impl SimCluster {
     /// The part of a heartbeat and its response that concerns revisions.
-    pub(in crate::cluster) fn exchange_revisions(&mut self, master: usize, term: u64, node: usize) {
+    pub(in crate::cluster) fn exchange_revisions(&mut self, master: usize, epoch: LeaderEpoch, node: usize) {
         // The response to a heartbeat that was in flight reaches no agent.
         if self.nodes[node].agent.is_none() {
             return;
@@ -67,7 +68,13 @@ impl SimCluster {
             (seen.saved, seen.saved_at) = (seen.latest, now);
         }
         if let Some(mark) = mark {
-            self.propose_as("sessions", master, term, CommandKind::Recovery(mark), ProposalOrigin::Unawaited);
+            self.propose_as(
+                "sessions",
+                master,
+                epoch,
+                CommandKind::Recovery(mark),
+                ProposalOrigin::Unawaited,
+            );
         }
     }
 
@@ -75,7 +82,7 @@ impl SimCluster {
     pub(in crate::cluster) fn reset_restored_node(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         node: usize,
         incarnation: u64,
     ) -> bool {
@@ -85,7 +92,9 @@ impl SimCluster {
         let reset = self.masters[master].leads.as_ref().and_then(|leader| {
             agent.reset(&leader.state, leader.state.node(machine.id)?, leader.sessions.contains_key(&node))
         });
-        reset.map(|kind| self.propose_as("sessions", master, term, kind, ProposalOrigin::Unawaited)).is_some()
+        reset
+            .map(|kind| self.propose_as("sessions", master, epoch, kind, ProposalOrigin::Unawaited))
+            .is_some()
     }
 
     /// Whether the machine works, and runs no master.

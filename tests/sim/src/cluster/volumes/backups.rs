@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use skein_common::access::Caller;
 use skein_common::{NodeId, ServiceId, VolumeTaskId, instance::Slot, service::BackupMethod};
-use skein_master_leader::volumes::VolumeLoop;
+use skein_master_leader::{backup_turns::BackupTurns, epoch::LeaderEpoch, volumes::VolumeLoop};
 use skein_master_planner::volume_tasks::{
     StepResult, Transition,
     catalog::Snapshot,
@@ -36,6 +36,7 @@ pub struct VolumeDriver {
     requests: Vec<(VolumeWork, NodeId)>,
     tasks: VolumeLoop<()>,
     is_committing: bool,
+    pub(super) turns: Option<BackupTurns>,
 }
 
 impl SimCluster {
@@ -142,18 +143,18 @@ impl SimCluster {
         Some(())
     }
 
-    pub(in crate::cluster) fn drive_volumes(&mut self, master: usize, term: u64) {
-        if self.leader(master, term).is_none() {
+    pub(in crate::cluster) fn drive_volumes(&mut self, master: usize, epoch: LeaderEpoch) {
+        if self.leader(master, epoch).is_none() {
             return;
         }
-        self.after(PERIOD, PERIOD + 1, SimEvent::DriveVolumes { master, term });
-        self.advance_volumes(master, term);
+        self.after(PERIOD, PERIOD + 1, SimEvent::DriveVolumes { master, epoch });
+        self.advance_volumes(master, epoch);
     }
 
-    fn advance_volumes(&mut self, master: usize, term: u64) {
+    fn advance_volumes(&mut self, master: usize, epoch: LeaderEpoch) {
         if let Some(Transition { update, calls_agent }) = self.next_transition(master) {
             let origin = ProposalOrigin::Volumes { call: update.task.clone().filter(|_| calls_agent) };
-            self.propose_as("volumes", master, term, CommandKind::VolumeTask(update), origin);
+            self.propose_as("volumes", master, epoch, CommandKind::VolumeTask(update), origin);
         }
     }
 
@@ -180,25 +181,31 @@ impl SimCluster {
     pub(in crate::cluster) fn transition_committed(
         &mut self,
         master: usize,
-        term: u64,
+        epoch: LeaderEpoch,
         call: Option<Arc<VolumeTask>>,
         is_accepted: bool,
     ) {
-        let Some(leader) = self.leader(master, term) else { return };
+        let Some(leader) = self.leader(master, epoch) else { return };
         leader.volumes.is_committing = false;
         if let Some(task) = call.filter(|_| is_accepted) {
             leader.volumes.tasks.open_call(&task, ());
-            self.after(200, 5_000, SimEvent::VolumeStep { master, term, task });
+            self.take_turn(master, epoch, &task);
+            self.after(200, 5_000, SimEvent::VolumeStep { master, epoch, task });
         }
         if is_accepted {
             self.check_holders();
-            self.advance_volumes(master, term);
+            self.advance_volumes(master, epoch);
         }
     }
 
     /// An agent finishes a step, unless its call was closed.
-    pub(in crate::cluster) fn finish_volume_step(&mut self, master: usize, term: u64, task: &VolumeTask) {
-        let Some(leader) = self.leader(master, term) else { return };
+    pub(in crate::cluster) fn finish_volume_step(
+        &mut self,
+        master: usize,
+        epoch: LeaderEpoch,
+        task: &VolumeTask,
+    ) {
+        let Some(leader) = self.leader(master, epoch) else { return };
         if leader.state.volume_tasks().get(task.id).is_none_or(|current| current.version != task.version) {
             return;
         }
@@ -217,7 +224,7 @@ impl SimCluster {
                 },
             })
         };
-        if let Some(leader) = self.leader(master, term) {
+        if let Some(leader) = self.leader(master, epoch) {
             leader.volumes.tasks.end_call(task, result);
         }
     }

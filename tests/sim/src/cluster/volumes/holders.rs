@@ -25,7 +25,7 @@ impl SimCluster {
         self.nodes.iter().position(|node| node.id == id && node.is_connected())
     }
 
-    fn is_in_cluster(&self) -> bool {
+    pub(super) fn is_in_cluster(&self) -> bool {
         self.raft.state.settings().config.volume_backups.is_in_cluster()
     }
 

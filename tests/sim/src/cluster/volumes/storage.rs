@@ -14,7 +14,7 @@ use crate::cluster::{ProposalOrigin, SimCluster};
 impl SimCluster {
     pub(in crate::cluster) fn delete_due_volumes(&mut self) {
         let Some(master) = self.raft.leader else { return };
-        let (state, term) = (self.raft.state.clone(), self.raft.term);
+        let (state, epoch) = (self.raft.state.clone(), self.raft.epoch);
         let mut effects = Vec::new();
         for (id, volume) in state.volumes().expired_volumes(self.master_time(master)) {
             let node = self.nodes.iter().position(|node| node.id == id);
@@ -36,7 +36,7 @@ impl SimCluster {
         let update = VolumeUpdate { sequence: state.volume_tasks().sequence, task: None, effects };
         let record = (!update.effects.is_empty()).then_some(CommandKind::VolumeTask(update));
         for kind in record.into_iter().chain(verdicts) {
-            self.propose_as("volumes", master, term, kind, ProposalOrigin::Unawaited);
+            self.propose_as("volumes", master, epoch, kind, ProposalOrigin::Unawaited);
         }
     }
 
