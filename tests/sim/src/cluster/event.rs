@@ -85,10 +85,7 @@ impl SimCluster {
                 self.agent_receives(stream, message);
             }
             SimEvent::Dial { node, life } => self.dial(node, life),
-            SimEvent::Beat { node, life } => {
-                self.follow_hung_calls(node);
-                self.beat(node, life);
-            }
+            SimEvent::Beat { node, life } => self.beat(node, life),
             SimEvent::Wake { node, life } => self.wake(node, life),
             SimEvent::Probed { node, life, result } => self.probed(node, life, result),
             SimEvent::CheckedEarly { node, life, result } => self.checked_early(node, life, result),

@@ -54,6 +54,7 @@ impl SimCluster {
     }
 
     pub(in crate::cluster) fn beat(&mut self, node: usize, life: u64) {
+        self.follow_hung_calls(node);
         let now = self.now;
         let Some(agent) = self.agent(node, life) else { return };
         let open = agent.stream.as_ref().map(|open| (open.id, open.welcomed, now - open.heard > SILENCE));
