@@ -26,8 +26,9 @@ use crate::{
 };
 
 /// Heartbeat timeout after which a node is marked as down. Short for fast tests, but long enough for two busy cores.
-pub const NODE_DOWN_AFTER: Duration = Duration::from_secs(3);
-pub const HEARTBEAT: Duration = Duration::from_millis(300);
+pub const NODE_DOWN_AFTER: Duration = Duration::from_secs(5);
+/// An agent closes its session, and with it all streams, after three heartbeats without a response.
+pub const HEARTBEAT: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// A container of an in-memory engine.

@@ -11,7 +11,7 @@ use skein_agent::{
     runtime::fake::FakeRuntime,
 };
 use skein_common::Resources;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 const END_LIMIT: Duration = Duration::from_secs(10);
 /// What a hosted agent reports as the size of its machine.
@@ -26,6 +26,11 @@ impl KillableRuntime {
     pub fn new(name: &str) -> Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build();
         runtime.context("a runtime").map(|runtime| Self(Some(runtime)))
+    }
+
+    #[must_use]
+    pub fn handle(&self) -> Option<Handle> {
+        self.0.as_ref().map(|runtime| runtime.handle().clone())
     }
 
     /// Runs a future on this runtime, and returns its result.

@@ -36,8 +36,15 @@ pub struct MasterMachine {
     pub cluster: ReservedPort,
     folder: PathBuf,
     initial: Vec<(String, String)>,
-    running: Option<(KillableRuntime, MasterHandle)>,
+    running: Option<RunningMaster>,
     fatal: Arc<FatalStorageError>,
+}
+
+struct RunningMaster {
+    /// As in the binary, Raft has its own thread. Otherwise a busy API would cost the leader its quorum.
+    _raft: KillableRuntime,
+    api: KillableRuntime,
+    handle: MasterHandle,
 }
 
 /// The fatal error of a master's storage.
@@ -79,9 +86,10 @@ impl MasterMachine {
     pub async fn start(&mut self) -> Result<()> {
         ensure!(self.running.is_none(), "{} runs already", self.name);
         self.fatal = Arc::default();
-        let own = KillableRuntime::new(&self.name)?;
-        let handle = own.run(Master::start(self.config()?)).await?.context("not started")?;
-        self.running = Some((own, handle));
+        let (raft, api) = (KillableRuntime::new(&self.name)?, KillableRuntime::new(&self.name)?);
+        let config = MasterConfig { raft_runtime: raft.handle(), ..self.config()? };
+        let handle = api.run(Master::start(config)).await?.context("not started")?;
+        self.running = Some(RunningMaster { _raft: raft, api, handle });
         Ok(())
     }
 
@@ -90,6 +98,10 @@ impl MasterMachine {
         config.api_address = self.api.address().parse()?;
         config.cluster_address = self.cluster.address().parse()?;
         config.initial_masters.clone_from(&self.initial);
+        if self.initial.len() != 1 {
+            // A busy host must not end a leader's streams. A killed leader is replaced without any timeout.
+            (config.timing.election_min_ms, config.timing.election_max_ms) = (2000, 4000);
+        }
         config.liveness =
             LivenessConfig { heartbeat: HEARTBEAT, down_after: NODE_DOWN_AFTER, ..LivenessConfig::default() };
         let fatal = self.fatal.clone();
@@ -125,10 +137,10 @@ impl MasterMachine {
 
     /// Stops the master as SIGTERM does. Does nothing if it is not running.
     pub async fn end(&mut self) -> Result<()> {
-        let Some((own, handle)) = self.running.take() else { return Ok(()) };
+        let Some(running) = self.running.take() else { return Ok(()) };
         self.check_alive()?;
         self.fatal.killed.store(true, Ordering::SeqCst);
-        own.end(&self.name, handle.stop()).await
+        running.api.end(&self.name, running.handle.stop()).await
     }
 
     fn check_alive(&self) -> Result<()> {
