@@ -22,7 +22,6 @@ pub mod process;
 #[cfg(feature = "machines")]
 pub mod soak;
 pub mod tools;
-#[cfg(feature = "machines")]
 pub mod traffic;
 #[cfg(feature = "machines")]
 pub mod upgrade;

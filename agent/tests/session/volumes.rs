@@ -1,5 +1,6 @@
 //! Backups and restores of volumes, with the real `skein-volumes` or a script in its place.
 
+mod repository;
 mod restores;
 
 use std::{
@@ -59,7 +60,7 @@ impl VolumeTaskFixture {
         let (mut master, folder) = (MockMasterHandle::start().await, tempfile::tempdir().unwrap());
         let engine = FakeRuntime::new();
         engine.keep_volumes_in(&folder.path().join("volumes"));
-        fs::create_dir(folder.path().join("repository")).unwrap();
+        repository::create(&folder.path().join("repository"));
         let data = engine.foreign_volume("data").unwrap();
         fs::write(data.join("file"), "first").unwrap();
         let mut config = config(&[&master], folder.path());
@@ -82,7 +83,8 @@ impl VolumeTaskFixture {
         let first = within("the first message", stream.said.message()).await.unwrap().unwrap();
         assert_eq!(first.stream_id, "7");
         let location = self.folder.path().join("repository").to_str().unwrap().to_owned();
-        let repository = v1::VolumeRepository { location, password: "secret".to_owned(), s3: None };
+        let repository =
+            v1::VolumeRepository { location, password: repository::PASSWORD.to_owned(), s3: None };
         let task = v1::VolumeTask { repository: Some(repository), task: Some(task), homes: Vec::new() };
         stream.orders.send(Ok(v1::ServeVolumeTaskResponse { task: Some(task), file: None })).await.unwrap();
         stream

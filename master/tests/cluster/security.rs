@@ -167,13 +167,13 @@ impl SecuredCluster {
 }
 
 /// Makes a call with an empty message, and returns the error, if any.
-async fn refusal(channel: &AuthenticatedChannel, path: &'static str) -> Option<Status> {
+async fn refusal(channel: &AuthenticatedChannel, path: &'static str, wait: Duration) -> Option<Status> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await.unwrap();
     let codec = ProstCodec::<(), ()>::default();
     let call = client.streaming(Request::new(tokio_stream::once(())), PathAndQuery::from_static(path), codec);
     // A call that blocks, such as a watch, counts as accepted.
-    tokio::time::timeout(Duration::from_secs(2), call).await.ok()?.err()
+    tokio::time::timeout(wait, call).await.ok()?.err()
 }
 
 pub fn reason(status: &Status) -> String {
@@ -207,9 +207,12 @@ async fn every_rpc_enforces_its_declared_role() {
             continue;
         }
         for (name, access, channel) in &callers {
-            let refusal = refusal(channel, path).await.map(|status| reason(&status)).unwrap_or_default();
-            let is_refused = ["ROLE_REQUIRED", "NO_TOKEN", "UNKNOWN_NODE"].contains(&refusal.as_str());
             let may = needed != Access::Node && i32::from(*access) >= i32::from(needed);
+            // A slow rejection must not look like a call that blocks.
+            let wait = Duration::from_secs(if may { 2 } else { 60 });
+            let refusal =
+                refusal(channel, path, wait).await.map(|status| reason(&status)).unwrap_or_default();
+            let is_refused = ["ROLE_REQUIRED", "NO_TOKEN", "UNKNOWN_NODE"].contains(&refusal.as_str());
             assert_eq!(!is_refused, may, "{name:?} calls {path}, which needs {needed:?}: {refusal}");
             checked += 1;
         }
