@@ -377,7 +377,7 @@ impl AppendRequestStream {
     fn read(&self, payload: &[u8]) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         let append: AppendMessage = decode(FrameKind::Append, payload)?;
         let admission = &self.store.0.admission;
-        // No quorum depends on the log of a learner. This comes before the admission, which other streams also see.
+        // This must come before the admission, which lets the messages of other streams through.
         if append.may_be_empty == Some(true) {
             admission.excuse_lost_entries(append.vote.term);
         }

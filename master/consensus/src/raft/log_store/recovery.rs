@@ -169,7 +169,7 @@ impl SegmentFile {
     /// Checks the bytes after the last valid record. `Ok` means that the log may end here.
     fn check_tail(&self, end: &RecordsEnd, is_last: bool) -> Result<(), OpenLogError> {
         let rest = self.at(end.offset);
-        if rest.iter().all(|byte| *byte == 0) {
+        if is_blank(rest) {
             return Ok(());
         }
         let damaged = || self.corrupt(end.offset, "a record's checksum does not match");
@@ -203,7 +203,7 @@ impl SegmentFile {
         let size = SegmentRecord::claimed_size(rest).unwrap_or(RECORD_HEADER).min(rest.len());
         let to_boundary = usize::try_from(SECTOR - offset % SECTOR).unwrap_or(512).min(size);
         let (head, tail) = rest[..size].split_at(to_boundary);
-        std::iter::once(head).chain(tail.chunks(512)).any(|part| part.iter().all(|byte| *byte == 0))
+        std::iter::once(head).chain(tail.chunks(512)).any(is_blank)
     }
 }
 
@@ -352,10 +352,18 @@ impl LogReplay {
     }
 }
 
+/// Compares whole pages, because most of the last segment is usually blank.
+fn is_blank(bytes: &[u8]) -> bool {
+    static PAGE: [u8; 4096] = [0; _];
+    bytes.chunks(PAGE.len()).all(|chunk| PAGE.starts_with(chunk))
+}
+
 /// Erases a torn tail and closes an open group, so that new records cannot be mistaken for part of the lost group.
 fn seal(segment: &SegmentFile, end: &RecordsEnd, last: Option<LogPosition>) -> io::Result<RecordsEnd> {
     let rest = segment.at(end.offset);
-    if let Some(torn) = rest.iter().rposition(|byte| *byte != 0) {
+    if !is_blank(rest)
+        && let Some(torn) = rest.iter().rposition(|byte| *byte != 0)
+    {
         tracing::warn!(
             file = %segment.path.display(),
             offset = end.offset,
