@@ -213,7 +213,7 @@ pub async fn not_found(app: &App, kind: NameKind, name: &str) -> Failure {
 }
 
 /// Explains an empty history of something that does not exist. It may have been removed, so this is not a failure.
-pub async fn note_if_unknown(app: &App, name: &str) {
+pub async fn note_if_unknown(app: &App, name: &str, list_all: &str) {
     let is_missing = |failure: Failure| failure.is_not_found();
     if !name.is_empty()
         && app.api.service(name).await.is_err_and(is_missing)
@@ -222,7 +222,7 @@ pub async fn note_if_unknown(app: &App, name: &str) {
     {
         let meant = suggestion(app, NameKind::Service, name).await;
         let meant = meant.map(|question| format!("; {question}")).unwrap_or_default();
-        app.terminal.note(&format!("no service, instance or node is named {name}{meant}"));
+        app.terminal.note(&format!("no service, instance or node is named {name}{meant}\nnext: {list_all}"));
     }
 }
 

@@ -138,8 +138,13 @@ pub fn hint(words: &[String]) -> Option<String> {
         && !name.starts_with('-')
         && !"instance".starts_with(name)
     {
-        let number = if name.contains('.') { "" } else { ".1" };
-        return Some(format!("next: skein explain instance {name}{number}"));
+        let next = format!("next: skein explain instance {name}");
+        // Only the masters know whether this is a service, a container or an ID.
+        return Some(if name.contains('.') {
+            next
+        } else {
+            format!("{next}, or {name}.1 if that is a service")
+        });
     }
     SPELLINGS.iter().find_map(|spelling| {
         let rest = rest(spelling.typed, words)?;

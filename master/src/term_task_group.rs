@@ -2,7 +2,7 @@
 //!
 //! Invariant: when [`TermTaskGroup::end`] returns, every task that was started here has finished.
 //!
-//! See `leadership` for the list of tasks and for when a term starts and ends.
+//! See `leadership` for the list of tasks and for when an epoch starts and ends.
 
 use futures_util::FutureExt as _;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -10,7 +10,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 /// `EX_SOFTWARE`: an internal error.
 const EXIT_INTERNAL: i32 = 70;
 
-/// The tasks of one term. All clones refer to the same tasks.
+/// The tasks of one epoch of the leader. All clones refer to the same tasks.
 #[derive(Debug, Clone, Default)]
 pub struct TermTaskGroup {
     tracker: TaskTracker,

@@ -20,7 +20,11 @@ async fn docker_commands_print_the_skein_equivalent() {
         (64, "error: unrecognized subcommand 'update'\nnext: skein node drain n1\n")
     );
     let ended = skein(&[&a], "explain shop_web").await;
-    assert!(ended.err.ends_with("\nnext: skein explain instance shop_web.1\n"), "{}", ended.err);
+    assert!(
+        ended.err.ends_with("\nnext: skein explain instance shop_web, or shop_web.1 if that is a service\n"),
+        "{}",
+        ended.err
+    );
     let ended = skein(&[&a], "explain instance").await;
     assert!(ended.err.contains("<INSTANCE>"), "{}", ended.err);
     let ended = skein(&[&a], "secret create db_password ./password").await;

@@ -111,9 +111,18 @@ fn parse_tail(text: &str) -> Result<u32, ParseIntError> {
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
-    let LogsArgs { target, options } = args;
-    let by_name = Source::Service(target.clone());
+    let LogsArgs { mut target, options } = args;
     let service = app.api.service(&target).await;
+    // Unlike an ID, the name of a container also belonged to the replica's earlier instances.
+    if options.reads_archives()
+        && service.as_ref().is_err_and(Failure::is_not_found)
+        && let Ok(instance) = instance_names::find(&app.api, &target).await
+        && instance.id != target
+        && !instance.observed.is_some_and(|observed| observed.container_id.starts_with(&target))
+    {
+        target = instance.name;
+    }
+    let by_name = Source::Service(target.clone());
     // The name of a job covers all of its runs, and the name of a replica all of its instances.
     let covers_more = match (&service, target.rsplit_once('.')) {
         (Ok(_), _) if options.searches() => true,
@@ -121,9 +130,7 @@ pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
             options.follow && job.schedule.is_some() && capabilities::resolves_log_names(app).await
         }
         (Err(failure), Some((_, slot))) if options.searches() && failure.is_not_found() => {
-            // The name of a container can also contain a dot.
-            instance_names::find(&app.api, &target).await.is_ok_and(|instance| instance.name == target)
-                && (slot.parse::<u32>().is_ok() || capabilities::resolves_log_names(app).await)
+            slot.parse::<u32>().is_ok() || capabilities::resolves_log_names(app).await
         }
         (Err(_), _) => false,
     };

@@ -43,13 +43,17 @@ pub struct ClusterEventsArgs {
 /// When the command fails.
 pub async fn run(app: &App, args: ClusterEventsArgs) -> Result<(), Failure> {
     if !args.watch {
-        let events = app.api.events(&args.subject, args.tail).await?;
-        if events.is_empty() && args.subject != "cluster" {
-            note_if_unknown(app, &args.subject).await;
-        }
-        return app.print_list(&events);
+        return app.print_list(&past_events(app, &args).await?);
     }
     app.until_stdout_closes(Box::pin(follow(app, &args))).await
+}
+
+async fn past_events(app: &App, args: &ClusterEventsArgs) -> Result<Vec<Event>, Failure> {
+    let events = app.api.events(&args.subject, args.tail).await?;
+    if events.is_empty() && args.subject != "cluster" {
+        note_if_unknown(app, &args.subject, "skein events").await;
+    }
+    Ok(events)
 }
 
 async fn follow(app: &App, args: &ClusterEventsArgs) -> Result<(), Failure> {
@@ -60,7 +64,7 @@ async fn follow(app: &App, args: &ClusterEventsArgs) -> Result<(), Failure> {
     loop {
         let event = match watch.next().await? {
             WatchUpdate::All(_) => {
-                for event in app.api.events(&args.subject, args.tail).await? {
+                for event in past_events(app, args).await? {
                     if event.sequence > last {
                         last = event.sequence;
                         printer.show(event)?;

@@ -332,7 +332,7 @@ async fn list_backups(app: &App, args: &BackupsArgs) -> Result<(), Failure> {
         app.terminal
             .note(&format!("Backups of other clusters: {count}. Add --all-clusters -o wide to list them."));
     } else if listed.backups.is_empty() {
-        crate::command::note_if_unknown(app, &args.target).await;
+        crate::command::note_if_unknown(app, &args.target, "skein volume backups").await;
     }
     warn(app, &listed.warnings);
     Ok(())

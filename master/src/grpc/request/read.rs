@@ -114,6 +114,7 @@ pub fn replica_names(state: &ClusterState, reference: &str) -> BTreeSet<String> 
 pub fn check_could_exist(reference: &str) -> Result<(), Rejection> {
     let is_name = |text: &str| {
         (1..=MAX_NAME).contains(&text.len())
+            && text.contains(|c: char| c.is_ascii_alphanumeric())
             && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
     };
     let is_replica_at =

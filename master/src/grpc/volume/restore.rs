@@ -45,7 +45,11 @@ pub(super) async fn restore(
 ) -> Result<VolumeResponseStream<v1::RestoreVolumeBackupResponse>, CallError> {
     required(&[("replica", &request.replica)])?;
     request.path = relative_path(&request.path)?;
-    request.replica = resolve_backup_target(leader, state, &request.replica).await?;
+    // With a node and another source, the name may be that of a service which has neither been deployed nor saved yet.
+    // A container that happens to have this name must not be overwritten.
+    if request.node.is_empty() || request.from_replica.is_empty() {
+        request.replica = resolve_backup_target(leader, state, &request.replica).await?;
+    }
     request.from_replica = resolve_backup_target(leader, state, &request.from_replica).await?;
     let service = BackupSelector::parse(state, &request.replica).service;
     let is_undeployed = state.service_by_name(&service).is_none() && !request.node.is_empty();

@@ -48,6 +48,18 @@ async fn an_instance_is_found_by_its_own_and_its_containers_names_and_ids() -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_containers_name_covers_the_logs_of_earlier_instances() -> Result<()> {
+    let shop = Shop::up(DB).await?;
+    let id = shop.cluster.ready("shop_db", 1).await?.remove(0).id;
+    assert!(shop.cluster.engine("n1")?.write_log_line(id.parse()?, "earlier"));
+    shop.succeeds("compose up -d --force-recreate").await?;
+    for line in ["logs --all store.main", "logs --previous store.main"] {
+        assert!(shop.succeeds(line).await?.contains("earlier"), "{line}");
+    }
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retried_restart_by_name_spares_the_successor() -> Result<()> {
     let shop = Shop::up(DB).await?;
     let api = ReflectionClient::connect(&shop.cluster.api_address(0)).await?;
@@ -79,7 +91,7 @@ async fn events_are_found_by_container_and_outlive_their_subject() -> Result<()>
     assert!(
         mistyped.status.success() && String::from_utf8(mistyped.stderr)?.contains("did you mean shop_web?")
     );
-    for impossible in ["shop/db", &"0a".repeat(32)] {
+    for impossible in ["shop/db", "...", &"0a".repeat(32)] {
         for command in ["events --subject", "events --watch --subject", "volume backups"] {
             shop.fails(&format!("{command} {impossible}"), "does not exist").await?;
         }

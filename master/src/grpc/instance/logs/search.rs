@@ -75,8 +75,15 @@ pub(super) fn start(
 /// Agents know the IDs and names of instances, even of removed ones, but not those of containers.
 pub(super) fn instance_target(state: &ClusterState, reference: &str) -> Result<String, Rejection> {
     match read::instance(state, reference) {
-        Ok(instance) if state.instance_name(&instance) != reference => Ok(instance.id.to_string()),
-        _ => read::check_could_exist(reference).map(|()| reference.to_owned()),
+        Ok(instance)
+            if reference == instance.id.to_string()
+                || instance.observed.container_id.starts_with(reference) =>
+        {
+            Ok(instance.id.to_string())
+        }
+        // A name covers all instances that have had it.
+        Ok(instance) => Ok(state.instance_name(&instance)),
+        Err(_) => read::check_could_exist(reference).map(|()| reference.to_owned()),
     }
 }
 
