@@ -64,7 +64,7 @@ fn with_summaries(text: &str, value: StepValue, visible: SeriesFilter<'_>) -> Re
     let block = BlockId {
         tier: Tier::Summaries,
         start: align(at(0), Tier::Summaries.span()),
-        term: 1,
+        epoch: 1,
         coverage: 600,
     };
     assert!(query.needs_blocks(at(20)));

@@ -45,12 +45,7 @@ pub(super) async fn restore(
 ) -> Result<VolumeResponseStream<v1::RestoreVolumeBackupResponse>, CallError> {
     required(&[("replica", &request.replica)])?;
     request.path = relative_path(&request.path)?;
-    // With a node and another source, the name may be that of a service which has neither been deployed nor saved yet.
-    // A container that happens to have this name must not be overwritten.
-    if request.node.is_empty() || request.from_replica.is_empty() {
-        request.replica = resolve_backup_target(leader, state, &request.replica).await?;
-    }
-    request.from_replica = resolve_backup_target(leader, state, &request.from_replica).await?;
+    resolve_replicas(leader, state, &mut request).await?;
     let service = BackupSelector::parse(state, &request.replica).service;
     let is_undeployed = state.service_by_name(&service).is_none() && !request.node.is_empty();
     let replica = (!is_undeployed).then(|| replica(state, &request.replica)).transpose()?;
@@ -115,6 +110,20 @@ pub(super) async fn restore(
             response(News::Restored(v1::VolumesRestored { node, moved_aside: written.moved_aside, notes }))
         }));
     }))
+}
+
+async fn resolve_replicas(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    request: &mut RestoreVolumeBackupRequest,
+) -> Result<(), CallError> {
+    // With a node and another source, the name may be that of a service which has neither been deployed nor saved yet.
+    // A container that happens to have this name must not be overwritten.
+    if request.node.is_empty() || request.from_replica.is_empty() {
+        request.replica = resolve_backup_target(leader, state, &request.replica).await?;
+    }
+    request.from_replica = resolve_backup_target(leader, state, &request.from_replica).await?;
+    Ok(())
 }
 
 /// Rejects a node that has files in one of these host paths.

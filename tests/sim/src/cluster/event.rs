@@ -122,7 +122,7 @@ impl SimCluster {
                 self.finish_effect(master, epoch, index, *effect);
             }
             SimEvent::Tell { master, epoch, node } => {
-                _ = self.send_session_updates(master, epoch, node, false)
+                _ = self.send_session_updates(master, epoch, node, false);
             }
             SimEvent::Feed { master, epoch } => self.fed(master, epoch),
             SimEvent::Dispatch { master, epoch } => _ = self.dispatch_when_due(master, epoch),
