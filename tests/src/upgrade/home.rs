@@ -46,6 +46,11 @@ pub(super) async fn run(cluster: &Deployment, earlier_level: u32) -> Result<()> 
     }
     let mut project = HomeProject { home, rows: "home\n".to_owned() };
     compose(home, BINARIES, "up -d").await?;
+    if earlier_level >= HOMES_LEVEL {
+        // This CLI notices that the other checkout has data of its own.
+        up_is_rejected(other, "--move-home").await?;
+        other.run("rm -r wiki/data wiki/single").await?;
+    }
 
     let containers = cluster.containers().await?;
     for machine in [home, other] {
@@ -62,22 +67,18 @@ pub(super) async fn run(cluster: &Deployment, earlier_level: u32) -> Result<()> 
         }
     }
     // As in a fresh clone.
-    other.run("rm -r wiki/data wiki/single").await?;
+    other.run("rm -rf wiki/data wiki/single").await?;
     project.check(other, &["down", "up -d"]).await?;
 
     // The masters cannot tell whether a CLI without homes has sent other source files than the home has.
     home.run("cd wiki; echo 1 >data/code; git init -q; git add data/code").await?;
     compose(home, BINARIES, "up -d").await?;
-    other.run("mkdir wiki/data; echo 2 >wiki/data/code").await?;
+    other.run("mkdir -p wiki/data; echo 2 >wiki/data/code").await?;
     for machine in [home, other] {
-        let result = compose(machine, EARLIER_BINARIES, "up -d").await.map_err(|error| error.to_string());
         if earlier_level < HOMES_LEVEL {
-            ensure!(
-                result.as_ref().is_err_and(|text| text.contains("only in the project's home")),
-                "{result:?}"
-            );
-        } else if machine.name() == home.name() {
-            ensure!(result.is_ok(), "{result:?}");
+            up_is_rejected(machine, "only in the project's home").await?;
+        } else if machine.name() == other.name() {
+            up_is_rejected(machine, "--move-home").await?;
         }
         project.check(machine, &["stop", "start"]).await?;
     }
@@ -99,6 +100,12 @@ impl HomeProject<'_> {
         }
         Ok(())
     }
+}
+
+async fn up_is_rejected(machine: &Machine, message: &str) -> Result<()> {
+    let result = compose(machine, EARLIER_BINARIES, "up -d").await.map_err(|error| error.to_string());
+    ensure!(result.as_ref().is_err_and(|text| text.contains(message)), "{result:?}");
+    Ok(())
 }
 
 async fn compose(machine: &Machine, binaries: &str, arguments: &str) -> Result<String> {
