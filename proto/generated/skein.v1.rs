@@ -2801,6 +2801,10 @@ pub struct Member {
     /// has not responded for 10 seconds.
     #[prost(message, optional, tag = "9")]
     pub round_trip: ::core::option::Option<::prost_types::Duration>,
+    /// The leader's assessment, which followers receive with its heartbeats. After 10 seconds without a leader, it shows
+    /// which members the responding master reaches.
+    #[prost(enumeration = "MemberHealth", tag = "10")]
+    pub health: i32,
 }
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2880,6 +2884,36 @@ pub struct GetMemberStatusResponse {
     /// Why the master is unreachable.
     #[prost(string, tag = "2")]
     pub problem: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiagnoseRequest {
+    /// Default: linearizable.
+    #[prost(enumeration = "Consistency", tag = "1")]
+    pub consistency: i32,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DiagnoseResponse {
+    /// Includes the checks that passed. For a restricted user, they cover only the services and data of their stacks.
+    #[prost(message, repeated, tag = "1")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+}
+/// One result of a check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    /// Whether there is a problem.
+    #[prost(enumeration = "FindingStatus", tag = "1")]
+    pub status: i32,
+    /// What was checked, such as masters, nodes, network, backups or alerts. A check can have several findings.
+    #[prost(string, tag = "2")]
+    pub check: ::prost::alloc::string::String,
+    /// What was found. The wording can change in any release.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    /// How to fix the problem. May be empty.
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3043,6 +3077,43 @@ impl RebalanceGoal {
         }
     }
 }
+/// Whether a master takes part in replication. The cluster accepts changes only if it also has a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MemberHealth {
+    /// Unknown, because the responding master or the leader is older than version 0.7.
+    Unspecified = 0,
+    /// It responds, and is not known to lag.
+    Healthy = 1,
+    /// It responds, but has not stored a change that was committed at least 10 seconds ago.
+    Lagging = 2,
+    /// It has not responded in the last 10 seconds.
+    Unreachable = 3,
+}
+impl MemberHealth {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MEMBER_HEALTH_UNSPECIFIED",
+            Self::Healthy => "MEMBER_HEALTH_HEALTHY",
+            Self::Lagging => "MEMBER_HEALTH_LAGGING",
+            Self::Unreachable => "MEMBER_HEALTH_UNREACHABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MEMBER_HEALTH_UNSPECIFIED" => Some(Self::Unspecified),
+            "MEMBER_HEALTH_HEALTHY" => Some(Self::Healthy),
+            "MEMBER_HEALTH_LAGGING" => Some(Self::Lagging),
+            "MEMBER_HEALTH_UNREACHABLE" => Some(Self::Unreachable),
+            _ => None,
+        }
+    }
+}
 /// A member's role in consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3071,6 +3142,46 @@ impl MemberRole {
             "MEMBER_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
             "MEMBER_ROLE_VOTER" => Some(Self::Voter),
             "MEMBER_ROLE_LEARNER" => Some(Self::Learner),
+            _ => None,
+        }
+    }
+}
+/// The outcome of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FindingStatus {
+    Unspecified = 0,
+    /// The check passed.
+    Ok = 1,
+    /// The check could not run.
+    Skipped = 2,
+    /// The cluster works, but is at risk.
+    Warning = 3,
+    /// A part of the cluster does not work.
+    Failed = 4,
+}
+impl FindingStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FINDING_STATUS_UNSPECIFIED",
+            Self::Ok => "FINDING_STATUS_OK",
+            Self::Skipped => "FINDING_STATUS_SKIPPED",
+            Self::Warning => "FINDING_STATUS_WARNING",
+            Self::Failed => "FINDING_STATUS_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FINDING_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "FINDING_STATUS_OK" => Some(Self::Ok),
+            "FINDING_STATUS_SKIPPED" => Some(Self::Skipped),
+            "FINDING_STATUS_WARNING" => Some(Self::Warning),
+            "FINDING_STATUS_FAILED" => Some(Self::Failed),
             _ => None,
         }
     }
@@ -3178,6 +3289,18 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetMemberStatus", request.into_request()).await
         }
+        /// Checks the masters, the nodes and their connections, data, backups and alert receivers, as `skein doctor` does.
+        /// Without a quorum, it checks the masters and reports a failure for the rest. It queries every node and can take
+        /// four seconds, so use GetStatus for frequent health checks. Requires version 0.7.
+        pub async fn diagnose(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DiagnoseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DiagnoseResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/Diagnose", request.into_request()).await
+        }
         /// Adds a master that was started without --initial-masters. It joins as a learner and is promoted to a voter once it
         /// has caught up. The call returns after the promotion.
         pub async fn add_master(
@@ -3282,6 +3405,16 @@ pub mod cluster_service_server {
             request: tonic::Request<super::GetMemberStatusRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetMemberStatusResponse>,
+            tonic::Status,
+        >;
+        /// Checks the masters, the nodes and their connections, data, backups and alert receivers, as `skein doctor` does.
+        /// Without a quorum, it checks the masters and reports a failure for the rest. It queries every node and can take
+        /// four seconds, so use GetStatus for frequent health checks. Requires version 0.7.
+        async fn diagnose(
+            &self,
+            request: tonic::Request<super::DiagnoseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DiagnoseResponse>,
             tonic::Status,
         >;
         /// Adds a master that was started without --initial-masters. It joins as a learner and is promoted to a voter once it
@@ -3432,6 +3565,9 @@ pub mod cluster_service_server {
                 }
                 "/skein.v1.ClusterService/GetMemberStatus" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_member_status(it, req)))
+                }
+                "/skein.v1.ClusterService/Diagnose" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::diagnose(it, req)))
                 }
                 "/skein.v1.ClusterService/AddMaster" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::add_master(it, req)))
@@ -8324,7 +8460,7 @@ pub struct UpdateServiceResponse {
     #[prost(message, optional, tag = "1")]
     pub service: ::core::option::Option<Service>,
     /// Reasons why the accepted spec cannot run on the cluster in its current state. Each is one sentence that starts with
-    /// the field name.
+    /// the field name. Without update_mask and etag, one also lists the fields that the request resets by omitting them.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -15998,6 +16134,51 @@ pub struct SetAlertConfigResponse {
     #[prost(string, tag = "1")]
     pub etag: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateAlertConfigRequest {
+    /// If set, the call fails with ABORTED if the configuration has changed since this etag was returned.
+    #[prost(string, tag = "5")]
+    pub etag: ::prost::alloc::string::String,
+    /// Optional idempotency key of up to 128 bytes, unique to this write. A retry within 10 minutes has no effect and
+    /// returns the original response; see api.proto.
+    #[prost(string, tag = "6")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Validate the request without applying it.
+    #[prost(bool, tag = "7")]
+    pub validate_only: bool,
+    /// Required.
+    #[prost(oneof = "update_alert_config_request::Change", tags = "1, 2, 3, 4")]
+    pub change: ::core::option::Option<update_alert_config_request::Change>,
+}
+/// Nested message and enum types in `UpdateAlertConfigRequest`.
+pub mod update_alert_config_request {
+    /// Required.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        /// Adds a rule, or replaces the one with the same name.
+        #[prost(message, tag = "1")]
+        SetRule(super::AlertRule),
+        /// Deletes the configured rule with this name, or fails with NOT_FOUND. A default rule that it has overridden
+        /// applies again. To turn off a default rule, see AlertConfig.disabled.
+        #[prost(string, tag = "2")]
+        DeleteRule(::prost::alloc::string::String),
+        /// Adds a receiver with a route for all alerts, or replaces the one with the same name and keeps its routes.
+        #[prost(message, tag = "3")]
+        SetReceiver(super::AlertReceiver),
+        /// Deletes the receiver with this name and its routes, or fails with NOT_FOUND. Secrets are kept. For the root
+        /// route's receiver, it fails with FAILED_PRECONDITION if others remain and none has a route for all alerts.
+        #[prost(string, tag = "4")]
+        DeleteReceiver(::prost::alloc::string::String),
+    }
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UpdateAlertConfigResponse {
+    /// The etag of the new configuration.
+    #[prost(string, tag = "1")]
+    pub etag: ::prost::alloc::string::String,
+}
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -16327,6 +16508,16 @@ pub mod alert_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.AlertService/SetAlertConfig", request.into_request()).await
         }
+        /// Sets or deletes one rule or receiver, and keeps the others, including concurrent changes. Requires version 0.7.
+        pub async fn update_alert_config(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateAlertConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateAlertConfigResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.AlertService/UpdateAlertConfig", request.into_request()).await
+        }
         /// Temporarily suppresses notifications for matching alerts. The alerts are still evaluated and listed.
         pub async fn create_silence(
             &mut self,
@@ -16413,6 +16604,14 @@ pub mod alert_service_server {
             request: tonic::Request<super::SetAlertConfigRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetAlertConfigResponse>,
+            tonic::Status,
+        >;
+        /// Sets or deletes one rule or receiver, and keeps the others, including concurrent changes. Requires version 0.7.
+        async fn update_alert_config(
+            &self,
+            request: tonic::Request<super::UpdateAlertConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateAlertConfigResponse>,
             tonic::Status,
         >;
         /// Temporarily suppresses notifications for matching alerts. The alerts are still evaluated and listed.
@@ -16542,6 +16741,9 @@ pub mod alert_service_server {
                 }
                 "/skein.v1.AlertService/SetAlertConfig" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::set_alert_config(it, req)))
+                }
+                "/skein.v1.AlertService/UpdateAlertConfig" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_alert_config(it, req)))
                 }
                 "/skein.v1.AlertService/CreateSilence" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::create_silence(it, req)))
@@ -20186,6 +20388,10 @@ pub struct QueryMetricsResponse {
     /// `end` and `peak`.
     #[prost(message, optional, tag = "5")]
     pub resolution: ::core::option::Option<::prost_types::Duration>,
+    /// One sentence for each metric in the expression that the masters do not record, with the name to use instead if
+    /// there is one. For example, agents export node_load1, which the masters record as skein_node_load1.
+    #[prost(string, repeated, tag = "6")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A time series.
 #[derive(Debug)]
@@ -23825,6 +24031,38 @@ pub struct ListDeploymentsResponse {
     #[prost(uint64, tag = "2")]
     pub rollback_target: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListStacksRequest {
+    /// Default: linearizable.
+    #[prost(enumeration = "Consistency", tag = "1")]
+    pub consistency: i32,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListStacksResponse {
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub stacks: ::prost::alloc::vec::Vec<StackSummary>,
+}
+/// The totals of a stack's services, without the runs of scheduled jobs.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StackSummary {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Number of services.
+    #[prost(uint32, tag = "2")]
+    pub services: u32,
+    /// Number of instances that are ready or have completed. A job's instances count only once they have completed.
+    #[prost(uint32, tag = "3")]
+    pub ready: u32,
+    /// Number of desired instances.
+    #[prost(uint32, tag = "4")]
+    pub desired: u32,
+}
 /// The outcome of a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -24069,6 +24307,16 @@ pub mod stack_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/RemoveStack", request.into_request()).await
         }
+        /// Lists the stacks and Compose projects that have services. Requires version 0.7.
+        pub async fn list_stacks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListStacksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStacksResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ListStacks", request.into_request()).await
+        }
         /// Reports which services of a stack are still starting or stopping, and the result of its removal.
         pub async fn get_stack_progress(
             &mut self,
@@ -24173,6 +24421,14 @@ pub mod stack_service_server {
             request: tonic::Request<super::RemoveStackRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RemoveStackResponse>,
+            tonic::Status,
+        >;
+        /// Lists the stacks and Compose projects that have services. Requires version 0.7.
+        async fn list_stacks(
+            &self,
+            request: tonic::Request<super::ListStacksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListStacksResponse>,
             tonic::Status,
         >;
         /// Reports which services of a stack are still starting or stopping, and the result of its removal.
@@ -24303,6 +24559,9 @@ pub mod stack_service_server {
                 }
                 "/skein.v1.StackService/RemoveStack" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::remove_stack(it, req)))
+                }
+                "/skein.v1.StackService/ListStacks" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_stacks(it, req)))
                 }
                 "/skein.v1.StackService/GetStackProgress" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_stack_progress(it, req)))
