@@ -14,12 +14,14 @@ mod upload_pace;
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skein_common::{image::is_pushed, service::ServiceSpec};
+use skein_common::{
+    image::is_pushed,
+    service::{IMAGE_LABEL, ServiceSpec},
+};
 use skein_compose::{
     Stack,
     stack::image_pins::{
-        self, CONCURRENT_QUERIES, DeployedSpecs, IMAGE_LABEL, ImageQuery, PinNotice, ResolveWhen,
-        ResolvedImage,
+        self, CONCURRENT_QUERIES, DeployedSpecs, ImageQuery, PinNotice, ResolveWhen, ResolvedImage,
     },
 };
 use skein_output::text::printable;

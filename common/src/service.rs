@@ -17,8 +17,10 @@ mod home;
 mod host_access;
 mod image;
 mod job;
+mod labels;
 mod logging;
 mod mount;
+mod names;
 mod networking;
 mod probe;
 mod replica_ports;
@@ -44,37 +46,37 @@ pub use self::autoscale::{
     ForecastPolicy, MetricCombination, MetricGroup, MetricSource, MetricTarget, READINESS_DELAY, RateAmount,
     RatePolicy, RateSelect, ScaleRules, ScheduledFloor,
 };
-pub use self::backup::{BACKUP_LABEL, BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
+pub use self::backup::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
 pub use self::balance::{
     ActiveCheck, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts, BalancingAlgorithm,
     DEFAULT_IDLE_TIMEOUT, DEFAULT_WEIGHT, DEFAULT_ZONE_LABEL, EjectionPolicy, HashBy, LocalityPreference,
     MAX_HOLD, MAX_INSTANCE_WEIGHT, MAX_RETRIES, MAX_TRUSTED, MAX_WEIGHTS, MIN_CHECK_INTERVAL, NodeWeight,
     PortAddress, PortProtocol, UpstreamProtocol,
 };
-pub use self::command_run::{
-    COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides, RESTARTED_LABEL, USE_ALIASES_LABEL,
-};
+pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides};
 pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES, ProjectMembership};
-pub use self::data::{
-    ANONYMOUS_RETENTION, DATA_GROUP_LABEL, DataPolicy, FOREIGN_WRITERS_LABEL, is_system_path, sources_overlap,
-};
+pub use self::data::{ANONYMOUS_RETENTION, DataPolicy, is_system_path, sources_overlap};
 pub use self::depends_on::{Dependency, DependencyCondition};
-pub use self::discovery::service_key;
 pub use self::home::HomeTie;
 pub use self::host_access::{HostAccess, HostDevice};
 pub use self::image::image_reference_error;
 pub use self::job::{DEFAULT_BACKOFF_LIMIT, JobPhase, JobPolicy, JobRun, ScheduleState};
+pub use self::labels::{
+    BACKUP_LABEL, CONTAINER_NAME_LABEL, ContainerLabels, DATA_GROUP_LABEL, FOREIGN_WRITERS_LABEL,
+    FREE_PORTS_LABEL, IMAGE_LABEL, MOVABLE_LABEL, OPEN_PORTS_LABEL, PULLED_LABEL, REPLICA_PORTS_LABEL,
+    RESERVED_NAMES_LABEL, RESTARTED_LABEL, RestartMarks, STACK_LABEL, ServiceLabels, USE_ALIASES_LABEL,
+};
 pub use self::logging::LoggingConfig;
 pub use self::mount::{
     HomePath, Mount, MountKind, MountOptions, PROPAGATIONS, is_tmpfs_flag, is_volume_name,
 };
+pub use self::names::service_key;
 pub use self::networking::{NetworkAttachment, ServiceNetworking, ServicePath, network_name_error};
 pub use self::probe::{
     DEFAULT_PROBE_INTERVAL, DEFAULT_PROBE_RETRIES, DEFAULT_PROBE_START_INTERVAL, DEFAULT_PROBE_TIMEOUT,
     Probe, ProbeKind, ProbeTest, Probes,
 };
-pub use self::replica_ports::REPLICA_PORTS_LABEL;
-pub use self::restarts::{CONTAINER_NAME_LABEL, DEFAULT_UNHEALTHY_AFTER};
+pub use self::restarts::DEFAULT_UNHEALTHY_AFTER;
 pub use self::route::rules::{ForwardAuth, RouteAuth, RouteRateLimit, RouteRules};
 pub use self::route::{
     HTTP_PORT, HTTPS_PORT, Route, RouteAcme, RouteKey, RouteTls, host_error, lost_access_rules,
@@ -101,14 +103,8 @@ pub const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
 /// Maximum number of processes in a container when the spec sets none. It protects the node from fork bombs and is far
 /// above the needs of ordinary services (podman's default is 2,048).
 pub const DEFAULT_PIDS: u32 = 4_096;
-/// The label with the name of the service's stack (Compose project).
-pub const STACK_LABEL: &str = "skein.stack";
-/// Service label that says that a deployment has chosen the published ports in [`FREE_PORTS`].
-pub const FREE_PORTS_LABEL: &str = "skein.free-ports";
 /// Above the ports that Linux, Docker and the scheduler assign.
 pub const FREE_PORTS: std::ops::RangeInclusive<u16> = 63_000..=65_535;
-/// The service label that lists, with commas, the names such as `db-1` that must not resolve to its replicas.
-pub const RESERVED_NAMES_LABEL: &str = "skein.reserved-names";
 /// Replicas of a service that does not set a number.
 pub const DEFAULT_REPLICAS: u32 = 1;
 
@@ -124,7 +120,7 @@ pub struct Generation(pub u64);
 pub struct ServiceSpec {
     /// Unique in the cluster: letters, digits, `_`, `.`, `-`; at most 63 characters.
     pub name: String,
-    /// The service's labels. Changing them does not restart instances.
+    /// Changing them does not restart instances. See [`ServiceLabels`] for the labels that Skein reads.
     #[serde(default, skip_serializing_if = "is_left_out_since_0_2")]
     pub labels: BTreeMap<String, String>,
     pub mode: ServiceMode,
@@ -603,7 +599,7 @@ impl ServiceSpec {
     /// The stack of the service; empty = none.
     #[must_use]
     pub fn stack(&self) -> &str {
-        self.labels.get(STACK_LABEL).map_or("", String::as_str)
+        self.known_labels().stack().unwrap_or_default()
     }
 
     /// Whether the service needs a virtual address. A job without ports gets none.
@@ -616,9 +612,7 @@ impl ServiceSpec {
     #[must_use]
     pub fn has_fixed_number(&self, port: &PortSpec) -> bool {
         let PortPublishing::Ingress { port } = port.publish else { return true };
-        port.is_some_and(|number| {
-            !(FREE_PORTS.contains(&number) && self.labels.contains_key(FREE_PORTS_LABEL))
-        })
+        port.is_some_and(|number| !(FREE_PORTS.contains(&number) && self.known_labels().has_free_ports()))
     }
 
     /// Whether balancers forward requests to the service. They count these requests, and hold them while the service is

@@ -15,10 +15,6 @@ use super::{
 };
 use crate::{Timestamp, Violations};
 
-/// A service label: with `false`, the cluster's backup schedule does not apply to the service.
-pub const BACKUP_LABEL: &str = "io.skein.backup";
-/// A service label: the targets of the host paths that backups omit, separated by commas.
-const OMIT_LABEL: &str = "io.skein.backup-omit";
 /// Prevents a mistyped number from retaining every backup.
 const MAX_KEPT: u32 = 1_000;
 const MAX_LINE: usize = 256;
@@ -147,14 +143,13 @@ impl ServiceSpec {
     /// Whether it has neither a policy of its own, nor opted out.
     #[must_use]
     pub fn accepts_implicit_backups(&self) -> bool {
-        self.backup.is_none() && self.labels.get(BACKUP_LABEL).is_none_or(|value| value != "false")
+        self.backup.is_none() && self.known_labels().allows_implicit_backups()
     }
 
     /// Whether the user has excluded the host path at this target from backups.
     #[must_use]
     pub fn omits_from_backups(&self, target: &str) -> bool {
-        let mut listed = self.labels.get(OMIT_LABEL).into_iter().flat_map(|list| list.split(','));
-        listed.any(|path| Path::new(path.trim()) == Path::new(target))
+        self.known_labels().omitted_from_backups().any(|path| path == Path::new(target))
     }
 
     /// Whether its policy, or the implicit one, can save host paths. No automatic failover writes to another host's.

@@ -8,15 +8,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BalancePolicy, ContainerSpec, HealthTest, Healthcheck, JobPolicy, Probes, PullPolicy, RestartCondition,
-    RestartPolicy, ServiceMode, ServiceSpec, image_reference_error,
+    BalancePolicy, ContainerSpec, HealthTest, Healthcheck, JobPolicy, Probes, PullPolicy, RESTARTED_LABEL,
+    RestartCondition, RestartPolicy, ServiceMode, ServiceSpec, image_reference_error,
 };
 use crate::Violations;
 
-/// Container label with the time of the last restart. It changes the spec, and so causes a rollout.
-pub const RESTARTED_LABEL: &str = "skein.restarted";
-/// Service label of a one-off command that other containers reach under the names of its service.
-pub const USE_ALIASES_LABEL: &str = "skein.use-aliases";
 /// How long a finished command and its log are kept.
 pub const COMMAND_RETENTION: Duration = Duration::from_secs(3600);
 const MAX_STEPS: usize = 16;

@@ -6,18 +6,12 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mount, MountKind, ServiceSpec};
+use super::{Mount, MountKind, ServiceSpec, labels::PROJECT_LABEL};
 use crate::Violations;
 
 /// How long an anonymous volume with data is kept after the masters have released it.
 pub const ANONYMOUS_RETENTION: Duration = Duration::from_hours(7 * 24);
-/// A service label: the volumes and paths that keep it on one node with others of its project, separated by commas.
-pub const DATA_GROUP_LABEL: &str = "io.skein.data-group";
-/// A service label: with `true`, containers outside the cluster may write to its volumes and host paths.
-pub const FOREIGN_WRITERS_LABEL: &str = "io.skein.allow-foreign-writers";
-/// A service label: the name of its Compose project, if the name of the stack is shortened.
-const PROJECT_LABEL: &str = "io.skein.project";
-/// How much of a project's name such a stack keeps.
+/// How much of a project's name the shortened name of its stack keeps.
 const KEPT_NAME_BYTES: usize = 33;
 /// Longer than a network outage of 30 s and the reconnection after it.
 const DEFAULT_FAILOVER_AFTER: Duration = Duration::from_secs(45);
@@ -108,7 +102,7 @@ impl ServiceSpec {
 
     /// The mounts to which no container outside the cluster may write while the service runs.
     pub fn exclusive_mounts(&self) -> impl Iterator<Item = &Mount> {
-        let is_shared = self.labels.get(FOREIGN_WRITERS_LABEL).is_some_and(|value| value == "true");
+        let is_shared = self.known_labels().allows_foreign_writers();
         self.data_mounts().chain(self.device_volumes()).filter(move |mount| !is_shared && !mount.read_only)
     }
 
@@ -127,8 +121,8 @@ impl ServiceSpec {
     #[must_use]
     pub fn project_name(&self) -> &str {
         let is_own =
-            |name: &&String| name.get(..KEPT_NAME_BYTES).is_some_and(|start| self.stack().starts_with(start));
-        self.labels.get(PROJECT_LABEL).filter(is_own).map_or_else(|| self.stack(), String::as_str)
+            |name: &&str| name.get(..KEPT_NAME_BYTES).is_some_and(|start| self.stack().starts_with(start));
+        self.known_labels().project().filter(is_own).unwrap_or_else(|| self.stack())
     }
 
     pub fn set_project_name(&mut self, name: &str) {
@@ -137,10 +131,9 @@ impl ServiceSpec {
         }
     }
 
-    /// The sources of its own data, and those in [`DATA_GROUP_LABEL`].
+    /// The sources of its own data, and those that its labels add.
     pub fn data_group(&self) -> impl Iterator<Item = &str> {
-        let listed = self.labels.get(DATA_GROUP_LABEL).into_iter().flat_map(|list| list.split(','));
-        self.data_mounts().map(|mount| mount.source.as_str()).chain(listed)
+        self.data_mounts().map(|mount| mount.source.as_str()).chain(self.known_labels().data_group())
     }
 
     /// Whether both belong to one project, and must run on one node to see the same files.

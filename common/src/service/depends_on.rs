@@ -6,13 +6,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::ServiceSpec;
+use super::{ServiceSpec, labels::OPTIONAL_DEPENDENCIES_LABEL};
 use crate::Violations;
 
 /// Keeps specs small.
 const MAX_DEPENDENCIES: usize = 64;
-/// A service label: the dependencies that it waits for only until they fail, separated by commas.
-const OPTIONAL_LABEL: &str = "io.skein.optional-dependencies";
 
 /// Another service and the condition that it must meet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,12 +36,12 @@ impl ServiceSpec {
     /// Whether the service starts without this dependency once that has failed.
     #[must_use]
     pub fn can_start_without(&self, dependency: &str) -> bool {
-        self.labels.get(OPTIONAL_LABEL).is_some_and(|list| list.split(',').any(|name| name == dependency))
+        self.known_labels().optional_dependencies().any(|name| name == dependency)
     }
 
     pub fn set_optional_dependencies(&mut self, names: &[String]) {
         if !names.is_empty() {
-            self.labels.insert(OPTIONAL_LABEL.to_owned(), names.join(","));
+            self.labels.insert(OPTIONAL_DEPENDENCIES_LABEL.to_owned(), names.join(","));
         }
     }
 }

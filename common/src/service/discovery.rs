@@ -2,16 +2,10 @@
 //!
 //! See `docs/design/projects.md` for the rationale.
 
-use super::{MountKind, ServiceSpec};
+use super::{MountKind, ServiceSpec, service_key};
 
 /// Parts of the names of images and services.
 const DISCOVERING_PROXIES: [&str; 4] = ["traefik", "caddy-docker-proxy", "nginx-proxy", "docker-gen"];
-
-/// The name of a service in its stack's Compose file.
-#[must_use]
-pub fn service_key<'a>(stack: &str, service: &'a str) -> &'a str {
-    service.strip_prefix(stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(service)
-}
 
 impl ServiceSpec {
     /// The position of the mount, in a project's service.

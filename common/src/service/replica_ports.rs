@@ -4,18 +4,13 @@ use std::ops::RangeInclusive;
 
 use super::{PortPublishing, PortSpec, ServiceMode, ServiceSpec};
 
-/// The service label that lists such ranges with commas, as in `8000-8002/tcp`.
-pub const REPLICA_PORTS_LABEL: &str = "skein.replica-ports";
-
 impl ServiceSpec {
-    /// The range in [`REPLICA_PORTS_LABEL`] that includes this port.
+    /// The range of replica ports that includes this port.
     #[must_use]
     pub fn replica_range(&self, port: &PortSpec) -> Option<RangeInclusive<u16>> {
         let PortPublishing::Ingress { port: Some(number) } = port.publish else { return None };
-        self.labels.get(REPLICA_PORTS_LABEL)?.split(',').find_map(|item| {
-            let (first, last) = item.strip_suffix(&format!("/{}", port.protocol))?.split_once('-')?;
-            let range: RangeInclusive<u16> = first.parse().ok()?..=last.parse().ok()?;
-            range.contains(&number).then_some(range)
+        self.known_labels().replica_ports().find_map(|(protocol, range)| {
+            (protocol == port.protocol && range.contains(&number)).then_some(range)
         })
     }
 

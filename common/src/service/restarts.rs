@@ -1,14 +1,11 @@
 //! What a restart means in a Compose project: which specs describe the same container, and which services are servers.
 //!
-//! The value of [`RESTARTED_LABEL`] is `RECREATED;RESTARTED`. A change of either part replaces the instances, but only a
-//! change of the first replaces their containers. Earlier clients treat the value as opaque, and so preserve both.
+//! See `labels` for how a spec records a restart.
 
 use std::time::Duration;
 
 use super::{ContainerSpec, RESTARTED_LABEL, RestartPolicy, ServiceSpec};
 
-/// The service label with its `container_name`. Unlike a container label, it changes without a restart.
-pub const CONTAINER_NAME_LABEL: &str = "io.skein.container-name";
 /// [`RestartPolicy::unhealthy_after`] of a project's new services.
 pub const DEFAULT_UNHEALTHY_AFTER: Duration = Duration::from_mins(10);
 
@@ -34,8 +31,8 @@ impl ContainerSpec {
     }
 
     fn restart_marks(&self) -> (&str, &str) {
-        let value = self.labels.get(RESTARTED_LABEL).map_or("", String::as_str);
-        value.split_once(';').unwrap_or((value, ""))
+        let marks = self.known_labels().restart_marks().unwrap_or_default();
+        (marks.recreated, marks.restarted.unwrap_or_default())
     }
 
     #[must_use]
@@ -71,16 +68,5 @@ impl ServiceSpec {
             || self.autoscale.is_some()
             || probes.liveness.is_some()
             || probes.startup.is_some()
-    }
-
-    /// The name that Docker Compose would give the container of a replica. `slot` is 0 in a global service.
-    #[must_use]
-    pub fn container_name(&self, slot: u32) -> String {
-        let declared =
-            self.labels.get(CONTAINER_NAME_LABEL).filter(|_| slot <= 1 || self.replicas() == Some(1));
-        declared.cloned().unwrap_or_else(|| {
-            let stack = self.stack();
-            format!("{stack}-{}-{}", super::service_key(stack, &self.name), slot.max(1))
-        })
     }
 }

@@ -190,13 +190,10 @@ fn check_image(
 
 /// Reports violations that the cluster would reject, at their source positions.
 fn report_violations(spec: &ServiceSpec, origins: &FieldOrigins, report: &mut DiagnosticReport) {
-    let mut spec = spec.clone();
+    let (stack, mut spec) = (spec.stack(), spec.clone());
     // Mounts of the project's files are completed when all services are known.
     for mount in spec.container.mounts.iter_mut().filter(|mount| mount.kind == MountKind::Files) {
-        (mount.kind, mount.source) = (
-            MountKind::Volume,
-            volume_name(spec.labels.get(STACK_LABEL).map_or("", String::as_str), &mount.source),
-        );
+        (mount.kind, mount.source) = (MountKind::Volume, volume_name(stack, &mount.source));
         mount.options = MountOptions::default();
     }
     for FieldViolation { field, description } in spec.violations().0 {

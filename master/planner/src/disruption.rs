@@ -19,12 +19,6 @@ use skein_common::{
 };
 use skein_master_state::ClusterState;
 
-pub use self::{
-    instance::MOVABLE_LABEL,
-    permit::DeletionPermit,
-    relief::{next_memory_victim, relief_blockers},
-    rules::{Obstacle, Purpose, Ruling},
-};
 pub(crate) use self::{
     instance::{
         PLACEMENT_TIMEOUT, is_repeated_by, is_spared_from_preemption, prefers_permanent_node,
@@ -32,6 +26,11 @@ pub(crate) use self::{
     },
     machine::is_unverified,
     relief::overfilled_node,
+};
+pub use self::{
+    permit::DeletionPermit,
+    relief::{next_memory_victim, relief_blockers},
+    rules::{Obstacle, Purpose, Ruling},
 };
 
 /// Answers the questions for one purpose.

@@ -1,4 +1,4 @@
-//! Warnings about specs that are accepted but cannot run on the current cluster.
+//! Warnings about specs that are accepted but cannot run as intended on the current cluster.
 //!
 //! Invariant: a warning never affects a decision. Nodes that are down or drained are also considered, because they may
 //! return.
@@ -22,7 +22,7 @@ const LEAST_HOLD: Duration = Duration::from_secs(10);
 /// Returns one sentence per warning, prefixed with the field. Node checks are skipped while the cluster has no nodes.
 #[must_use]
 pub fn spec_warnings(state: &ClusterState, spec: &ServiceSpec) -> Vec<String> {
-    let mut words = Vec::new();
+    let mut words = spec.known_labels().warnings();
     dependencies(state, spec, &mut words);
     sleep(spec, &mut words);
     routes(state, spec, &mut words);
@@ -241,6 +241,14 @@ mod tests {
         assert!(spec_warnings(&cluster.state, &web).is_empty());
         (web.balance.timeouts.hold, web.autoscale) = (None, None);
         assert!(spec_warnings(&cluster.state, &web).is_empty());
+    }
+
+    #[test]
+    fn warns_about_a_label_value_without_meaning() {
+        let mut web = spec("web");
+        web.labels.insert("io.skein.movable".to_owned(), "no".to_owned());
+        let warning = r#"spec.labels: "no" in io.skein.movable is ignored: use true or false"#;
+        assert_eq!(spec_warnings(&Cluster::new(1).state, &web), [warning]);
     }
 
     #[test]

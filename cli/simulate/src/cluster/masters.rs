@@ -15,11 +15,10 @@ use skein_common::{
     node::{NodeDescription, Platform},
     placement::constraint::POOL_LABEL,
     pool::{ExecProvider, MAX_POOL_NODES, NodeTemplate, PoolPhase, PoolSpec, ProviderSpec, VERIFIED_LABEL},
-    service::{ContainerSpec, ServiceSpec},
+    service::{ContainerSpec, MOVABLE_LABEL, ServiceSpec},
 };
 use skein_master_leader::replay::{Replay, ReplayProvider};
 use skein_master_planner::{
-    disruption::MOVABLE_LABEL,
     node_pools::{Machine, MachineState, NodeOperation, ProviderCall, ProviderListing},
     orchestrator::dry_run::DryRun,
 };

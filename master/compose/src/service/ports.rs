@@ -23,8 +23,6 @@ const MAX_RANGE: u16 = 1024;
 const ADDRESS_IGNORED: &str = "is ignored, as in docker stack deploy: the port is open on all addresses of \
     every node. If only services in the cluster use it, remove it here: they reach it by the service name. To \
     open ports on only one address of each node, start the agents with --ingress-address";
-/// The service label that lists the loopback ports that stay open, because an earlier release had opened them.
-pub const OPEN_PORTS_LABEL: &str = "skein.open-ports";
 const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
 
 #[derive(Debug, Default)]
@@ -155,20 +153,15 @@ const fn is_private(address: IpAddr) -> bool {
     }
 }
 
-/// Limits the `loopback` ports to their addresses, except those in [`OPEN_PORTS_LABEL`].
+/// Limits the `loopback` ports to their addresses, except those that an earlier release has opened.
 pub fn limit_to_loopback(loopback: &BTreeMap<(Protocol, u16), IpAddr>, spec: &mut ServiceSpec) {
-    let open = kept_open(spec);
+    let open: BTreeSet<_> = spec.known_labels().open_ports().collect();
     let limited = |spec: &PortSpec| {
         let (protocol, port) = (spec.protocol, published(spec)?);
         let address = loopback.get(&(protocol, port)).copied().filter(|_| !open.contains(&port));
         Some(PortAddress { protocol, port, address })
     };
     spec.balance.set_addresses(spec.ports.iter().filter_map(limited).collect());
-}
-
-pub fn kept_open(spec: &ServiceSpec) -> BTreeSet<u16> {
-    let listed = spec.labels.get(OPEN_PORTS_LABEL).into_iter().flat_map(|list| list.split(','));
-    listed.filter_map(|port| port.parse().ok()).collect()
 }
 
 fn item_ports(item: &Field<'_>, report: &mut DiagnosticReport) -> Option<AddressedPorts> {

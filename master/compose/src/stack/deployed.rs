@@ -8,7 +8,10 @@ use std::{
 use serde_json::Value as Json;
 use skein_common::{
     config::{ConfigMount, ConfigSpec},
-    service::{BalancePolicy, PortAddress, PortPublishing, PortSpec, PullPolicy, ServiceSpec},
+    service::{
+        BalancePolicy, OPEN_PORTS_LABEL, PULLED_LABEL, PortAddress, PortPublishing, PortSpec, PullPolicy,
+        ServiceSpec,
+    },
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
@@ -19,10 +22,6 @@ use crate::{
 };
 
 pub use skein_common::service::RESTARTED_LABEL as RESTARTED;
-
-/// Container label with the digest that the tag had when a service with `pull_policy: always` was deployed. Such a
-/// service is not pinned, so only this label replaces its containers when the tag moves.
-pub const PULLED_LABEL: &str = "skein.pulled";
 
 /// Configs and secrets of a stack that the cluster does not have yet.
 #[derive(Debug, Default)]
@@ -97,9 +96,9 @@ impl Stack {
                 container.labels.entry(RESTARTED.to_owned()).or_insert_with(|| time.clone());
             }
             if let Some(digest) =
-                before.labels.get(PULLED_LABEL).filter(|_| container.pull == PullPolicy::Always)
+                before.known_labels().pulled_digest().filter(|_| container.pull == PullPolicy::Always)
             {
-                container.labels.insert(PULLED_LABEL.to_owned(), digest.clone());
+                container.labels.insert(PULLED_LABEL.to_owned(), digest.to_owned());
             }
             if let Some(project) = container.options().project.and(before.options().project) {
                 container.change_options(|options| options.project = Some(project));
@@ -187,14 +186,14 @@ impl Stack {
             let unchanged = spec.ports.iter().filter(|port| before.ports.contains(port));
             let open: BTreeSet<_> = (unchanged.filter_map(ports::published))
                 .filter(|port| !before.balance.loopback_ports.contains(port))
-                .filter(|port| !has_history || ports::kept_open(before).contains(port))
+                .filter(|port| !has_history || before.known_labels().open_ports().any(|open| open == *port))
                 .filter(|port| spec.balance.loopback_ports.contains(port))
                 .collect();
             spec.balance.loopback_ports.retain(|port| !open.contains(port));
             spec.balance.port_addresses.retain(|one| !open.contains(&one.port));
             let list = open.iter().map(u16::to_string).collect::<Vec<_>>().join(",");
             if !list.is_empty() {
-                spec.labels.insert(ports::OPEN_PORTS_LABEL.to_owned(), list.clone());
+                spec.labels.insert(OPEN_PORTS_LABEL.to_owned(), list.clone());
                 kept.push((position, list));
             }
         }

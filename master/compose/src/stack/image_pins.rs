@@ -7,15 +7,13 @@ mod stack;
 
 use skein_common::{
     image::{is_pushed, with_tag},
-    service::{PullPolicy, ServiceMode, ServiceSpec},
+    service::{IMAGE_LABEL, PullPolicy, ServiceMode, ServiceSpec},
 };
 
 pub use self::stack::DeployedSpecs;
 
 /// How many queries a deployment runs concurrently.
 pub const CONCURRENT_QUERIES: usize = 8;
-/// Service label with the image name as the user wrote it.
-pub const IMAGE_LABEL: &str = "skein.image";
 
 /// When the registry is queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -166,10 +164,10 @@ fn follows_tag(spec: &ServiceSpec) -> bool {
 
 /// The name that the spec's image was resolved from. An API client may have changed the image and left the label.
 pub fn pinned_name(spec: &ServiceSpec) -> Option<&str> {
-    let (name, image) = (spec.labels.get(IMAGE_LABEL)?, &spec.container.image);
+    let (name, image) = (spec.known_labels().image()?, &spec.container.image);
     let is_current =
         is_pushed(image) || image.split_once('@').is_some_and(|(tagged, _)| tagged == with_tag(name));
-    is_current.then_some(name.as_str())
+    is_current.then_some(name)
 }
 
 /// The reference that the deployed service has for the same name. It applies when a lookup returns none.

@@ -23,12 +23,9 @@ impl Stack {
                 |key: &&str| key.strip_prefix(&prefix).is_some_and(|slot| slot.parse::<u32>().is_ok());
             let first = format!("{prefix}1");
             let mut reserved: BTreeSet<&str> = keys.iter().copied().filter(is_replica).collect();
-            let is_unused = deployed.get(&spec.name).is_none_or(|before| {
-                before
-                    .labels
-                    .get(RESERVED_NAMES_LABEL)
-                    .is_some_and(|list| list.split(',').any(|one| one == first))
-            });
+            let is_unused = deployed
+                .get(&spec.name)
+                .is_none_or(|before| before.known_labels().reserved_names().any(|name| name == first));
             if self.is_project && is_unused && spec.replicas() == Some(1) && spec.autoscale.is_none() {
                 reserved.insert(&first);
             }

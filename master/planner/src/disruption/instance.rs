@@ -5,9 +5,7 @@ use std::{borrow::Cow, time::Duration};
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, maintenance::DrainedBy},
-    service::{
-        DATA_GROUP_LABEL, Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder,
-    },
+    service::{Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
     Capability,
@@ -21,8 +19,6 @@ use crate::{
     scheduler::{PlacementDecision, PlacementGroup, PlacementItem, Scheduler},
 };
 
-/// A service label. `true` declares that its containers are interchangeable, and `false` opts out of all moves.
-pub const MOVABLE_LABEL: &str = "io.skein.movable";
 /// How long a replacement may wait for a node. It can depend on other moves, for example through an affinity.
 pub(crate) const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A replacement that has failed this often is not expected to start.
@@ -93,7 +89,7 @@ impl Assessment<'_> {
         };
         let mut neighbors = instance.node.into_iter().flat_map(|node| state.instances_on(node));
         !state.volumes().data_of(instance).is_empty()
-            || spec.labels.contains_key(DATA_GROUP_LABEL)
+            || spec.known_labels().has_data_group()
             || spec.has_local_volumes()
                 && (state.volumes().home(instance.service, instance.slot).is_some()
                     || neighbors.any(|one| shares(one)))
@@ -185,7 +181,7 @@ fn runs_once(service: &Service, own: &ServiceSpec) -> bool {
 }
 
 fn has_opted_out(spec: &ServiceSpec) -> bool {
-    spec.labels.get(MOVABLE_LABEL).is_some_and(|value| value == "false")
+    spec.known_labels().movable() == Some(false)
 }
 
 pub(crate) fn is_spared_from_preemption(state: &ClusterState, instance: &Instance) -> bool {
@@ -268,7 +264,7 @@ fn is_interchangeable(spec: &ServiceSpec) -> bool {
         spec.container.mounts.iter().any(|mount| !mount.read_only && mount.source.contains("{{"));
     runs_several && !has_own_directory
         || spec.update.order == UpdateOrder::StartFirst
-        || spec.labels.get(MOVABLE_LABEL).is_some_and(|value| value == "true")
+        || spec.known_labels().movable() == Some(true)
 }
 
 fn no_room(why: &str) -> Finding {

@@ -4,14 +4,13 @@ use skein_common::{
     InstanceId, NodeId,
     node::{Liveness, Node},
     pool::{PROVIDER_ID_LABEL, Pool, PoolActionKind, PoolNode},
+    service::MOVABLE_LABEL,
 };
 use skein_master_state::state::{DataKind, DataNeed, NodeData};
 
 use super::{
     Assessment, Blocker, Obstacle, Ruling,
-    instance::{
-        MOVABLE_LABEL, has_stopped_container, is_only_record_of_exit, stops_first, waiting_replacement,
-    },
+    instance::{has_stopped_container, is_only_record_of_exit, stops_first, waiting_replacement},
 };
 
 const UNVERIFIED: &str = "it may have data or a master that the cluster has no record of";

@@ -7,8 +7,9 @@ use skein_common::{
     image::{BlobDigest, ImageBlob, ImageManifest},
     node::{Availability, maintenance::MachineStatus},
     service::{
-        AutoscalePolicy, DataPolicy, DisruptionBudget, Mount, MountKind, MountOptions, PortPublishing,
-        ProjectMembership, RestartCondition, STACK_LABEL, ServiceMode, ServiceSpec, UpdateOrder,
+        AutoscalePolicy, DataPolicy, DisruptionBudget, MOVABLE_LABEL, Mount, MountKind, MountOptions,
+        PortPublishing, ProjectMembership, RestartCondition, STACK_LABEL, ServiceMode, ServiceSpec,
+        UpdateOrder,
     },
 };
 use skein_master_state::{

@@ -422,7 +422,7 @@ fn node_removal_is_blocked_while_the_node_is_needed() {
 
 /// A service that starts on the pool's node, but may move anywhere.
 fn on_pool(world: &mut PoolTestCluster, mut spec: ServiceSpec) -> ServiceId {
-    spec.labels.insert(crate::disruption::MOVABLE_LABEL.to_owned(), "true".to_owned());
+    spec.labels.insert(skein_common::service::MOVABLE_LABEL.to_owned(), "true".to_owned());
     spec.placement.constraints = vec!["node.pool == burst".parse().unwrap()];
     let id = world.cluster.create(spec.clone());
     world.cluster.plan_out();

@@ -4,14 +4,11 @@ use skein_common::{
     NodeId, ServiceId,
     instance::Slot,
     node::{Availability, Liveness},
-    service::{RESTARTED_LABEL, RestartCondition, ServiceMode, ServiceSpec},
+    service::{MOVABLE_LABEL, RESTARTED_LABEL, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_state::{CommandKind, FeatureLevel};
 
-use crate::{
-    disruption::MOVABLE_LABEL,
-    testing::{Cluster, Planning, reserving, spec},
-};
+use crate::testing::{Cluster, Planning, reserving, spec};
 
 /// A service without restarts, and a job without retries.
 fn run_once() -> [ServiceSpec; 2] {

@@ -9,7 +9,6 @@ use skein_common::{
     node::{Liveness, Node},
     placeholder,
     routed::{MemberState, NetworkMember, NetworkPeer, NetworkService, NetworkSettings, SHARED_NETWORK},
-    service::{RESERVED_NAMES_LABEL, USE_ALIASES_LABEL},
 };
 
 use super::addresses::held_address;
@@ -71,7 +70,7 @@ impl ClusterState {
             let ports = spec.ports.iter().copied().chain(self.exposed_by(service));
             proxied.extend(ports.map(|port| (port.protocol, port.container_port)));
         }
-        let reserved = spec.labels.get(RESERVED_NAMES_LABEL).into_iter().flat_map(|list| list.split(','));
+        let reserved = spec.known_labels().reserved_names();
         Some(NetworkService {
             service: service.id,
             name: spec.name.clone(),
@@ -107,7 +106,7 @@ impl ClusterState {
         // Such a run also receives the clients that have cached the service's address. It is none of the replicas.
         let joined = self
             .service(instance.service)
-            .and_then(|run| run.owner.filter(|_| run.spec.labels.contains_key(USE_ALIASES_LABEL)));
+            .and_then(|run| run.owner.filter(|_| run.spec.known_labels().uses_aliases()));
         Some(NetworkMember {
             address,
             instance: instance.id,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     instance::{DesiredState, Slot},
-    service::{JobPhase, RESTARTED_LABEL, RestartCondition, ServiceSpec},
+    service::{JobPhase, RestartCondition, ServiceSpec},
 };
 
 use super::{ClusterState, Service};
@@ -33,7 +33,7 @@ pub(crate) fn is_same_work(one: &ServiceSpec, other: &ServiceSpec) -> bool {
 /// version of a secret is such a request, as in Swarm.
 pub(crate) fn keeps_results(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     let (old, new) = (&before.container, &after.container);
-    old.labels.get(RESTARTED_LABEL) == new.labels.get(RESTARTED_LABEL)
+    old.known_labels().restart_marks() == new.known_labels().restart_marks()
         && (after.is_in_project() || old.configs == new.configs)
         && is_same_work(before, after)
 }

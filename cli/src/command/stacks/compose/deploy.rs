@@ -9,7 +9,7 @@ use std::{
 };
 
 use skein_common::service::{
-    AutoscaleMode, CONTAINER_NAME_LABEL, DependencyCondition, ProjectMembership, ServiceMode, ServiceSpec,
+    AutoscaleMode, DependencyCondition, ProjectMembership, ServiceMode, ServiceSpec,
 };
 use skein_compose::{
     RESTARTED, Stack, StackService,
@@ -139,7 +139,7 @@ impl DeployArgs {
             let before = find(deployed, &own.spec.name).and_then(spec_of);
             let is_single = before.as_ref().and_then(ServiceSpec::replicas) <= Some(1);
             let writes_data = own.spec.exclusive_mounts().next().is_some();
-            if *count > 1 && is_single && writes_data && own.spec.labels.contains_key(CONTAINER_NAME_LABEL) {
+            if *count > 1 && is_single && writes_data && own.spec.known_labels().container_name().is_some() {
                 return Err(Failure::Usage(format!(
                     "cannot scale {key}, because it has a container_name and writes data\nnext: remove that key if several replicas can run together"
                 )));

@@ -8,10 +8,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::{
     cause::RegistryRefusal,
     image::{is_pushed, with_tag},
-    service::{ContainerSpec, PullPolicy},
+    service::{ContainerSpec, PULLED_LABEL, PullPolicy},
 };
 use skein_compose::{
-    PULLED_LABEL, STACK_LABEL, Stack, StackService,
+    STACK_LABEL, Stack, StackService,
     stack::image_pins::{self, CONCURRENT_QUERIES, ResolveWhen},
 };
 use skein_output::text::printable;
@@ -217,7 +217,7 @@ pub async fn follow_tags(
 /// Version 0.4 recorded no digest. The first one replaces the containers, so it waits for a pull.
 fn record_digest(container: &mut ContainerSpec, response: &ResolveImageResponse, may_be_first: bool) {
     let is_due =
-        may_be_first || !response.remembered.is_empty() || container.labels.contains_key(PULLED_LABEL);
+        may_be_first || !response.remembered.is_empty() || container.known_labels().pulled_digest().is_some();
     if let Some((_, digest)) = response.reference.split_once('@').filter(|_| is_due) {
         container.labels.insert(PULLED_LABEL.to_owned(), digest.to_owned());
     }

@@ -6,7 +6,7 @@ use skein_common::{
     node::maintenance::MachineStatus,
     placement::constraint::{MANAGER, ROLE_LABEL},
     pool::{PoolObstacle, VERIFIED_LABEL},
-    service::STACK_LABEL,
+    service::{MOVABLE_LABEL, STACK_LABEL},
 };
 use skein_master_state::{
     FeatureLevel,
@@ -17,7 +17,6 @@ use skein_master_state::{
 };
 
 use super::{unattended::database, *};
-use crate::disruption::MOVABLE_LABEL;
 
 /// One permanent node, and one of a pool.
 pub(super) fn started(max: u32) -> (PoolTestCluster, PoolId) {

@@ -11,7 +11,7 @@ use skein_common::{
     instance::Slot,
     placeholder,
     placement::PlacementPolicy,
-    service::{OneOff, ServiceSpec, USE_ALIASES_LABEL},
+    service::{OneOff, ServiceSpec},
 };
 
 use super::scheduled_jobs::{MAX_RUNS, new_run};
@@ -95,7 +95,7 @@ fn admit(
         return Err(precondition(Precondition::Immutable, message));
     }
     if state.supports(Capability::RunAliases)
-        && job.labels.contains_key(USE_ALIASES_LABEL)
+        && job.known_labels().uses_aliases()
         && (state.network_mode() != NetworkMode::Routed || owner.spec.is_proxied())
     {
         let message = format!(

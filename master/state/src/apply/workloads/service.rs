@@ -10,10 +10,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 use skein_common::{
     FieldViolation, Revision, ServiceId, Timestamp,
     event::EventSeverity,
-    service::{
-        Generation, JobPhase, JobRun, RESTARTED_LABEL, ScheduleState, ServiceMode, ServiceSpec,
-        rollout::Rollout,
-    },
+    service::{Generation, JobPhase, JobRun, ScheduleState, ServiceMode, ServiceSpec, rollout::Rollout},
 };
 
 use super::{
@@ -126,8 +123,8 @@ pub(in crate::apply) fn update(
     check_same_identity(&service.spec, spec)?;
     check_republished(step, &service, spec)?;
     check_no_cycle(step.state, spec)?;
-    let restart = spec.container.labels.get(RESTARTED_LABEL);
-    let restarts = restart.is_some() && restart != service.spec.container.labels.get(RESTARTED_LABEL);
+    let restart = spec.container.known_labels().restart_marks();
+    let restarts = restart.is_some() && restart != service.spec.container.known_labels().restart_marks();
     if restarts {
         check_ports(step.state, id, spec)?;
     }
