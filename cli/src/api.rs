@@ -571,6 +571,11 @@ impl ApiClient {
         call!(self, RetrySafety::Read, cluster.get_status(v1::GetStatusRequest {}))
     }
 
+    pub async fn diagnose(&self) -> Result<Vec<v1::Finding>, Failure> {
+        let request = v1::DiagnoseRequest { consistency: self.consistency };
+        Ok(call!(self, RetrySafety::Read, cluster.diagnose(request))?.findings)
+    }
+
     /// Queries another master through the connected one.
     pub async fn member_status(&self, name: &str) -> Result<v1::GetMemberStatusResponse, Failure> {
         let request = v1::GetMemberStatusRequest { name: name.to_owned() };

@@ -3,6 +3,7 @@
 //! See `per_service` in `skein apply` for masters without deployments. It also serves stacks that are too large for one.
 
 pub mod capabilities;
+pub mod diagnosis;
 pub mod earlier_name;
 pub mod instance_names;
 pub mod lifecycle;

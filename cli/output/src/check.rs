@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 use skein_common::Timestamp;
+use skein_proto::v1::{Finding, FindingStatus};
 
 use super::{Column, TableRow, column, text};
 
@@ -18,20 +19,15 @@ pub enum CheckStatus {
 #[derive(Debug, Clone)]
 pub struct CheckResult {
     pub status: CheckStatus,
-    pub check: &'static str,
+    pub check: String,
     pub message: String,
     pub remedy: String,
 }
 
 impl CheckStatus {
-    pub fn of(
-        self,
-        check: &'static str,
-        message: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> CheckResult {
+    pub fn of(self, check: &str, message: impl Into<String>, remedy: impl Into<String>) -> CheckResult {
         let remedy = if self == Self::Ok { String::new() } else { remedy.into() };
-        CheckResult { status: self, check, message: message.into(), remedy }
+        CheckResult { status: self, check: check.to_owned(), message: message.into(), remedy }
     }
 
     /// Returns this status if there is a problem, and otherwise `Ok`.
@@ -47,6 +43,30 @@ impl CheckStatus {
             Self::Warning => "warning",
             Self::Failed => "failed",
         }
+    }
+}
+
+impl From<CheckResult> for Finding {
+    fn from(CheckResult { status, check, message, remedy }: CheckResult) -> Self {
+        let status = match status {
+            CheckStatus::Ok => FindingStatus::Ok,
+            CheckStatus::Skipped => FindingStatus::Skipped,
+            CheckStatus::Warning => FindingStatus::Warning,
+            CheckStatus::Failed => FindingStatus::Failed,
+        };
+        Self { status: status.into(), check, message, remedy }
+    }
+}
+
+impl From<Finding> for CheckResult {
+    fn from(finding: Finding) -> Self {
+        let status = match finding.status() {
+            FindingStatus::Ok => CheckStatus::Ok,
+            FindingStatus::Skipped => CheckStatus::Skipped,
+            FindingStatus::Warning | FindingStatus::Unspecified => CheckStatus::Warning,
+            FindingStatus::Failed => CheckStatus::Failed,
+        };
+        status.of(&text::printable(&finding.check), finding.message, finding.remedy)
     }
 }
 
@@ -69,7 +89,7 @@ impl TableRow for CheckResult {
     }
 
     fn name(&self) -> String {
-        self.check.to_owned()
+        self.check.clone()
     }
 
     fn json(&self) -> Value {

@@ -1,4 +1,4 @@
-//! Formats API responses in the output format selected by `-o`.
+//! Formats API responses in the output format selected by `-o`, and summarizes them for the CLI and the masters.
 //!
 //! Invariant: json and yaml output use the API's protobuf JSON mapping, like other gRPC tools, and a list is an array.
 //! Tables are meant for humans, and their format may change. See `terminal` in `cli` for writing the output.
@@ -11,6 +11,7 @@ pub mod chart;
 pub mod check;
 pub mod config;
 pub mod deployment;
+pub mod diagnosis;
 pub mod event;
 pub mod image;
 pub mod instance;

@@ -38,7 +38,7 @@ pub fn split_warnings(volumes: &[Volume]) -> Vec<CheckResult> {
 
 /// Names the data that backups do not protect, grouped by cause. It omits what the user has excluded.
 #[must_use]
-pub fn backup_warnings(listed: &ListVolumesResponse) -> Vec<CheckResult> {
+pub fn backup_warnings(listed: &ListVolumesResponse, now: Timestamp) -> Vec<CheckResult> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for volume in listed.volumes.iter().chain(&listed.host_paths) {
         if let Some(gap) = volume.unprotected.as_ref().filter(|gap| !gap.remedy.is_empty()) {
@@ -48,7 +48,7 @@ pub fn backup_warnings(listed: &ListVolumesResponse) -> Vec<CheckResult> {
     let warnings = groups.into_iter().map(|((cause, remedy), volumes)| {
         CheckStatus::Warning.of(
             "backups",
-            format!("unprotected: {}; {cause}", copies(&volumes)),
+            format!("unprotected: {}; {cause}", copies(&volumes, now)),
             remedy.as_str(),
         )
     });
@@ -57,18 +57,18 @@ pub fn backup_warnings(listed: &ListVolumesResponse) -> Vec<CheckResult> {
 
 /// Names the data that backups protect, starting with the oldest backup.
 #[must_use]
-pub fn backup_summary(listed: &ListVolumesResponse) -> Option<CheckResult> {
+pub fn backup_summary(listed: &ListVolumesResponse, now: Timestamp) -> Option<CheckResult> {
     let all = listed.volumes.iter().chain(&listed.host_paths);
     let mut protected: Vec<_> =
         all.filter(|one| one.copies > 1 && one.unprotected.is_none() && !one.unused).collect();
     protected.sort_by_key(|one| text::instant(one.last_backup_at.as_ref()));
-    (!protected.is_empty()).then(|| CheckStatus::Ok.of("backups", copies(&protected), ""))
+    (!protected.is_empty()).then(|| CheckStatus::Ok.of("backups", copies(&protected, now), ""))
 }
 
 /// `data on n1 (3 copies, 5m ago), logs on n2 (1 copy)`.
-fn copies(volumes: &[&Volume]) -> String {
+fn copies(volumes: &[&Volume], now: Timestamp) -> String {
     const MAX_LISTED: usize = 5;
-    let describe = |one: &&Volume| match (one.copies, text::age(one.last_backup_at.as_ref(), text::now())) {
+    let describe = |one: &&Volume| match (one.copies, text::age(one.last_backup_at.as_ref(), now)) {
         (1, _) => format!("{} on {} (1 copy)", one.name, one.node),
         (count, age) => format!("{} on {} ({count} copies, {age} ago)", one.name, one.node),
     };

@@ -208,7 +208,7 @@ async fn list(app: &App, node: Option<&str>) -> Result<(), Failure> {
         (listed.volumes.clone(), skein_output::volume::split_warnings(&listed.volumes));
     if is_table {
         rows.extend_from_slice(&listed.host_paths);
-        warnings.extend(skein_output::volume::backup_warnings(&listed));
+        warnings.extend(skein_output::volume::backup_warnings(&listed, text::now()));
     }
     app.print_list(&rows)?;
     for same in listed.volumes.chunk_by(|a, b| (&a.node, &a.name) == (&b.node, &b.name)) {

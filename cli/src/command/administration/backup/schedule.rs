@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use clap::builder::NonEmptyStringValueParser;
 use skein_common::cluster::VolumeBackupConfig;
-use skein_output::{text::printable, volume::backup_warnings};
+use skein_output::{
+    text::{self, printable},
+    volume::backup_warnings,
+};
 use skein_proto::v1;
 
 use crate::{
@@ -91,7 +94,7 @@ async fn take_first_backups(app: &App) -> Result<(), Failure> {
     let replicas: BTreeSet<_> =
         volumes.into_iter().chain(host_paths).flat_map(|one| one.scheduled_replicas).collect();
     each(app, &Vec::from_iter(replicas), |name| async move { back_up(app, &name, false).await }).await?;
-    for warning in backup_warnings(&app.api.volumes().await?) {
+    for warning in backup_warnings(&app.api.volumes().await?, text::now()) {
         app.terminal.print_stderr(&warning.to_string());
     }
     for v1::UnreachedNode { node, reason } in unreached {

@@ -2,41 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skein_output::{
+use skein_common::service::ServiceSpec;
+use skein_proto::v1::{DataKind, DataNeed, Node, NodeData, Service};
+
+use crate::{
     check::{
         CheckResult,
         CheckStatus::{self, Warning},
     },
-    node, service,
+    node,
 };
-use skein_proto::v1::{DataKind, DataNeed, Node, NodeData, Service};
 
-use crate::{app::App, failure::Failure, images::spec_of};
-
-const CONCURRENT_CALLS: usize = 16;
-
-/// # Errors
-/// When the nodes or the services cannot be read.
-pub(super) async fn check(app: &App, nodes: &[Node]) -> Result<Vec<CheckResult>, Failure> {
-    // A list of nodes omits their data.
-    let calls = stream::iter(nodes).map(|one| app.api.node(&one.id));
-    let nodes: Vec<Node> = calls.buffered(CONCURRENT_CALLS).try_collect().await?;
-    let services = app.api.services(&[]).await?;
-    let projects = services
+pub(super) fn check(nodes: &[Node], services: &[Service]) -> Vec<CheckResult> {
+    let specs: Vec<ServiceSpec> =
+        services.iter().filter_map(|one| one.spec.clone()?.try_into().ok()).collect();
+    let projects = specs
         .iter()
-        .filter(|one| spec_of(one).is_some_and(|spec| spec.is_in_project() && !spec.mode.is_per_node()))
-        .filter_map(|one| Some((service::name(one), service::stack(one)?)))
+        .filter(|spec| spec.is_in_project() && !spec.mode.is_per_node())
+        .map(|spec| (spec.name.as_str(), spec.stack()))
         .collect();
     let data: Vec<_> =
         nodes.iter().flat_map(|one| one.data.iter().map(move |data| (node::name(one), data))).collect();
-    Ok([left_volumes(&data), split_paths(&data, &projects), copied_paths(&data, &services)].concat())
+    [left_volumes(&data), split_paths(&data, &projects), copied_paths(&data, &specs)].concat()
 }
 
 /// A backup of the project's directory would miss this data. That is intended for a project from another computer.
-fn copied_paths(data: &[(&str, &NodeData)], services: &[Service]) -> Vec<CheckResult> {
+fn copied_paths(data: &[(&str, &NodeData)], specs: &[ServiceSpec]) -> Vec<CheckResult> {
     let mut stacks: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for spec in services.iter().filter_map(spec_of) {
+    for spec in specs {
         for mount in
             spec.local_volumes().filter(|one| one.options.files.is_some() && one.options.home.is_none())
         {

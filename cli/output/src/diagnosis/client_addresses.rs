@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use skein_output::{
+use skein_proto::v1::Service;
+
+use crate::{
     check::{CheckResult, CheckStatus::Warning},
     service,
 };
-use skein_proto::v1::Service;
 
 /// Returns one warning for each cause.
 pub(super) fn check(services: &[Service]) -> Vec<CheckResult> {

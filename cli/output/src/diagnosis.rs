@@ -1,0 +1,202 @@
+//! The rules that diagnose a cluster. Masters apply them for `Diagnose`, and `skein doctor` for older masters.
+//!
+//! Invariant: the result depends only on the arguments. They are API messages, so it reveals nothing that the caller
+//! could not read with other calls.
+
+mod client_addresses;
+mod data;
+
+use std::{collections::HashMap, net::SocketAddr};
+
+use skein_common::Timestamp;
+use skein_proto::v1::{
+    AlertConfig, AlertRoute, GetStatusResponse, ListNodeConditionsResponse, ListVolumesResponse, Liveness,
+    Member, MemberHealth, MemberRole, Node, Service,
+};
+
+use crate::{
+    check::{
+        CheckResult,
+        CheckStatus::{self, Failed, Skipped, Warning},
+    },
+    node::name,
+    text, volume,
+};
+
+#[derive(Debug, Default)]
+pub struct ClusterFacts {
+    /// With their data, as `GetNode` returns them.
+    pub nodes: Vec<Node>,
+    pub services: Vec<Service>,
+    /// `None` for a restricted user.
+    pub alerts: Option<AlertConfig>,
+    /// `None` if the call failed.
+    pub volumes: Option<ListVolumesResponse>,
+    /// `None` if the call failed.
+    pub conditions: Option<ListNodeConditionsResponse>,
+}
+
+/// `facts` is an error message if the state could not be read, as in a cluster without a quorum.
+#[must_use]
+pub fn diagnose(
+    status: &GetStatusResponse,
+    facts: Result<ClusterFacts, String>,
+    now: Timestamp,
+) -> Vec<CheckResult> {
+    let mut results = vec![quorum(status)];
+    results.extend(status.members.iter().filter_map(master));
+    match facts {
+        Ok(facts) => results.extend(cluster(&facts, now)),
+        Err(error) => results.push(unreadable(&error)),
+    }
+    results
+}
+
+/// Reports the error that prevents the checks of the cluster. Its `next:` line becomes the remedy.
+#[must_use]
+pub fn unreadable(error: &str) -> CheckResult {
+    let (cause, next) = error.split_once("\nnext: ").unwrap_or((error, ""));
+    Failed.of("cluster", cause.replace("\n ", ":"), next)
+}
+
+fn quorum(status: &GetStatusResponse) -> CheckResult {
+    if status.leader.is_empty() {
+        return Failed.of(
+            "masters",
+            format!("{} does not know of a leader", status.name),
+            "start a majority of the masters, and allow port 7071 in both directions; if the others have \
+             removed this master, run systemctl disable --now skein-master on it",
+        );
+    }
+    let voters = status.members.iter().filter(|member| member.role() == MemberRole::Voter).count();
+    let summary = format!("{}, with a quorum of {}", text::count(voters, "voter"), voters / 2 + 1);
+    Warning.when(voters < 3).of("masters", summary, "run three masters: skein cluster join-token master")
+}
+
+fn master(member: &Member) -> Option<CheckResult> {
+    let (name, at) = (&member.name, &member.api_address);
+    let is_loopback =
+        at.starts_with("localhost:") || at.parse().is_ok_and(|at: SocketAddr| at.ip().is_loopback());
+    Some(if member.health() == MemberHealth::Unreachable {
+        let remedy =
+            "start skein-master there; if it is running, read its log, and allow ports 7070 and 7071";
+        Failed.of("masters", format!("{name} at {at} is unreachable"), remedy)
+    } else if member.role() != MemberRole::Voter {
+        Warning.of("masters", format!("{name} is not a voter yet"), "skein cluster status")
+    } else if member.health() == MemberHealth::Lagging {
+        Warning.of("masters", format!("{name} lags behind the leader"), "check its disk and its log")
+    } else if is_loopback {
+        let remedy = "change its address; see docs/operate/machines.md";
+        Warning.of("masters", format!("other machines cannot reach {name} at {at}"), remedy)
+    } else {
+        return None;
+    })
+}
+
+fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
+    let (up, down): (Vec<_>, Vec<_>) =
+        facts.nodes.iter().partition(|node| node.liveness() == Liveness::Ready);
+    let summary = format!("{} of {} up", up.len(), text::count(facts.nodes.len(), "node"));
+    let mut results = vec![if facts.nodes.is_empty() {
+        Warning.of("nodes", summary, "skein cluster join-token node")
+    } else {
+        Warning.when(!down.is_empty()).of("nodes", summary, "")
+    }];
+    results.extend(down.into_iter().map(down_node));
+    if let Some(listed) = &facts.volumes {
+        results.extend(volume::split_warnings(&listed.volumes));
+        results.extend(volume::backup_summary(listed, now));
+        results.extend(volume::backup_warnings(listed, now));
+    } else {
+        results.push(Skipped.of("volumes", "the volumes could not be listed", "skein volume ls"));
+    }
+    results.extend(data::check(&facts.nodes, &facts.services));
+    results.extend(client_addresses::check(&facts.services));
+    results.push(match &facts.alerts {
+        Some(config) => alert_receivers(config),
+        None => Skipped.of("alerts", "restricted users cannot read the alert configuration", ""),
+    });
+    results.extend(match &facts.conditions {
+        Some(report) => conditions(&up, report),
+        None => {
+            vec![Failed.of("cluster", "no leader reported the nodes' conditions", "skein cluster status")]
+        }
+    });
+    results
+}
+
+fn down_node(node: &Node) -> CheckResult {
+    let name = name(node);
+    let remedy = format!(
+        "check that Docker and skein-agent are running on {name}, and read the agent's log; if the machine is \
+         gone, run skein volume restore --node {name}, then skein node rm {name}"
+    );
+    Failed.of("nodes", format!("{name}: {}", node.liveness_reason), remedy)
+}
+
+fn alert_receivers(config: &AlertConfig) -> CheckResult {
+    fn has_receiver(route: &AlertRoute) -> bool {
+        !route.receiver.is_empty() || route.routes.iter().any(has_receiver)
+    }
+    let remedy = "add a chat with skein alert add, or another receiver with skein alert apply; see docs/operate/alerts.md";
+    if config.receivers.is_empty() {
+        Warning.of("alerts", "no receiver is configured, so alerts notify no one", remedy)
+    } else if config.route.as_ref().is_some_and(has_receiver) {
+        CheckStatus::Ok.of(
+            "alerts",
+            format!("{} configured", text::count(config.receivers.len(), "receiver")),
+            "",
+        )
+    } else {
+        Warning.of("alerts", "no route has a receiver, so alerts notify no one", remedy)
+    }
+}
+
+fn conditions(nodes: &[&Node], report: &ListNodeConditionsResponse) -> Vec<CheckResult> {
+    let mut results = Vec::new();
+    let names: HashMap<_, _> = nodes.iter().map(|node| (&node.id, name(node))).collect();
+    for condition in &report.conditions {
+        let Some(name) = names.get(&condition.node_id) else { continue };
+        let status = if condition.breaks_traffic { Failed } else { Warning };
+        results.push(status.of("nodes", format!("{name}: {}", condition.message), &condition.remedy));
+    }
+    let finished = report.probing_nodes.saturating_sub(report.pending_nodes) as usize;
+    if finished < nodes.len() {
+        let message =
+            format!("only {finished} of {} have probed all others", text::count(nodes.len(), "node"));
+        results.push(Skipped.of(
+            "network",
+            message,
+            "retry later; agents before version 0.3 or with peer-probes off do not probe",
+        ));
+    } else if nodes.len() > 1 && !report.conditions.iter().any(|condition| condition.breaks_traffic) {
+        results.push(CheckStatus::Ok.of("network", "every node that is up reaches every other", ""));
+    }
+    results
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_down_is_never_ok_and_gets_a_concrete_remedy() {
+        let node = Node { liveness: Liveness::Down.into(), ..Default::default() };
+        let mut found =
+            cluster(&ClusterFacts { nodes: vec![node], ..Default::default() }, Timestamp::default());
+        found.retain(|one| one.check == "nodes");
+        assert_eq!(Vec::from_iter(found.iter().map(|one| one.status)), [Warning, Failed]);
+        assert!(found.iter().all(|one| !one.remedy.contains("doctor")), "{found:?}");
+    }
+
+    #[test]
+    fn alerts_need_a_receiver_and_a_route_to_it() {
+        let mut config = AlertConfig::default();
+        assert!(alert_receivers(&config).message.starts_with("no receiver"));
+        config.receivers.push(Default::default());
+        assert_eq!(alert_receivers(&config).status, Warning);
+        let route = AlertRoute { receiver: "team".to_owned(), ..Default::default() };
+        config.route = Some(AlertRoute { routes: vec![route], ..Default::default() });
+        assert_eq!(alert_receivers(&config).status, CheckStatus::Ok);
+    }
+}
