@@ -3,10 +3,11 @@
 //!
 //! Invariant: only `apply` creates events, so every master has the same ones.
 
-use std::borrow::Cow;
+mod reason;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::reason::EventReason;
 use crate::{InstanceId, NodeId, Revision, ServiceId, Timestamp, instance::InstanceCause};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,8 +18,7 @@ pub struct Event {
     /// The proposer's clock.
     pub at: Timestamp,
     pub severity: EventSeverity,
-    /// Short CamelCase name of the kind, stable for scripts: `NodeDown`, `InstanceRestarted`.
-    pub reason: Cow<'static, str>,
+    pub reason: EventReason,
     pub subject: EventSubject,
     /// A sentence for the user.
     pub message: String,

@@ -41,7 +41,8 @@ impl EventService for Api {
             since.is_none_or(|since| event.at >= since)
                 && until.is_none_or(|until| event.at <= until)
                 && (request.stack.is_empty() || state.stack_of_event(event) == request.stack)
-                && (request.reasons.is_empty() || request.reasons.iter().any(|one| *one == event.reason))
+                && (request.reasons.is_empty()
+                    || request.reasons.iter().any(|one| one == event.reason.as_str()))
                 && topic.is_about(event)
         };
         let rest = state.events().rev().filter(|event| page.after.is_none_or(|after| event.sequence < after));

@@ -36,7 +36,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     InstanceId, NodeId, Revision, ServiceId,
-    event::{Event, EventSeverity, EventSubject},
+    event::{Event, EventReason, EventSeverity, EventSubject},
     instance::{Instance, InstanceCause, InstanceTransition, TransitionAuthor},
     node::Node,
     pool::Pool,
@@ -55,7 +55,6 @@ use crate::{
     capability::Capability,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
-    visibility::STACK_CHANGED,
 };
 
 /// Maximum number of events. The oldest are removed first.
@@ -185,7 +184,7 @@ impl ApplyContext<'_> {
         if let Some(before) = moved.filter(|_| self.state.supports(Capability::EventDetails)).cloned() {
             for (one, direction) in [(&*before, "to"), (&service, "from")] {
                 let message = format!("service {} moved {direction} another stack", one.spec.name);
-                self.service_event(EventSeverity::Info, STACK_CHANGED, one, message);
+                self.service_event(EventSeverity::Info, EventReason::ServiceStackChanged, one, message);
             }
         }
         generation::record_origin(self, &mut service);
@@ -295,7 +294,7 @@ impl ApplyContext<'_> {
     fn event(
         &mut self,
         severity: EventSeverity,
-        reason: &'static str,
+        reason: EventReason,
         subject: EventSubject,
         message: String,
     ) {
@@ -309,7 +308,7 @@ impl ApplyContext<'_> {
         &mut self,
         stack: &str,
         severity: EventSeverity,
-        reason: &'static str,
+        reason: EventReason,
         subject: EventSubject,
         message: String,
     ) {
@@ -330,7 +329,7 @@ impl ApplyContext<'_> {
             revision: self.state.revision,
             at: self.state.time,
             severity,
-            reason: reason.into(),
+            reason,
             subject,
             message,
             actor: self.actor_name(),
@@ -342,7 +341,7 @@ impl ApplyContext<'_> {
     fn service_event(
         &mut self,
         severity: EventSeverity,
-        reason: &'static str,
+        reason: EventReason,
         service: &Service,
         message: String,
     ) {
@@ -350,7 +349,7 @@ impl ApplyContext<'_> {
         self.stack_event(service.spec.stack(), severity, reason, subject, message);
     }
 
-    fn node_event(&mut self, severity: EventSeverity, reason: &'static str, node: &Node, message: String) {
+    fn node_event(&mut self, severity: EventSeverity, reason: EventReason, node: &Node, message: String) {
         let subject = EventSubject::Node { id: node.id, name: node.description.name.clone() };
         self.event(severity, reason, subject, message);
     }
@@ -358,7 +357,7 @@ impl ApplyContext<'_> {
     fn instance_event(
         &mut self,
         severity: EventSeverity,
-        reason: &'static str,
+        reason: EventReason,
         instance: &Instance,
         message: String,
     ) {

@@ -10,6 +10,7 @@ mod certificates;
 mod command_runs;
 mod data_locations;
 mod deployments;
+mod events;
 mod every_kind;
 mod images;
 mod lifecycle;

@@ -12,7 +12,7 @@ use skein_common::{
     ServiceId,
     access::ReadScope,
     alert::LabelSet,
-    event::Event,
+    event::{Event, EventReason},
     node::Node,
     service::{Generation, ServiceSpec},
 };
@@ -21,17 +21,15 @@ use crate::{ClusterState, StateChange};
 
 /// Replaces the name of a service that the reader may not see.
 pub const HIDDEN: &str = "<hidden>";
-/// The reason of the event that both stacks get when a service moves between them.
-pub(crate) const STACK_CHANGED: &str = "ServiceStackChanged";
 /// The node events that explain what happens to instances, and that never name a service.
-const NODE_EVENTS: [&str; 7] = [
-    "NodeJoined",
-    "NodeReady",
-    "NodeUnknown",
-    "NodeDown",
-    "NodeShuttingDown",
-    "NodeWithdrawn",
-    "NodeRestored",
+const NODE_EVENTS: &[EventReason] = &[
+    EventReason::NodeJoined,
+    EventReason::NodeReady,
+    EventReason::NodeUnknown,
+    EventReason::NodeDown,
+    EventReason::NodeShuttingDown,
+    EventReason::NodeWithdrawn,
+    EventReason::NodeRestored,
 ];
 
 impl ClusterState {
@@ -57,7 +55,7 @@ impl ClusterState {
     }
 
     fn shows_event(&self, scope: &ReadScope, event: &Event) -> bool {
-        NODE_EVENTS.contains(&&*event.reason) || scope.includes(self.stack_of_event(event))
+        NODE_EVENTS.contains(&event.reason) || scope.includes(self.stack_of_event(event))
     }
 
     /// The change as a restricted watcher sees it, if at all. This state must be at least as new as the change.
@@ -85,7 +83,7 @@ impl ClusterState {
     #[must_use]
     pub fn invalidates_view(&self, scope: &ReadScope, change: &StateChange) -> bool {
         let StateChange::Event(event) = change else { return false };
-        event.reason == STACK_CHANGED && self.shows_event(scope, event)
+        event.reason == EventReason::ServiceStackChanged && self.shows_event(scope, event)
     }
 
     /// The name of `other` in a message that is stored with `service`, and so is the same for all of its readers.

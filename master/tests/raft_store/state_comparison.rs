@@ -45,7 +45,7 @@ async fn restart_with_another_state(cluster: &mut StoreTestCluster, node: usize)
 }
 
 fn replacements(state: &ClusterState) -> Vec<String> {
-    let events = state.events().filter(|event| event.reason == "MasterStateReplaced");
+    let events = state.events().filter(|event| event.reason.as_str() == "MasterStateReplaced");
     events.map(|event| event.message.clone()).collect()
 }
 

@@ -256,7 +256,7 @@ fn new_leader_without_reports_keeps_the_replica_count() {
     world.silent = world.nodes.first().copied();
     world.passes(900);
     assert_eq!(world.numbers, [5]);
-    let told = world.cluster.state.events().filter(|event| event.reason == "MetricsBroken").count();
+    let told = world.cluster.state.events().filter(|event| event.reason.as_str() == "MetricsBroken").count();
     assert_eq!(told, 1, "once");
 }
 

@@ -208,7 +208,7 @@ impl AlertingFixture {
     pub(super) fn reasons(&self) -> Vec<String> {
         let events = self.cluster.state.events();
         events
-            .filter(|event| event.reason.starts_with("Alert"))
+            .filter(|event| event.reason.as_str().starts_with("Alert"))
             .map(|event| event.reason.to_string())
             .collect()
     }

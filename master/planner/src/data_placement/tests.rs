@@ -93,7 +93,7 @@ fn needs(cluster: &Cluster, node: NodeId) -> Vec<DataNeed> {
 }
 
 fn events(cluster: &Cluster, reason: &str) -> usize {
-    cluster.state.events().filter(|event| &*event.reason == reason).count()
+    cluster.state.events().filter(|event| event.reason.as_str() == reason).count()
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl PoolTestCluster {
 
     /// Number of events of this kind.
     fn event_count(&self, reason: &str) -> usize {
-        self.cluster.state.events().filter(|event| event.reason == reason).count()
+        self.cluster.state.events().filter(|event| event.reason.as_str() == reason).count()
     }
 
     fn phases(&self, id: PoolId) -> Vec<PoolPhase> {

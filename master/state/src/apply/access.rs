@@ -13,7 +13,7 @@ use skein_common::{
     ConfigId, ServiceId,
     access::{Digest, User},
     config::ConfigBytes,
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
 };
 
 use self::node_keys::{confirm_key, join_node, renew_key};
@@ -77,7 +77,7 @@ fn change(step: &mut ApplyContext<'_>, change: impl FnOnce(&mut AccessState)) {
     change(Arc::make_mut(&mut step.state.access));
 }
 
-fn announce(step: &mut ApplyContext<'_>, reason: &'static str, message: String) -> ApplyCommandResult {
+fn announce(step: &mut ApplyContext<'_>, reason: EventReason, message: String) -> ApplyCommandResult {
     step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
     Ok(CommandOutcome::Done)
 }
@@ -104,7 +104,7 @@ fn set_user(step: &mut ApplyContext<'_>, user: &Arc<User>) -> ApplyCommandResult
     if user.restricted {
         message.push_str("; restricted");
     }
-    announce(step, "UserSet", message)
+    announce(step, EventReason::UserSet, message)
 }
 
 fn delete_user(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
@@ -115,7 +115,7 @@ fn delete_user(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult {
         access.users.remove(name);
         access.tokens.retain(|token| token.user() != Some(name));
     });
-    announce(step, "UserDeleted", format!("user {name} deleted and their tokens revoked"))
+    announce(step, EventReason::UserDeleted, format!("user {name} deleted and their tokens revoked"))
 }
 
 fn create_token(step: &mut ApplyContext<'_>, token: &Arc<Token>) -> ApplyCommandResult {
@@ -141,7 +141,7 @@ fn create_token(step: &mut ApplyContext<'_>, token: &Arc<Token>) -> ApplyCommand
         TokenKind::Node { .. } => "for joining nodes".to_owned(),
         TokenKind::Master => "for joining masters".to_owned(),
     };
-    announce(step, "TokenCreated", format!("token {} created {purpose}", token.digest.short()))
+    announce(step, EventReason::TokenCreated, format!("token {} created {purpose}", token.digest.short()))
 }
 
 fn revoke_token(step: &mut ApplyContext<'_>, digest: Digest) -> ApplyCommandResult {
@@ -152,7 +152,7 @@ fn revoke_token(step: &mut ApplyContext<'_>, digest: Digest) -> ApplyCommandResu
         return Ok(CommandOutcome::Done);
     }
     change(step, |access| access.tokens.retain(|other| other.parent() != Some(digest)));
-    announce(step, "TokenRevoked", format!("token {} revoked", digest.short()))
+    announce(step, EventReason::TokenRevoked, format!("token {} revoked", digest.short()))
 }
 
 /// Returns the token if it is currently valid.
@@ -182,7 +182,7 @@ fn login(step: &mut ApplyContext<'_>, digest: Digest, api: &Arc<Token>) -> Apply
     if login.session.is_some() {
         return Ok(CommandOutcome::Done);
     }
-    announce(step, "UserLoggedIn", format!("user {user} logged in"))
+    announce(step, EventReason::UserLoggedIn, format!("user {user} logged in"))
 }
 
 struct NewVersion<'a> {
@@ -243,7 +243,7 @@ fn set_secret(
     step.stack_event(
         stack_of(&secret.labels),
         EventSeverity::Info,
-        "SecretSet",
+        EventReason::SecretSet,
         EventSubject::Cluster,
         message,
     );
@@ -290,7 +290,7 @@ fn delete_secret(step: &mut ApplyContext<'_>, name: &str) -> ApplyCommandResult 
     }
     let (stack, message) = (stack_of(&secret.labels).to_owned(), format!("secret {name} deleted"));
     change(step, |access| drop(access.secrets.remove(name)));
-    step.stack_event(&stack, EventSeverity::Info, "SecretDeleted", EventSubject::Cluster, message);
+    step.stack_event(&stack, EventSeverity::Info, EventReason::SecretDeleted, EventSubject::Cluster, message);
     Ok(CommandOutcome::Done)
 }
 
@@ -299,7 +299,7 @@ fn require_tls(step: &mut ApplyContext<'_>) -> ApplyCommandResult {
         return Ok(CommandOutcome::Done);
     }
     change(step, |access| access.requires_tls = true);
-    announce(step, "TlsRequired", "masters accept only encrypted connections".to_owned())
+    announce(step, EventReason::TlsRequired, "masters accept only encrypted connections".to_owned())
 }
 
 fn stale_key() -> Rejection {
@@ -344,7 +344,7 @@ fn replace_cluster_key(
     if !is_new {
         return Ok(CommandOutcome::Done);
     }
-    announce(step, "ClusterKeyReplaced", format!("cluster key rotated to {}", new.short()))
+    announce(step, EventReason::ClusterKeyReplaced, format!("cluster key rotated to {}", new.short()))
 }
 
 fn set_unlock_key(step: &mut ApplyContext<'_>, unlock_key: Option<&ConfigBytes>) -> ApplyCommandResult {
@@ -353,7 +353,7 @@ fn set_unlock_key(step: &mut ApplyContext<'_>, unlock_key: Option<&ConfigBytes>)
         None => "locking disabled: masters start without an unlock key",
     };
     change(step, |access| access.unlock_key = unlock_key.cloned());
-    announce(step, "MastersLocked", message.to_owned())
+    announce(step, EventReason::MastersLocked, message.to_owned())
 }
 
 #[cfg(test)]

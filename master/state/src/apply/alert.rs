@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skein_common::{
     Revision, SilenceId,
     alert::{Alert, AlertConfig, AlertPhase, LabelSet, NotifiedState, SEVERITY, Silence},
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
 };
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
@@ -38,7 +38,7 @@ pub(super) fn configure(
         ..AlertingState::clone(&before)
     });
     let message = "alert rules, routes or receivers updated".to_owned();
-    step.event(EventSeverity::Info, "AlertsConfigured", EventSubject::Cluster, message);
+    step.event(EventSeverity::Info, EventReason::AlertsConfigured, EventSubject::Cluster, message);
     Ok(CommandOutcome::Done)
 }
 
@@ -62,7 +62,7 @@ pub(super) fn create_silence(step: &mut ApplyContext<'_>, silence: &Arc<Silence>
     Arc::make_mut(&mut step.state.alerts).silences.insert(silence.id, silence.clone());
     let message =
         format!("silence {} until {}: {}", silence.matchers.join(", "), silence.ends_at, silence.comment);
-    step.event(EventSeverity::Info, "SilenceCreated", EventSubject::Cluster, message);
+    step.event(EventSeverity::Info, EventReason::SilenceCreated, EventSubject::Cluster, message);
     Ok(CommandOutcome::Silence(silence.id))
 }
 
@@ -76,7 +76,7 @@ pub(super) fn expire_silence(step: &mut ApplyContext<'_>, id: SilenceId) -> Appl
         let silence = Arc::make_mut(silence);
         silence.ends_at = now;
         let message = format!("silence {} expired", silence.matchers.join(", "));
-        step.event(EventSeverity::Info, "SilenceExpired", EventSubject::Cluster, message);
+        step.event(EventSeverity::Info, EventReason::SilenceExpired, EventSubject::Cluster, message);
     }
     Ok(CommandOutcome::Silence(id))
 }
@@ -176,14 +176,18 @@ fn emit_alert_event(
     let (severity, reason, why) = match (before, alert.phase) {
         (Some(AlertPhase::Firing), AlertPhase::Resolved) => {
             let AlertChange::End { reason } = change else { return };
-            (EventSeverity::Info, "AlertResolved", reason.clone())
+            (EventSeverity::Info, EventReason::AlertResolved, reason.clone())
         }
         (Some(AlertPhase::Pending | AlertPhase::Resolved) | None, AlertPhase::Firing) => {
             // An alert that needs no attention causes no warning.
             let quiet = alert.severity() == skein_common::alert::NO_SEVERITY || alert.severity() == "info";
             let severity = if quiet { EventSeverity::Info } else { EventSeverity::Warning };
             let summary = alert.annotations.get("summary").or(alert.annotations.get("description"));
-            (severity, "AlertFiring", summary.cloned().unwrap_or_else(|| format!("value {}", alert.value)))
+            (
+                severity,
+                EventReason::AlertFiring,
+                summary.cloned().unwrap_or_else(|| format!("value {}", alert.value)),
+            )
         }
         _ => return,
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skein_common::{
     Revision, Violations,
     cluster::AcmeConfig,
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
 };
 
 use super::{ApplyCommandResult, ApplyContext, precondition};
@@ -70,7 +70,7 @@ fn update(
             record = HostRecord { certificate: Some(certificate.clone()), ..HostRecord::default() };
             notify_balancers(step);
             let message = format!("certificate for {host} issued, valid until {}", certificate.expires_at);
-            step.event(EventSeverity::Info, "CertificateIssued", EventSubject::Cluster, message);
+            step.event(EventSeverity::Info, EventReason::CertificateIssued, EventSubject::Cluster, message);
         }
         HostChange::Failed(failure) => {
             if matches!(failure.kind, FailureKind::Validation | FailureKind::Rejected) {
@@ -78,7 +78,12 @@ fn update(
             }
             if record.failure.replace(failure.clone()).is_none_or(|before| before.kind != failure.kind) {
                 let message = format!("failed to obtain a certificate for {host}: {}", failure.message);
-                step.event(EventSeverity::Warning, "CertificateFailed", EventSubject::Cluster, message);
+                step.event(
+                    EventSeverity::Warning,
+                    EventReason::CertificateFailed,
+                    EventSubject::Cluster,
+                    message,
+                );
             }
         }
         HostChange::RenewAt(at) => record.certificate.iter_mut().for_each(|issued| issued.renew_at = *at),
@@ -104,7 +109,7 @@ fn renew(step: &mut ApplyContext<'_>, host: &str) -> Result<(), Rejection> {
     }
     put(step.state, host, record);
     let message = format!("new certificate for {host} requested");
-    step.event(EventSeverity::Info, "CertificateRequested", EventSubject::Cluster, message);
+    step.event(EventSeverity::Info, EventReason::CertificateRequested, EventSubject::Cluster, message);
     Ok(())
 }
 

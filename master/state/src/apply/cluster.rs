@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skein_common::{
     ClusterId, Revision,
     cluster::{ClusterConfig, NetworkMode},
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
 };
 
 use super::{
@@ -49,7 +49,12 @@ pub(super) fn form(
         step.put_settings(settings);
         network_mode::follow(step, &before.config.networking);
     }
-    step.event(EventSeverity::Info, "ClusterFormed", EventSubject::Cluster, format!("cluster {id} created"));
+    step.event(
+        EventSeverity::Info,
+        EventReason::ClusterFormed,
+        EventSubject::Cluster,
+        format!("cluster {id} created"),
+    );
     Ok(CommandOutcome::Cluster(id))
 }
 
@@ -90,7 +95,7 @@ pub(super) fn raise_level(step: &mut ApplyContext<'_>, level: FeatureLevel) -> A
         upgrade(step, level);
         let message =
             format!("all masters run version {} or later: its features are enabled", level.version());
-        step.event(EventSeverity::Info, "UpgradeCompleted", EventSubject::Cluster, message);
+        step.event(EventSeverity::Info, EventReason::UpgradeCompleted, EventSubject::Cluster, message);
     }
     Ok(CommandOutcome::Done)
 }
@@ -101,7 +106,7 @@ pub(super) fn compare_states(step: &mut ApplyContext<'_>, replaced: &[String]) -
         let message = format!(
             "the state of master {master} diverged from the other masters and was replaced with their state"
         );
-        step.event(EventSeverity::Warning, "MasterStateReplaced", EventSubject::Cluster, message);
+        step.event(EventSeverity::Warning, EventReason::MasterStateReplaced, EventSubject::Cluster, message);
     }
     Ok(CommandOutcome::Done)
 }
@@ -146,7 +151,12 @@ pub(super) fn configure(
     if old.is_in_cluster() && !new.is_in_cluster() {
         let message =
             "the earlier backups stay on the nodes until you run skein volume forget --cluster-repository";
-        step.event(EventSeverity::Info, "BackupLocationChanged", EventSubject::Cluster, message.to_owned());
+        step.event(
+            EventSeverity::Info,
+            EventReason::BackupLocationChanged,
+            EventSubject::Cluster,
+            message.to_owned(),
+        );
     }
     let may_share_backups = before.may_share_backups && old.location == new.location;
     step.put_settings(ClusterSettings {
@@ -159,7 +169,7 @@ pub(super) fn configure(
     network_mode::follow(step, &before.config.networking);
     let message = "cluster settings updated".to_owned();
     super::certificates::follow_settings(step.state, &before.config.acme);
-    step.event(EventSeverity::Info, "ClusterConfigured", EventSubject::Cluster, message);
+    step.event(EventSeverity::Info, EventReason::ClusterConfigured, EventSubject::Cluster, message);
     Ok(CommandOutcome::Done)
 }
 
@@ -180,7 +190,7 @@ mod tests {
             cluster.accept(CommandKind::RaiseLevel { level });
             assert_eq!(cluster.state.level().number(), expected);
         }
-        let events: Vec<_> = cluster.state.events().map(|event| &*event.reason).collect();
+        let events: Vec<_> = cluster.state.events().map(|event| event.reason.as_str()).collect();
         assert_eq!(events, ["UpgradeCompleted"]);
         let loaded = cluster.state.reloaded();
         assert_eq!(loaded.level(), FeatureLevel::SECOND);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use skein_common::{
     ConfigId, FieldViolation,
     config::{Config, ConfigRef, ConfigSpec, MAX_ALL_CONFIG_BYTES},
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
     service::{RouteAuth, ServiceSpec},
 };
 
@@ -40,7 +40,7 @@ pub(super) fn create(
     step.stack_event(
         stack_of(&spec.labels),
         EventSeverity::Info,
-        "ConfigCreated",
+        EventReason::ConfigCreated,
         EventSubject::Cluster,
         message,
     );
@@ -63,7 +63,7 @@ pub(super) fn delete(step: &mut ApplyContext<'_>, id: ConfigId) -> ApplyCommandR
     }
     step.state.drop_config(id);
     let (stack, message) = (stack_of(&config.spec.labels), format!("config {name} deleted"));
-    step.stack_event(stack, EventSeverity::Info, "ConfigDeleted", EventSubject::Cluster, message);
+    step.stack_event(stack, EventSeverity::Info, EventReason::ConfigDeleted, EventSubject::Cluster, message);
     Ok(CommandOutcome::Done)
 }
 

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     ServiceId,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     service::{PortPublishing, RouteKey, RouteRules, ServiceMode, ServiceSpec, rollout::Rollout},
 };
 
@@ -190,7 +190,7 @@ fn end(step: &mut ApplyContext<'_>, is_over: impl Fn(&ClusterState, &Frontend, &
         let served_by = owner(step.state, &frontend).and_then(|id| step.state.service(id)).cloned();
         if let Some(service) = served_by.filter(|service| service.id == handover.to && !service.deleting) {
             let message = format!("service {} has taken over {frontend}", service.spec.name);
-            step.service_event(EventSeverity::Info, "TrafficMoved", &service, message);
+            step.service_event(EventSeverity::Info, EventReason::TrafficMoved, &service, message);
         }
     }
 }

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
-    NodeId, Revision, Violations, event::EventSeverity, image::FILES_PLATFORM, service::ServiceSpec,
+    NodeId, Revision, Violations,
+    event::{EventReason, EventSeverity},
+    image::FILES_PLATFORM,
+    service::ServiceSpec,
 };
 
 use super::{ApplyCommandResult, ApplyContext, check_etag, precondition};
@@ -163,7 +166,7 @@ fn delete(state: &mut ClusterState, reference: &str, expected: Option<Revision>)
 fn report_pull(step: &mut ApplyContext<'_>, mut service: Service, message: &str, failed: bool) {
     if failed {
         let message = format!("service {} keeps its instances: {message}", service.spec.name);
-        step.service_event(EventSeverity::Warning, "ImagePullFailed", &service, message);
+        step.service_event(EventSeverity::Warning, EventReason::ImagePullFailed, &service, message);
     }
     if let Some(rollout) = service.rollout.as_mut().filter(|one| one.is_in_progress() && one.pull != message)
     {

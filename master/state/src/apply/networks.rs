@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 use skein_common::{
     NodeId, Violations,
     cluster::NetworkMode,
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
     instance::Instance,
     node::Node,
     routed::NetworkStatus,
@@ -51,7 +51,7 @@ fn create(
     step.state.retained_owners.0.insert((NameKind::Network, name.to_owned()), owner);
     step.event(
         EventSeverity::Info,
-        "NetworkCreated",
+        EventReason::NetworkCreated,
         EventSubject::Cluster,
         format!("network {name} created"),
     );
@@ -69,7 +69,7 @@ fn delete(step: &mut ApplyContext<'_>, name: &str) -> Result<(), Rejection> {
     step.state.retained_owners.0.remove(&(NameKind::Network, name.to_owned()));
     step.event(
         EventSeverity::Info,
-        "NetworkDeleted",
+        EventReason::NetworkDeleted,
         EventSubject::Cluster,
         format!("network {name} deleted"),
     );

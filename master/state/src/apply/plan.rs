@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use skein_common::{
     InstanceId, NodeId,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     instance::{DesiredState, Instance, InstanceHistory, ObservedState, PortBinding, Slot},
     node::Liveness,
     placement::DeviceShare,
@@ -107,10 +107,10 @@ fn emit_desired_event(step: &mut ApplyContext<'_>, before: &Instance, change: &D
     let name = step.state.instance_name(before);
     if change.lost {
         let message = format!("{name} is lost: {}", change.reason);
-        step.instance_event(EventSeverity::Warning, "InstanceLost", before, message);
+        step.instance_event(EventSeverity::Warning, EventReason::InstanceLost, before, message);
     } else if change.desired == DesiredState::Stop && !is_stopped(step.state, before.service) {
         let message = format!("{name} is being replaced: {}", change.reason);
-        step.instance_event(EventSeverity::Info, "InstanceReplaced", before, message);
+        step.instance_event(EventSeverity::Info, EventReason::InstanceReplaced, before, message);
     }
 }
 

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use skein_common::{
     NodeId, ServiceId,
     cluster::{RebalanceGoal, RebalanceRun},
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
 };
 
 use super::{ApplyCommandResult, ApplyContext, precondition};
@@ -60,7 +60,7 @@ pub(super) fn on_node_available(step: &mut ApplyContext<'_>, node: NodeId, what:
 
 pub(super) fn stop(step: &mut ApplyContext<'_>) -> ApplyCommandResult {
     if step.state.settings.rebalance.is_some() {
-        end(step, "RebalanceStopped", "stopped");
+        end(step, EventReason::RebalanceStopped, "stopped");
     }
     Ok(CommandOutcome::Done)
 }
@@ -72,7 +72,9 @@ pub(super) fn conclude(step: &mut ApplyContext<'_>, conclusion: &RebalanceStep) 
         RebalanceStep::Begin { cause } if under_way.is_none() => {
             start(step, RebalanceGoal::Even, None, cause.clone());
         }
-        RebalanceStep::End { began } if *began == under_way => end(step, "RebalanceComplete", "completed"),
+        RebalanceStep::End { began } if *began == under_way => {
+            end(step, EventReason::RebalanceComplete, "completed");
+        }
         RebalanceStep::Begin { .. } | RebalanceStep::End { .. } => {}
     }
 }
@@ -92,7 +94,7 @@ fn start(step: &mut ApplyContext<'_>, goal: RebalanceGoal, service: Option<Servi
     step.put_settings(ClusterSettings { rebalance: Some(run), ..settings });
 }
 
-fn end(step: &mut ApplyContext<'_>, reason: &'static str, how: &str) {
+fn end(step: &mut ApplyContext<'_>, reason: EventReason, how: &str) {
     let mut settings = ClusterSettings::clone(&step.state.settings);
     let run = settings.rebalance.take();
     settings.rebalanced_at = step.state.time;

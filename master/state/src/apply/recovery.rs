@@ -12,7 +12,7 @@ use std::{
 
 use skein_common::{
     NodeId, Revision, ServiceId,
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
     instance::{DesiredState, Instance, InstanceHistory, InstancePhase, Slot},
     node::{Liveness, Node},
     service::{ServiceMode, ServiceSpec},
@@ -73,7 +73,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
                 step.state.time
             );
             step.state.reset_time(*to);
-            step.event(EventSeverity::Warning, "ClusterTimeReset", EventSubject::Cluster, message);
+            step.event(EventSeverity::Warning, EventReason::ClusterTimeReset, EventSubject::Cluster, message);
         }
         RecoveryCommand::Finish { .. } if settings.recovery.is_none() => {}
         RecoveryCommand::Finish { adopt: adopted, specs, forget, moves } => {
@@ -103,7 +103,7 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
                 (EventSeverity::Info, "")
             };
             let message = format!("recovery finished; instances adopted: {count}{rest}");
-            step.event(severity, "RecoveryFinished", EventSubject::Cluster, message);
+            step.event(severity, EventReason::RecoveryFinished, EventSubject::Cluster, message);
         }
     }
     Ok(CommandOutcome::Done)
@@ -131,7 +131,7 @@ fn reset_incarnation(step: &mut ApplyContext<'_>, id: NodeId, drawn_from: Revisi
     step.put_node(node.clone());
     step.state.saved_revisions.remove(&id);
     lost_data::suspend_backups(step, id);
-    step.node_event(EventSeverity::Warning, "NodeRolledBack", &node, message);
+    step.node_event(EventSeverity::Warning, EventReason::NodeRolledBack, &node, message);
     Ok(())
 }
 

@@ -49,7 +49,7 @@ fn refused(applied: &AppliedCommand) -> &str {
 fn reasons(applied: &AppliedCommand) -> Vec<&str> {
     let event = |change: &'_ StateChange| matches!(change, StateChange::Event(_));
     let events = applied.changes.iter().filter(|change| event(change));
-    events.map(|c| if let StateChange::Event(e) = c { &*e.reason } else { "" }).collect()
+    events.map(|c| if let StateChange::Event(e) = c { e.reason.as_str() } else { "" }).collect()
 }
 
 fn assert_invariants(cluster: &Cluster) {

@@ -11,6 +11,7 @@ use std::{
 use skein_common::{
     ServiceId,
     endpoint::{EndpointsUpdate, ServiceEndpoints},
+    event::EventReason,
 };
 
 use crate::{ClusterState, owners::published_ports, state::StateChange};
@@ -18,10 +19,6 @@ use crate::{ClusterState, owners::published_ports, state::StateChange};
 /// Maximum number of deleted services that are remembered. An agent that has not received the deletion of a forgotten
 /// one gets all endpoints again.
 const GONE_MAX: usize = 1024;
-/// The reasons of the events after which the name of a secret or a config can refer to other content. A deployment can
-/// restore an earlier version of a secret.
-const FILE_EVENTS: [&str; 6] =
-    ["SecretSet", "SecretDeleted", "ConfigCreated", "ConfigDeleted", "DeploymentStarted", "StackRolledBack"];
 
 /// The numbers are valid for one leader only.
 #[derive(Debug, Default)]
@@ -107,6 +104,20 @@ impl EndpointBook {
     }
 }
 
+/// Whether the name of a secret or a config can refer to other content after such an event. A deployment can restore
+/// an earlier version of a secret.
+const fn may_change_files(reason: &EventReason) -> bool {
+    matches!(
+        reason,
+        EventReason::SecretSet
+            | EventReason::SecretDeleted
+            | EventReason::ConfigCreated
+            | EventReason::ConfigDeleted
+            | EventReason::DeploymentStarted
+            | EventReason::StackRolledBack
+    )
+}
+
 /// Services whose endpoints may have changed.
 pub fn touched<'a>(
     state: &ClusterState,
@@ -135,7 +146,7 @@ pub fn touched<'a>(
                 touched.extend(with_routes.map(|one| one.id).chain(state.acme_entries()));
             }
             // Nothing else shows that a secret was set, or that unchanged services claim their ports again.
-            StateChange::Event(event) if FILE_EVENTS.contains(&&*event.reason) => {
+            StateChange::Event(event) if may_change_files(&event.reason) => {
                 stacks.insert(event.stack.as_str());
             }
             StateChange::Event(_) => {}

@@ -111,7 +111,8 @@ impl Servers {
     }
 
     fn assert_reported_once(&self, obstacle: ScalingObstacle) {
-        let events = self.world.cluster.state.events().filter(|event| event.reason == "ScalingStalled");
+        let events =
+            self.world.cluster.state.events().filter(|event| event.reason.as_str() == "ScalingStalled");
         assert_eq!(
             Vec::from_iter(events.map(|event| event.message.clone())),
             [format!("service web: {obstacle}")]

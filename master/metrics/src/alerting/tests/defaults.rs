@@ -245,7 +245,7 @@ fn a_failed_schedule_alerts_until_a_run_succeeds_although_no_run_is_retained() {
     assert!(resolves(&mut monitor));
     let job = Some(monitor.world.service("billing"));
     let events = monitor.world.cluster.state.events().filter(|event| event.subject.service() == job);
-    let reasons: BTreeSet<&str> = events.map(|event| &*event.reason).collect();
+    let reasons: BTreeSet<&str> = events.map(|event| event.reason.as_str()).collect();
     assert!(reasons.contains("RunFailed") && reasons.contains("RunRecovered"), "{reasons:?}");
 }
 

@@ -49,7 +49,12 @@ fn names(cluster: &Cluster, owner: ServiceId) -> Vec<String> {
 }
 
 fn events(cluster: &Cluster, reason: &str) -> Vec<String> {
-    cluster.state.events().filter(|event| event.reason == reason).map(|event| event.message.clone()).collect()
+    cluster
+        .state
+        .events()
+        .filter(|event| event.reason.as_str() == reason)
+        .map(|event| event.message.clone())
+        .collect()
 }
 
 /// Advances to the next time at which something is due, and applies all plans.

@@ -176,6 +176,6 @@ fn a_prune_follows_a_failed_backup_and_reports_early_deletions() {
         (leader.planner(), StepResult::Done { snapshots: vec![snapshot()], warnings: Vec::new() });
     let prune = planner.tasks.active().next().unwrap();
     leader.0.accept(CommandKind::VolumeTask(planner.report(prune.id, prune.version, done).unwrap().update));
-    assert!(leader.0.state.events().any(|event| &*event.reason == "BackupsDeletedEarly"));
+    assert!(leader.0.state.events().any(|event| event.reason.as_str() == "BackupsDeletedEarly"));
     assert_eq!(leader.settle(), ["backup opening"]);
 }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use skein_common::{NodeId, access::Digest, node::Node};
+use skein_common::{NodeId, access::Digest, event::EventReason, node::Node};
 
 use super::{announce, change, missing, valid};
 use crate::{
@@ -65,7 +65,7 @@ pub(super) fn join_node(
             Arc::new(NodeKey { digest: key, expires_at, next: None, name: is_bound.then(|| only.clone()) }),
         );
     });
-    announce(step, "NodeAdmitted", format!("node {name} joined with token {}", digest.short()))?;
+    announce(step, EventReason::NodeAdmitted, format!("node {name} joined with token {}", digest.short()))?;
     Ok(CommandOutcome::Node(node))
 }
 

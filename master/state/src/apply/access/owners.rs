@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
     Revision, ServiceId,
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
     service::ServiceSpec,
 };
 
@@ -61,12 +61,12 @@ pub(crate) fn set(
         let owner = Owner { stacks: stacks.clone(), retained_since: Some(step.state.revision) };
         let message = format!("{kind} {name} assigned to {owner}");
         step.state.retained_owners.0.insert(key, owner);
-        ("OwnerSet", message)
+        (EventReason::OwnerSet, message)
     } else {
         let missing = || Rejection::NotFound { kind: ObjectKind::Owner, id: format!("of {kind} {name}") };
         let owner = step.state.retained_owners.0.remove(&key).ok_or_else(missing)?;
         derive(step.state);
-        ("OwnerReleased", format!("{kind} {name} released; it belonged to {owner}"))
+        (EventReason::OwnerReleased, format!("{kind} {name} released; it belonged to {owner}"))
     };
     step.event(EventSeverity::Info, reason, EventSubject::Cluster, message);
     Ok(CommandOutcome::Done)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skein_common::{
     cluster::{NetworkMode, NetworkingConfig},
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
     instance::Instance,
     node::{Liveness, Node},
     routed::NodeNetwork,
@@ -157,7 +157,7 @@ pub(super) fn follow(step: &mut ApplyContext<'_>, before: &NetworkingConfig) {
     }
     step.event(
         EventSeverity::Info,
-        "NetworkModeChanged",
+        EventReason::NetworkModeChanged,
         EventSubject::Cluster,
         format!("the network mode is {mode}"),
     );

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skein_common::{
     NodeId,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     instance::{DesiredState, Instance},
 };
 
@@ -49,7 +49,7 @@ pub(in crate::apply) fn on_node_return(step: &mut ApplyContext<'_>, node: NodeId
         super::node_data::record(step, &kept);
         let (name, node) = (step.state.instance_name(&kept), step.state.node_name(node));
         let message = format!("{name} continues on {node}, because nothing has replaced it");
-        step.instance_event(EventSeverity::Info, "InstanceReturned", &kept, message);
+        step.instance_event(EventSeverity::Info, EventReason::InstanceReturned, &kept, message);
     }
 }
 

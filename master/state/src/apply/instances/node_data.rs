@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use skein_common::{
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     instance::{Instance, Slot},
     service::{ANONYMOUS_RETENTION, ServiceSpec, sources_overlap},
 };
@@ -101,7 +101,7 @@ fn warn_of_late_data(step: &mut ApplyContext<'_>, instance: &Instance, new: &Dat
         let message = format!(
             "{name} has moved without what it wrote to {target} last, which remains in {kind} {source} on {node}"
         );
-        step.instance_event(EventSeverity::Warning, "DataLeftBehind", instance, message);
+        step.instance_event(EventSeverity::Warning, EventReason::DataLeftBehind, instance, message);
     }
 }
 
@@ -139,7 +139,7 @@ fn detect_deletion(step: &mut ApplyContext<'_>, instance: &Instance, new: &mut D
          backups, run skein volume restore {name}",
         new.source
     );
-    step.instance_event(EventSeverity::Warning, "VolumeRecreated", instance, message);
+    step.instance_event(EventSeverity::Warning, EventReason::VolumeRecreated, instance, message);
 }
 
 /// Follows a change of the mounts that are marked as shared or disposable.
@@ -212,7 +212,7 @@ pub(in crate::apply) fn warn_of_data_left_behind(step: &mut ApplyContext<'_>, in
         messages.extend(shared_paths_left_behind(step.state, instance));
     }
     for message in messages {
-        step.instance_event(EventSeverity::Warning, "DataLeftBehind", instance, message);
+        step.instance_event(EventSeverity::Warning, EventReason::DataLeftBehind, instance, message);
     }
 }
 

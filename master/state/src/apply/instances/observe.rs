@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 
 use skein_common::{
     Revision,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     instance::{DesiredState, Instance, InstancePhase, ObservedState, ReportedStatus},
 };
 
@@ -135,12 +135,14 @@ fn emit_progress_event(step: &mut ApplyContext<'_>, before: &ObservedState, inst
     }
     let has_failed = instance.observed.failed_attempts() > before.failed_attempts();
     let (severity, reason, what) = match now.phase {
-        InstancePhase::Failed => (EventSeverity::Warning, "InstanceFailed", "failed".to_owned()),
-        InstancePhase::Rejected => (EventSeverity::Warning, "InstanceRejected", "failed to start".to_owned()),
-        InstancePhase::Stopped => (EventSeverity::Info, "InstanceCompleted", "exited".to_owned()),
+        InstancePhase::Failed => (EventSeverity::Warning, EventReason::InstanceFailed, "failed".to_owned()),
+        InstancePhase::Rejected => {
+            (EventSeverity::Warning, EventReason::InstanceRejected, "failed to start".to_owned())
+        }
+        InstancePhase::Stopped => (EventSeverity::Info, EventReason::InstanceCompleted, "exited".to_owned()),
         _ if now.attempt > before.progress.attempt => {
             let severity = if has_failed { EventSeverity::Warning } else { EventSeverity::Info };
-            (severity, "InstanceRestarted", format!("is restarting, attempt {}", now.attempt))
+            (severity, EventReason::InstanceRestarted, format!("is restarting, attempt {}", now.attempt))
         }
         _ => return,
     };
@@ -160,9 +162,13 @@ fn emit_readiness_event(step: &mut ApplyContext<'_>, before: &ObservedState, ins
     let node = instance.node.map(|node| step.state.node_name(node)).unwrap_or_default();
     let name = step.state.instance_name(instance);
     let (severity, reason, message) = if now.is_ready() {
-        (EventSeverity::Info, "InstanceReady", format!("{name} on {node} is ready again"))
+        (EventSeverity::Info, EventReason::InstanceReady, format!("{name} on {node} is ready again"))
     } else {
-        (EventSeverity::Warning, "InstanceNotReady", format!("{name} on {node} is not ready{}", cause(now)))
+        (
+            EventSeverity::Warning,
+            EventReason::InstanceNotReady,
+            format!("{name} on {node} is not ready{}", cause(now)),
+        )
     };
     step.instance_event(severity, reason, instance, message);
 }
@@ -175,7 +181,7 @@ fn emit_warning_event(step: &mut ApplyContext<'_>, before: &ObservedState, insta
         let node = instance.node.map(|node| step.state.node_name(node)).unwrap_or_default();
         let name = step.state.instance_name(instance);
         let message = format!("{name} on {node}: {}", now.message);
-        step.instance_event(EventSeverity::Warning, "InstanceWarning", instance, message);
+        step.instance_event(EventSeverity::Warning, EventReason::InstanceWarning, instance, message);
     }
 }
 
@@ -223,7 +229,7 @@ mod tests {
             assert_eq!(instance.observed.failed_attempts(), failures);
             assert_eq!(instance.failed_revision > Revision::default(), failures > 0);
             let told: Vec<_> = cluster.state.events_after(0).skip(seen).collect();
-            let told: Vec<_> = told.iter().map(|event| (&*event.reason, event.severity)).collect();
+            let told: Vec<_> = told.iter().map(|event| (event.reason.as_str(), event.severity)).collect();
             assert_eq!(told, [("InstanceRestarted", severity)]);
         }
     }
@@ -243,7 +249,11 @@ mod tests {
                 observed.progress.phase = InstancePhase::Failed;
                 (observed.reported_cause, observed.message) = (Some(reported), message.to_owned());
             });
-            let event = cluster.state.events_after(0).find(|event| event.reason == "InstanceFailed").unwrap();
+            let event = cluster
+                .state
+                .events_after(0)
+                .find(|event| event.reason.as_str() == "InstanceFailed")
+                .unwrap();
             assert_eq!(event.cause, expected);
         }
     }

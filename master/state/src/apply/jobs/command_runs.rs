@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skein_common::{
     Resources, ServiceId,
     cluster::NetworkMode,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     instance::Slot,
     placeholder,
     placement::PlacementPolicy,
@@ -45,7 +45,7 @@ pub(in crate::apply) fn launch_step(step: &mut ApplyContext<'_>, launch: StepLau
     {
         let message =
             format!("run {name} started for generation {} of {}", owner.generation, owner.spec.name);
-        step.service_event(EventSeverity::Info, "RunStarted", &owner, message);
+        step.service_event(EventSeverity::Info, EventReason::RunStarted, &owner, message);
     }
 }
 
@@ -76,7 +76,7 @@ pub(in crate::apply) fn run_one_off(
     }
     step.service_event(
         EventSeverity::Info,
-        "RunStarted",
+        EventReason::RunStarted,
         &owner,
         format!("run {created} of {name} started by a user"),
     );

@@ -4,7 +4,7 @@
 
 use skein_common::{
     InstanceId, ServiceId,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     instance::{DesiredState, InstancePhase, Slot},
     service::{JobPhase, JobRun, ScheduleState},
 };
@@ -27,11 +27,16 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, conclusion: &JobSt
         JobVerdict::Complete => {
             let but =
                 if conclusion.reason.is_empty() { String::new() } else { format!("; {}", conclusion.reason) };
-            (EventSeverity::Info, "JobCompleted", JobPhase::Completed, format!("job {name} completed{but}"))
+            (
+                EventSeverity::Info,
+                EventReason::JobCompleted,
+                JobPhase::Completed,
+                format!("job {name} completed{but}"),
+            )
         }
         JobVerdict::Fail => {
             let message = format!("job {name} failed: {}", conclusion.reason);
-            (EventSeverity::Warning, "JobFailed", JobPhase::Failed, message)
+            (EventSeverity::Warning, EventReason::JobFailed, JobPhase::Failed, message)
         }
     };
     let finished_at = Some(step.state.time);
@@ -60,9 +65,14 @@ fn record_on_schedule(step: &mut ApplyContext<'_>, run: &Service, conclusion: &J
     let what = format!("run {} of {}", run.spec.name, owner.spec.name);
     if last_run_failed {
         let message = format!("{what} failed: {}", conclusion.reason);
-        step.service_event(EventSeverity::Warning, "RunFailed", &owner, message);
+        step.service_event(EventSeverity::Warning, EventReason::RunFailed, &owner, message);
     } else if schedule.last_run_failed {
-        step.service_event(EventSeverity::Info, "RunRecovered", &owner, format!("{what} completed"));
+        step.service_event(
+            EventSeverity::Info,
+            EventReason::RunRecovered,
+            &owner,
+            format!("{what} completed"),
+        );
     }
 }
 
@@ -100,5 +110,5 @@ pub(in crate::apply) fn expire(step: &mut ApplyContext<'_>, id: ServiceId) {
     let message =
         format!("job {} is being deleted: it has finished and is no longer retained", service.spec.name);
     step.put_service(service.clone());
-    step.service_event(EventSeverity::Info, "ServiceDeleting", &service, message);
+    step.service_event(EventSeverity::Info, EventReason::ServiceDeleting, &service, message);
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use skein_common::{
     Revision, ServiceId, Timestamp,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     service::{
         ConcurrencyPolicy, Generation, JobPhase, JobRun, Schedule, ScheduleState, ServiceSpec,
         rollout::Rollout,
@@ -59,7 +59,7 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep
             "run of {} due at {} skipped: it was due earlier, while a master's clock was ahead",
             owner.spec.name, due.due
         );
-        step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
+        step.service_event(EventSeverity::Warning, EventReason::RunSkipped, &owner, message);
         return;
     }
     let active: Vec<_> =
@@ -68,13 +68,13 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep
         (ConcurrencyPolicy::Forbid, Some((_, name))) => {
             let message =
                 format!("run of {} due at {} skipped: {name} is still running", owner.spec.name, due.due);
-            step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
+            step.service_event(EventSeverity::Warning, EventReason::RunSkipped, &owner, message);
             return;
         }
         (ConcurrencyPolicy::Replace, Some(_)) => {
             for (run, name) in &active {
                 let message = format!("run {name} of {} replaced by the next run", owner.spec.name);
-                step.service_event(EventSeverity::Warning, "RunReplaced", &owner, message);
+                step.service_event(EventSeverity::Warning, EventReason::RunReplaced, &owner, message);
                 // The run cannot be missing, because it was found just before.
                 let _ = delete(step, *run, None);
             }
@@ -85,14 +85,14 @@ pub(in crate::apply) fn conclude(step: &mut ApplyContext<'_>, due: &ScheduleStep
                 "run of {} due at {} skipped: {MAX_RUNS} runs are still active",
                 owner.spec.name, due.due
             );
-            step.service_event(EventSeverity::Warning, "RunSkipped", &owner, message);
+            step.service_event(EventSeverity::Warning, EventReason::RunSkipped, &owner, message);
             return;
         }
         (ConcurrencyPolicy::Allow | ConcurrencyPolicy::Forbid | ConcurrencyPolicy::Replace, _) => {}
     }
     let run = begin(step, &owner, due.run, due.due);
     let message = format!("run {} of {} started, due at {}", run.spec.name, owner.spec.name, due.due);
-    step.service_event(EventSeverity::Info, "RunStarted", &owner, message);
+    step.service_event(EventSeverity::Info, EventReason::RunStarted, &owner, message);
 }
 
 fn emit_missed_event(step: &mut ApplyContext<'_>, owner: &Service, due: &ScheduleStep) {
@@ -105,7 +105,7 @@ fn emit_missed_event(step: &mut ApplyContext<'_>, owner: &Service, due: &Schedul
         };
         let until = if due.late { "up to" } else { "before" };
         let message = format!("{} missed {times} {until} {}", owner.spec.name, due.due);
-        step.service_event(EventSeverity::Warning, "RunMissed", owner, message);
+        step.service_event(EventSeverity::Warning, EventReason::RunMissed, owner, message);
     }
 }
 
@@ -207,7 +207,7 @@ pub(in crate::apply) fn run_now(
     let at = step.state.time;
     let run = begin(step, &service, run, at);
     let message = format!("run {} of {name} started by a user", run.spec.name);
-    step.service_event(EventSeverity::Info, "RunStarted", &service, message);
+    step.service_event(EventSeverity::Info, EventReason::RunStarted, &service, message);
     Ok(CommandOutcome::Service(run.id))
 }
 
@@ -226,7 +226,7 @@ fn rerun_job(step: &mut ApplyContext<'_>, service: &Service) -> ApplyCommandResu
     let again = generation::begin(step, service, latest.unwrap_or_else(|| service.spec.clone()), false);
     let message = format!("job {name} restarted by a user");
     step.put_service(again.clone());
-    step.service_event(EventSeverity::Info, "RunStarted", &again, message);
+    step.service_event(EventSeverity::Info, EventReason::RunStarted, &again, message);
     Ok(CommandOutcome::Service(service.id))
 }
 
@@ -249,8 +249,11 @@ pub(in crate::apply) fn control(
         return Ok(CommandOutcome::Service(id));
     }
     schedule.suspend = suspend;
-    let (reason, what) =
-        if suspend { ("ScheduleSuspended", "suspended") } else { ("ScheduleResumed", "resumed") };
+    let (reason, what) = if suspend {
+        (EventReason::ScheduleSuspended, "suspended")
+    } else {
+        (EventReason::ScheduleResumed, "resumed")
+    };
     let message = format!("schedule of {} {what}", spec.name);
     let at = step.state.time;
     let changed = Service { spec: Arc::new(spec), updated_at: at, ..service.clone() };

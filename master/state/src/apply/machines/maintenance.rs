@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     NodeId,
-    event::EventSeverity::{Info, Warning},
+    event::{
+        EventReason,
+        EventSeverity::{Info, Warning},
+    },
     node::{
         Availability, Node,
         maintenance::{DrainedBy, MachineStatus, Reboot, RebootOptions, RebootStep},
@@ -65,7 +68,7 @@ fn report(step: &mut ApplyContext<'_>, node: &mut Node, status: &MachineStatus) 
     if status.shutting_down && !before.shutting_down {
         step.node_event(
             Info,
-            "NodeShuttingDown",
+            EventReason::NodeShuttingDown,
             node,
             format!("node {} is shutting down", node.description.name),
         );
@@ -77,7 +80,7 @@ pub(in crate::apply) fn leave_traffic(step: &mut ApplyContext<'_>, id: NodeId) {
         if step.state.supports(Capability::NodeMaintenance) && node.maintenance.leaving_since.is_none() {
             node.maintenance.leaving_since = Some(step.state.time);
             let message = format!("node {} is leaving traffic: its /ready fails", node.description.name);
-            step.node_event(Info, "NodeLeaving", node, message);
+            step.node_event(Info, EventReason::NodeLeaving, node, message);
         }
     });
 }
@@ -152,7 +155,7 @@ fn advance(step: &mut ApplyContext<'_>, node: &mut Node, progress: &RebootProgre
         let (name, cause) = (&node.description.name, &progress.message);
         let message =
             format!("node {name} has not recovered from its reboot, so no other is rebooted: {cause}");
-        step.node_event(Warning, "MaintenanceStalled", node, message);
+        step.node_event(Warning, EventReason::MaintenanceStalled, node, message);
     }
 }
 
@@ -195,10 +198,12 @@ fn enter(step: &mut ApplyContext<'_>, node: &mut Node, next: RebootStep, message
 fn announce(step: &mut ApplyContext<'_>, node: &Node, entered: RebootStep, cause: &str) {
     let name = &node.description.name;
     let (severity, reason, message) = match entered {
-        RebootStep::Leaving => (Info, "RebootStarted", format!("preparing node {name} for its reboot")),
-        RebootStep::Rebooting => (Info, "NodeRebooting", format!("rebooting node {name}")),
-        RebootStep::Done => (Info, "NodeRebooted", format!("node {name} has rebooted")),
-        RebootStep::Skipped => (Warning, "RebootSkipped", format!("skipped node {name}: {cause}")),
+        RebootStep::Leaving => {
+            (Info, EventReason::RebootStarted, format!("preparing node {name} for its reboot"))
+        }
+        RebootStep::Rebooting => (Info, EventReason::NodeRebooting, format!("rebooting node {name}")),
+        RebootStep::Done => (Info, EventReason::NodeRebooted, format!("node {name} has rebooted")),
+        RebootStep::Skipped => (Warning, EventReason::RebootSkipped, format!("skipped node {name}: {cause}")),
         RebootStep::Queued | RebootStep::Draining | RebootStep::Recovering | RebootStep::Settling => return,
     };
     step.node_event(severity, reason, node, message);

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
     NodeId, Revision,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     node::{Availability, Liveness, Node, NodeDescription},
     routed::NodeNetwork,
 };
@@ -101,7 +101,7 @@ fn join(step: &mut ApplyContext<'_>, id: NodeId, description: &NodeDescription, 
     };
     let message = format!("node {} joined at {}", description.name, description.address);
     step.put_node(node.clone());
-    step.node_event(EventSeverity::Info, "NodeJoined", &node, message);
+    step.node_event(EventSeverity::Info, EventReason::NodeJoined, &node, message);
     lost_data::on_node_joined(step, &node);
     node_available::apply(step, id, "joined");
 }
@@ -135,7 +135,7 @@ fn replace_node(
         "node {} rejoined at {} as a new node: its agent lost its data directory",
         description.name, description.address
     );
-    step.node_event(EventSeverity::Warning, "NodeJoined", &node, message);
+    step.node_event(EventSeverity::Warning, EventReason::NodeJoined, &node, message);
     node_available::apply(step, id, "joined");
 }
 
@@ -152,7 +152,7 @@ fn rejoin(step: &mut ApplyContext<'_>, before: &Node, description: &NodeDescript
     step.put_node(node.clone());
     if before.liveness != Liveness::Ready {
         let message = format!("node {} is ready again", node.description.name);
-        step.node_event(EventSeverity::Info, "NodeReady", &node, message);
+        step.node_event(EventSeverity::Info, EventReason::NodeReady, &node, message);
         if before.liveness == Liveness::Down {
             crate::apply::instances::lost_instances::on_node_return(step, node.id);
             node_available::apply(step, node.id, "is back");
@@ -188,11 +188,13 @@ pub(in crate::apply) fn update(
     step.put_node(node.clone());
     if node.availability != before.availability {
         let (reason, does) = match node.availability {
-            Availability::Active => ("NodeActivated", "is active: it accepts new instances"),
+            Availability::Active => (EventReason::NodeActivated, "is active: it accepts new instances"),
             Availability::Paused => {
-                ("NodePaused", "is paused: it keeps its instances but accepts no new ones")
+                (EventReason::NodePaused, "is paused: it keeps its instances but accepts no new ones")
             }
-            Availability::Drained => ("NodeDrained", "is draining: its instances are being rescheduled"),
+            Availability::Drained => {
+                (EventReason::NodeDrained, "is draining: its instances are being rescheduled")
+            }
         };
         let message = format!("node {} {does}", node.description.name);
         step.node_event(EventSeverity::Info, reason, &node, message);
@@ -202,7 +204,7 @@ pub(in crate::apply) fn update(
     }
     if node.labels != before.labels {
         let message = format!("labels of node {} updated", node.description.name);
-        step.node_event(EventSeverity::Info, "NodeLabelled", &node, message);
+        step.node_event(EventSeverity::Info, EventReason::NodeLabelled, &node, message);
     }
     Ok(CommandOutcome::Node(id))
 }
@@ -232,7 +234,7 @@ pub(in crate::apply) fn delete(
     step.drop_node(id);
     networks::assign_first_blocks(step);
     node_keys::revoke_removed(step, &node);
-    step.node_event(EventSeverity::Info, "NodeRemoved", &node, message);
+    step.node_event(EventSeverity::Info, EventReason::NodeRemoved, &node, message);
     Ok(CommandOutcome::Node(id))
 }
 

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use skein_common::{
     NodeId, PoolId, Revision,
     cause::recorded::FailedCall,
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
     node::{Availability, Liveness, maintenance::DrainedBy},
     pool::{
         HourlyCost, ManualSize, Pool, PoolAction, PoolActionKind as Kind, PoolNode, PoolPhase, PoolSpec,
@@ -59,7 +59,12 @@ pub(in crate::apply) fn create(
         obstacles: BTreeMap::new(),
     };
     step.put_pool(pool);
-    emit_pool_event(step, EventSeverity::Info, "PoolCreated", format!("pool {} created", spec.name));
+    emit_pool_event(
+        step,
+        EventSeverity::Info,
+        EventReason::PoolCreated,
+        format!("pool {} created", spec.name),
+    );
     Ok(CommandOutcome::Pool(id))
 }
 
@@ -94,7 +99,12 @@ pub(in crate::apply) fn update(
     // After a settings change, the provider is retried immediately, so that the user sees whether the change helped.
     let pool = Pool { spec: spec.clone(), failures: 0, retry_at: None, ..pool };
     step.put_pool(pool);
-    emit_pool_event(step, EventSeverity::Info, "PoolChanged", format!("pool {} updated", spec.name));
+    emit_pool_event(
+        step,
+        EventSeverity::Info,
+        EventReason::PoolChanged,
+        format!("pool {} updated", spec.name),
+    );
     Ok(CommandOutcome::Pool(id))
 }
 
@@ -134,7 +144,7 @@ pub(in crate::apply) fn scale(
     pool.manual = size;
     note(step, &mut pool, Kind::Scaled, "", &reason);
     step.put_pool(pool);
-    emit_pool_event(step, EventSeverity::Info, "PoolScaled", format!("pool {name}: {reason}"));
+    emit_pool_event(step, EventSeverity::Info, EventReason::PoolScaled, format!("pool {name}: {reason}"));
     Ok(CommandOutcome::Pool(id))
 }
 
@@ -157,7 +167,7 @@ pub(in crate::apply) fn delete(
         ));
     }
     step.state.pools.remove(&id);
-    emit_pool_event(step, EventSeverity::Info, "PoolDeleted", format!("pool {name} deleted"));
+    emit_pool_event(step, EventSeverity::Info, EventReason::PoolDeleted, format!("pool {name} deleted"));
     Ok(CommandOutcome::Done)
 }
 
@@ -223,7 +233,7 @@ fn request_machine(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep)
     pool.last_grown_at = Some(now);
     note(step, pool, Kind::Asked, &one.node, &one.reason);
     let message = format!("pool {}: requested node {}: {}", pool.spec.name, one.node, one.reason);
-    emit_pool_event(step, EventSeverity::Info, "PoolGrows", message);
+    emit_pool_event(step, EventSeverity::Info, EventReason::PoolGrows, message);
     Some(())
 }
 
@@ -349,7 +359,7 @@ fn start_removal(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep, k
     super::maintenance::leave_traffic(step, id);
     note(step, pool, kind, &one.node, &one.reason);
     let message = format!("pool {}: removing node {}: {}", pool.spec.name, one.node, one.reason);
-    emit_pool_event(step, EventSeverity::Info, "PoolShrinks", message);
+    emit_pool_event(step, EventSeverity::Info, EventReason::PoolShrinks, message);
     Some(())
 }
 
@@ -373,7 +383,7 @@ fn keep(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<
     set_availability(step, id, Availability::Active)?;
     note(step, pool, Kind::Kept, &one.node, &one.reason);
     let message = format!("pool {}: keeping node {}: {}", pool.spec.name, one.node, one.reason);
-    emit_pool_event(step, EventSeverity::Info, "PoolKeeps", message);
+    emit_pool_event(step, EventSeverity::Info, EventReason::PoolKeeps, message);
     Some(())
 }
 
@@ -425,9 +435,9 @@ fn gone(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolStep) -> Option<
         node::delete(step, node.id, None, true).ok()?;
     }
     let (severity, what) = if expected {
-        (EventSeverity::Info, "PoolNodeGone")
+        (EventSeverity::Info, EventReason::PoolNodeGone)
     } else {
-        (EventSeverity::Warning, "PoolNodeLost")
+        (EventSeverity::Warning, EventReason::PoolNodeLost)
     };
     emit_pool_event(
         step,
@@ -446,7 +456,7 @@ fn fail(step: &mut ApplyContext<'_>, pool: &mut Pool, reason: &str) -> Option<()
         reason.clone_into(&mut pool.trouble);
         note(step, pool, Kind::Failed, "", reason);
         let message = format!("scaling of pool {} suspended: {reason}", pool.spec.name);
-        emit_pool_event(step, EventSeverity::Warning, "PoolProviderFailed", message);
+        emit_pool_event(step, EventSeverity::Warning, EventReason::PoolProviderFailed, message);
     }
     Some(())
 }
@@ -458,7 +468,7 @@ fn recover(step: &mut ApplyContext<'_>, pool: &mut Pool, reason: &str) -> Option
     clear_failures(pool);
     note(step, pool, Kind::Recovered, "", reason);
     let message = format!("scaling of pool {} resumed: {reason}", pool.spec.name);
-    emit_pool_event(step, EventSeverity::Info, "PoolProviderRecovered", message);
+    emit_pool_event(step, EventSeverity::Info, EventReason::PoolProviderRecovered, message);
     Some(())
 }
 
@@ -480,7 +490,7 @@ fn note(step: &ApplyContext<'_>, pool: &mut Pool, kind: Kind, node: &str, reason
 fn emit_pool_event(
     step: &mut ApplyContext<'_>,
     severity: EventSeverity,
-    reason: &'static str,
+    reason: EventReason,
     message: String,
 ) {
     step.event(severity, reason, EventSubject::Cluster, message);

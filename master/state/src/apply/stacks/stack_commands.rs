@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::{event::EventSeverity, instance::DesiredState};
+use skein_common::{
+    event::{EventReason, EventSeverity},
+    instance::DesiredState,
+};
 
 use super::removals;
 use crate::{
@@ -69,7 +72,7 @@ fn stop(step: &mut ApplyContext<'_>, command: &StackCommand) -> Result<(), Rejec
         stops::set_timeout(step, service.id, command.timeout);
         if stops::stop(step, service.id) {
             let message = format!("service {} is being stopped", service.spec.name);
-            step.service_event(EventSeverity::Info, "ServiceStopping", &service, message);
+            step.service_event(EventSeverity::Info, EventReason::ServiceStopping, &service, message);
         }
     }
     Ok(())

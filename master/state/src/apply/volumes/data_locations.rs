@@ -4,7 +4,7 @@
 
 use skein_common::{
     NodeId, Revision,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     instance::{DesiredState, Instance, Slot},
     service::Generation,
 };
@@ -125,7 +125,7 @@ pub(in crate::apply) fn move_volumes(
         }
         let (name, from, to) = (state.slot_name(&service, slot), state.node_name(from), state.node_name(to));
         let message = format!("the volumes of {name} were moved to {to}; {from} keeps a stale copy");
-        step.service_event(EventSeverity::Info, "VolumesMoved", &service, message);
+        step.service_event(EventSeverity::Info, EventReason::VolumesMoved, &service, message);
         remove_containers(step, &service, slot, change.from);
         step.put_service(service);
     }

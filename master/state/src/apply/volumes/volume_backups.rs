@@ -6,7 +6,7 @@
 
 use skein_common::{
     NodeId, ServiceId,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     instance::{DesiredState, Instance, InstancePhase, Slot},
 };
 
@@ -53,7 +53,7 @@ fn follow(
         }
         VolumeChange::BackupFailed { reason } => {
             let message = format!("failed to back up the volumes of {name}: {reason}");
-            step.service_event(EventSeverity::Warning, "VolumeBackupFailed", service, message);
+            step.service_event(EventSeverity::Warning, EventReason::VolumeBackupFailed, service, message);
             ReplicaBackups { failure: Some(failure(step, known.failure.as_ref(), reason)), ..known }
         }
         VolumeChange::Stop { cause } => {
@@ -71,7 +71,7 @@ fn follow(
         }
         VolumeChange::NotMoved { reason } => {
             let message = format!("{name} cannot fail over and is waiting for its lost node: {reason}");
-            step.service_event(EventSeverity::Warning, "NodeLossRestoreFailed", service, message);
+            step.service_event(EventSeverity::Warning, EventReason::NodeLossRestoreFailed, service, message);
             let failed_restore = Some(failure(step, known.failed_restore.as_ref(), reason));
             ReplicaBackups { failed_restore, ..known }
         }
@@ -115,7 +115,7 @@ fn restore_failed(
     let is_whole = unchanged && !known.incomplete;
     let then = if is_whole { "; it resumes with its volumes unchanged" } else { "" };
     let message = format!("failed to restore the volumes of {name}: {reason}{then}");
-    step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", service, message);
+    step.service_event(EventSeverity::Warning, EventReason::VolumeRestoreFailed, service, message);
     let failed_restore = Some(failure(step, known.failed_restore.as_ref(), reason));
     let cause = StopCause::Restore { backup, volumes, node, lost, problem: reason.to_owned() };
     let stopped_for = (!is_whole).then_some(cause);
@@ -147,7 +147,7 @@ fn settle(
         Some(_) => format!("{name} resumes on {node} and loads its backup there"),
         None => format!("the volumes of {name} were restored on {node}"),
     };
-    step.service_event(EventSeverity::Info, "VolumesRestored", service, message);
+    step.service_event(EventSeverity::Info, EventReason::VolumesRestored, service, message);
     ReplicaBackups { unread, former_copies, ..known }
 }
 
@@ -162,12 +162,12 @@ fn unread(cause: &StopCause) -> Option<String> {
 fn loaded(step: &mut ApplyContext<'_>, service: &Service, name: &str, problem: &str) {
     if problem.is_empty() {
         let message = format!("{name} has loaded its backup");
-        return step.service_event(EventSeverity::Info, "VolumesRestored", service, message);
+        return step.service_event(EventSeverity::Info, EventReason::VolumesRestored, service, message);
     }
     let message = format!(
         "{name} failed to load its backup: {problem}; it receives no traffic and is not backed up until skein volume restore {name} succeeds; add --cancel to continue with its current data"
     );
-    step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", service, message);
+    step.service_event(EventSeverity::Warning, EventReason::VolumeRestoreFailed, service, message);
 }
 
 pub(in crate::apply) fn put(
@@ -203,7 +203,7 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
         let (node, lost) = (step.state.node_name(*node), step.state.node_name(*lost));
         let message =
             format!("{name} is failing over to {node} from its latest backup, because {lost} is lost");
-        step.service_event(EventSeverity::Warning, "NodeLossRestore", service, message);
+        step.service_event(EventSeverity::Warning, EventReason::NodeLossRestore, service, message);
     }
     let running =
         step.state.instances_in(service.id, slot).filter(|instance| instance.desired == DesiredState::Run);

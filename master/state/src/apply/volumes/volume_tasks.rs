@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use skein_common::{
     NodeId, ServiceId,
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
     instance::Slot,
 };
 
@@ -48,7 +48,7 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             let Some(service) = step.state.service(*service).cloned() else { return Ok(()) };
             let name = step.state.slot_name(&service, *slot);
             let message = format!("failed to restore {name}: {reason}; its data is unchanged");
-            step.service_event(EventSeverity::Warning, "VolumeRestoreFailed", &service, message);
+            step.service_event(EventSeverity::Warning, EventReason::VolumeRestoreFailed, &service, message);
             let known = step.state.volumes().backups_of(service.id, *slot);
             let failed_restore = Some(volume_backups::failure(step, known.failed_restore.as_ref(), reason));
             volume_backups::put(step, service.id, *slot, ReplicaBackups { failed_restore, ..known });
@@ -68,7 +68,12 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         }
         VolumeEffect::Skipped { service, message } => {
             if let Some(service) = step.state.service(*service).cloned() {
-                step.service_event(EventSeverity::Warning, "VolumeFilesSkipped", &service, message.clone());
+                step.service_event(
+                    EventSeverity::Warning,
+                    EventReason::VolumeFilesSkipped,
+                    &service,
+                    message.clone(),
+                );
             }
         }
         VolumeEffect::Replicated(holders) => set_holders(step, holders.clone()),
@@ -82,7 +87,7 @@ fn set_holders(step: &mut ApplyContext<'_>, backup_holders: BackupHolders) {
     if before.backup_holders.nodes != backup_holders.nodes && !backup_holders.nodes.is_empty() {
         let names: Vec<_> = backup_holders.nodes.iter().map(|node| step.state.node_name(*node)).collect();
         let message = format!("volume backups are stored on {}", names.join(" and "));
-        step.event(EventSeverity::Info, "BackupHoldersChanged", EventSubject::Cluster, message);
+        step.event(EventSeverity::Info, EventReason::BackupHoldersChanged, EventSubject::Cluster, message);
     }
     if before.backup_holders != backup_holders {
         step.put_settings(ClusterSettings { backup_holders, ..before });
@@ -138,14 +143,14 @@ fn conclude(step: &mut ApplyContext<'_>, task: &VolumeTask) {
         (VolumeWork::Prune { .. }, TaskStep::Succeeded) if !task.problem.is_empty() => {
             step.event(
                 EventSeverity::Warning,
-                "BackupsDeletedEarly",
+                EventReason::BackupsDeletedEarly,
                 EventSubject::Cluster,
                 task.problem.clone(),
             );
         }
         (work, TaskStep::Failed) if work.replica().is_none() => {
             let message = format!("failed to {} {}: {}", work.name(), task.target, task.problem);
-            step.event(EventSeverity::Warning, "VolumeTaskFailed", EventSubject::Cluster, message);
+            step.event(EventSeverity::Warning, EventReason::VolumeTaskFailed, EventSubject::Cluster, message);
         }
         _ => {}
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use skein_common::{
     ServiceId,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     service::{AutoscalePolicy, ServiceMode, ServiceSpec},
 };
 
@@ -170,17 +170,17 @@ fn apply_decision(step: &mut ApplyContext<'_>, decision: &AutoscaleStep) {
     let name = &updated.spec.name;
     if record.from != record.replicas {
         let message = format!("service {name} scaled {}", decision.text);
-        step.service_event(EventSeverity::Info, "ServiceScaled", &updated, message);
+        step.service_event(EventSeverity::Info, EventReason::ServiceScaled, &updated, message);
     }
     if let Some(obstacle) = record.obstacle.filter(|_| record.obstacle != known_obstacle) {
         let message = format!("service {name}: {obstacle}");
-        step.service_event(EventSeverity::Warning, "ScalingStalled", &updated, message);
+        step.service_event(EventSeverity::Warning, EventReason::ScalingStalled, &updated, message);
     }
     if record.broken != was_broken {
         let (severity, reason) = if record.broken {
-            (EventSeverity::Warning, "MetricsBroken")
+            (EventSeverity::Warning, EventReason::MetricsBroken)
         } else {
-            (EventSeverity::Info, "MetricsRestored")
+            (EventSeverity::Info, EventReason::MetricsRestored)
         };
         step.service_event(severity, reason, &updated, format!("service {name}: {}", decision.text));
     }

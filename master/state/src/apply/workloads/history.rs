@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::{
     ServiceId,
-    event::{EventSeverity, EventSubject},
+    event::{EventReason, EventSeverity, EventSubject},
     instance::DesiredState,
     service::{Generation, JobPhase, rollout::Rollout},
 };
@@ -106,11 +106,11 @@ pub(in crate::apply) fn begin(
                 format!("stack {stack} is rolling back to deployment {target}, as deployment {number}");
             (
                 EventSeverity::Warning,
-                "StackRolledBack",
+                EventReason::StackRolledBack,
                 [&[message], &deploy.info.warnings[..]].concat().join("; "),
             )
         }
-        None => (EventSeverity::Info, "DeploymentStarted", format!("{deployment} started")),
+        None => (EventSeverity::Info, EventReason::DeploymentStarted, format!("{deployment} started")),
     };
     step.stack_event(stack, severity, reason, EventSubject::Cluster, message);
     store(step.state, deployment.clone());
@@ -150,9 +150,11 @@ pub(in crate::apply) fn finish(
 ) {
     let (severity, reason, what) = match result.outcome {
         DeploymentOutcome::InProgress => return,
-        DeploymentOutcome::Succeeded => (EventSeverity::Info, "DeploymentSucceeded", "succeeded"),
-        DeploymentOutcome::Failed => (EventSeverity::Warning, "DeploymentFailed", "failed"),
-        DeploymentOutcome::Superseded => (EventSeverity::Info, "DeploymentSuperseded", "was superseded"),
+        DeploymentOutcome::Succeeded => (EventSeverity::Info, EventReason::DeploymentSucceeded, "succeeded"),
+        DeploymentOutcome::Failed => (EventSeverity::Warning, EventReason::DeploymentFailed, "failed"),
+        DeploymentOutcome::Superseded => {
+            (EventSeverity::Info, EventReason::DeploymentSuperseded, "was superseded")
+        }
     };
     let because = if result.reason.is_empty() { String::new() } else { format!(": {}", result.reason) };
     let message = format!("deployment {number} of stack {stack} {what}{because}");

@@ -9,7 +9,7 @@ use skein_common::{
     ConfigId, Revision, ServiceId,
     cause::recorded::PAUSED_BY_USER,
     cluster::NetworkMode,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     service::{
         Generation, RouteAuth, ServiceSpec, lost_access_rules,
         rollout::{Rollout, RolloutControl, RolloutPhase},
@@ -64,20 +64,20 @@ pub(in crate::apply) fn control(
     let (rollout, reason, what) = match control {
         RolloutControl::Pause => {
             let reason = PAUSED_BY_USER.to_owned();
-            (Rollout { phase: RolloutPhase::Paused, reason, ..rollout }, "RolloutPaused", "paused")
+            (Rollout { phase: RolloutPhase::Paused, reason, ..rollout }, EventReason::RolloutPaused, "paused")
         }
         RolloutControl::Resume => {
             retry_failed_step(step, &service);
             let (phase, reason) = (RolloutPhase::Running, String::new());
             let running = Rollout { phase, reason, since, unfinished_since: None, ..rollout };
-            (running, "RolloutResumed", "resumed")
+            (running, EventReason::RolloutResumed, "resumed")
         }
         RolloutControl::Promote => {
             let phase = RolloutPhase::Running;
             let reason = String::new();
             let promoted =
                 Rollout { phase, promoted: true, reason, since, unfinished_since: None, ..rollout };
-            (promoted, "RolloutPromoted", "promoted")
+            (promoted, EventReason::RolloutPromoted, "promoted")
         }
         RolloutControl::Undo { .. } => return Ok(CommandOutcome::Service(id)),
     };
@@ -174,7 +174,7 @@ fn roll_back_to(
         block_dependents(step, service);
     }
     step.put_service(back.clone());
-    step.service_event(EventSeverity::Warning, "RolloutRolledBack", &back, message);
+    step.service_event(EventSeverity::Warning, EventReason::RolloutRolledBack, &back, message);
     job_updates::update_waiting_runs(step, &back);
     Ok(CommandOutcome::Service(service.id))
 }
@@ -281,24 +281,28 @@ fn decide(
     conclusion: &RolloutStep,
     rollout: Rollout,
     refused: Option<&Rejection>,
-) -> (EventSeverity, &'static str, Rollout) {
+) -> (EventSeverity, EventReason, Rollout) {
     let reason = conclusion.reason.clone();
     let (severity, event, phase) = match conclusion.verdict {
         RolloutVerdict::CanariesReady => {
-            (EventSeverity::Info, "RolloutAwaitsPromotion", RolloutPhase::AwaitingPromotion)
+            (EventSeverity::Info, EventReason::RolloutAwaitsPromotion, RolloutPhase::AwaitingPromotion)
         }
         RolloutVerdict::Promote => {
             let promoted = Rollout { phase: RolloutPhase::Running, promoted: true, ..rollout };
-            return (EventSeverity::Info, "RolloutPromoted", promoted);
+            return (EventSeverity::Info, EventReason::RolloutPromoted, promoted);
         }
-        RolloutVerdict::Complete => (EventSeverity::Info, "RolloutCompleted", RolloutPhase::Completed),
-        RolloutVerdict::Pause => (EventSeverity::Warning, "RolloutPaused", RolloutPhase::Paused),
-        RolloutVerdict::Continue => (EventSeverity::Warning, "RolloutFailing", RolloutPhase::Running),
+        RolloutVerdict::Complete => {
+            (EventSeverity::Info, EventReason::RolloutCompleted, RolloutPhase::Completed)
+        }
+        RolloutVerdict::Pause => (EventSeverity::Warning, EventReason::RolloutPaused, RolloutPhase::Paused),
+        RolloutVerdict::Continue => {
+            (EventSeverity::Warning, EventReason::RolloutFailing, RolloutPhase::Running)
+        }
         RolloutVerdict::RollBack => {
             let reason =
                 refused.map_or(reason.clone(), |refusal| format!("{reason}; cannot go back: {refusal}"));
             let paused = Rollout { phase: RolloutPhase::Paused, reason, ..rollout };
-            return (EventSeverity::Warning, "RolloutPaused", paused);
+            return (EventSeverity::Warning, EventReason::RolloutPaused, paused);
         }
     };
     (severity, event, Rollout { phase, reason, ..rollout })

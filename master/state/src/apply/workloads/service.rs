@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use skein_common::{
     FieldViolation, Revision, ServiceId, Timestamp,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     service::{Generation, JobPhase, JobRun, ScheduleState, ServiceMode, ServiceSpec, rollout::Rollout},
 };
 
@@ -97,7 +97,7 @@ pub(in crate::apply) fn insert(
     };
     let message = format!("service {} created: {}", spec.name, wanted(spec));
     step.put_service(service.clone());
-    step.service_event(EventSeverity::Info, "ServiceCreated", &service, message);
+    step.service_event(EventSeverity::Info, EventReason::ServiceCreated, &service, message);
 }
 
 pub(in crate::apply) fn job_run(generation: Generation, at: Timestamp, origin: SpecOrigin) -> JobRun {
@@ -182,7 +182,7 @@ pub(in crate::apply) fn replace(
         service.job = service.job.map(|run| job_run(run.generation, at, origin));
     }
     step.put_service(service.clone());
-    step.service_event(EventSeverity::Info, "ServiceUpdated", &service, message);
+    step.service_event(EventSeverity::Info, EventReason::ServiceUpdated, &service, message);
     job_updates::update_waiting_runs(step, &service);
     true
 }
@@ -236,7 +236,7 @@ pub(in crate::apply) fn scale(
     let service = Service { autoscale, spec: Arc::new(spec), updated_at: step.state.time, ..service };
     step.put_service(service.clone());
     if before != replicas {
-        step.service_event(EventSeverity::Info, "ServiceScaled", &service, message);
+        step.service_event(EventSeverity::Info, EventReason::ServiceScaled, &service, message);
     }
     if replicas > 0 {
         stops::resume(step, id)?;
@@ -259,7 +259,7 @@ pub(in crate::apply) fn delete(
     let message = format!("service {} is being deleted", service.spec.name);
     early_success::accept(step, id);
     step.put_service(service.clone());
-    step.service_event(EventSeverity::Info, "ServiceDeleting", &service, message);
+    step.service_event(EventSeverity::Info, EventReason::ServiceDeleting, &service, message);
     // The runs of a schedule are deleted with it.
     let runs: Vec<_> = step.state.runs_of(id).map(|run| run.id).collect();
     for run in runs {
@@ -417,7 +417,7 @@ pub(in crate::apply) fn finish_deletion(step: &mut ApplyContext<'_>, id: Service
     }
     step.drop_service(id);
     let message = format!("service {} deleted", service.spec.name);
-    step.service_event(EventSeverity::Info, "ServiceDeleted", &service, message);
+    step.service_event(EventSeverity::Info, EventReason::ServiceDeleted, &service, message);
 }
 
 fn exists(name: &str) -> Rejection {

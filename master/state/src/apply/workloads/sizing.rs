@@ -4,7 +4,12 @@
 
 use std::sync::Arc;
 
-use skein_common::{NodeId, ServiceId, event::EventSeverity, instance::Instance, service::ServiceSpec};
+use skein_common::{
+    NodeId, ServiceId,
+    event::{EventReason, EventSeverity},
+    instance::Instance,
+    service::ServiceSpec,
+};
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext},
@@ -55,7 +60,7 @@ fn raise_limit(step: &mut ApplyContext<'_>, id: ServiceId, limit: RaisedLimit) {
     let (name, from, to) = (&service.spec.name, before >> 20, limit.bytes >> 20);
     let message =
         format!("service {name} ran out of memory; its limit was raised from {from} MiB to {to} MiB");
-    step.service_event(EventSeverity::Warning, "MemoryLimitRaised", &service, message);
+    step.service_event(EventSeverity::Warning, EventReason::MemoryLimitRaised, &service, message);
     step.put_service(Arc::unwrap_or_clone(service));
 }
 
@@ -88,7 +93,7 @@ fn set_pressure(step: &mut ApplyContext<'_>, id: NodeId, pressure: NodePressure)
     let name = &node.description.name;
     let Some((kind, _)) = pressure.shortage else {
         let message = format!("node {name} is no longer overloaded");
-        return step.node_event(EventSeverity::Info, "NodeRelieved", &node, message);
+        return step.node_event(EventSeverity::Info, EventReason::NodeRelieved, &node, message);
     };
     let running = step.state.instances_on(id).filter(|instance| instance.occupies().is_some());
     let load = |one: &Instance| Some(step.state.sizing(one.service)?.load.of(one.slot).get(kind));
@@ -97,7 +102,7 @@ fn set_pressure(step: &mut ApplyContext<'_>, id: NodeId, pressure: NodePressure)
     let user =
         largest.map_or_else(|| "processes outside of Skein".to_owned(), |one| step.state.instance_name(one));
     let message = format!("node {name} is short of {kind}; the largest share is used by {user}");
-    step.node_event(EventSeverity::Warning, "NodeOverloaded", &node, message);
+    step.node_event(EventSeverity::Warning, EventReason::NodeOverloaded, &node, message);
     // Relief may involve any service, so the planner needs a full pass.
     step.changes.push(StateChange::Settings(Arc::clone(&step.state.settings)));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use skein_common::{
     ServiceId,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     service::{JobPhase, ScheduleState},
 };
 
@@ -65,7 +65,7 @@ pub(in crate::apply) fn resume(step: &mut ApplyContext<'_>, id: ServiceId) -> Re
     }
     step.put_service(service.clone());
     let message = format!("service {} started", service.spec.name);
-    step.service_event(EventSeverity::Info, "ServiceStarted", &service, message);
+    step.service_event(EventSeverity::Info, EventReason::ServiceStarted, &service, message);
     Ok(true)
 }
 

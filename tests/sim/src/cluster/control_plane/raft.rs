@@ -126,7 +126,7 @@ impl SimCluster {
     /// Counts events and planned actions, because a seed tests only what happens in it.
     fn count(&mut self, command: &Command, applied: &AppliedCommand) {
         let events = applied.changes.iter().filter_map(|change| match change {
-            StateChange::Event(event) => Some(&*event.reason),
+            StateChange::Event(event) => Some(event.reason.as_str()),
             _ => None,
         });
         let changes = match &command.kind {

@@ -1,6 +1,10 @@
 //! Withdraws a node on which containers do not work, and restores it.
 
-use skein_common::{NodeId, event::EventSeverity, node::Node};
+use skein_common::{
+    NodeId,
+    event::{EventReason, EventSeverity},
+    node::Node,
+};
 
 use crate::{
     apply::{ApplyCommandResult, ApplyContext, node_available},
@@ -17,10 +21,10 @@ pub(crate) fn apply(step: &mut ApplyContext<'_>, id: NodeId, cause: Option<&str>
     let name = &node.description.name;
     if let Some(cause) = cause {
         let message = format!("node {name} receives no new instances or traffic: {cause}");
-        step.node_event(EventSeverity::Warning, "NodeWithdrawn", &node, message);
+        step.node_event(EventSeverity::Warning, EventReason::NodeWithdrawn, &node, message);
     } else {
         let message = format!("node {name} receives instances and traffic again");
-        step.node_event(EventSeverity::Info, "NodeRestored", &node, message);
+        step.node_event(EventSeverity::Info, EventReason::NodeRestored, &node, message);
         node_available::apply(step, id, "was restored");
     }
     Ok(CommandOutcome::Done)

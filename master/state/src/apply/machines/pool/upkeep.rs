@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skein_common::{
     NodeId, PoolId,
-    event::EventSeverity,
+    event::{EventReason, EventSeverity},
     node::{Availability, Liveness, maintenance::DrainedBy},
     placement::constraint::POOL_LABEL,
     pool::{
@@ -210,7 +210,7 @@ pub(super) fn discard(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolSt
         (record.phase, record.phase_at) = (PoolPhase::Deleting, step.state.time);
         record.reason.clone_from(&one.reason);
         let message = format!("pool {}: node {} is lost: {}", pool.spec.name, one.node, one.reason);
-        emit_pool_event(step, EventSeverity::Warning, "PoolNodeLost", message);
+        emit_pool_event(step, EventSeverity::Warning, EventReason::PoolNodeLost, message);
     }
     Some(())
 }
@@ -228,7 +228,7 @@ pub(super) fn vanish(step: &mut ApplyContext<'_>, pool: &mut Pool, one: &PoolSte
     node::liveness::judge(step, verdict.as_slice()).ok()?;
     record.vanished = true;
     let message = format!("pool {}: node {} is lost, but is kept: {}", pool.spec.name, one.node, one.reason);
-    emit_pool_event(step, EventSeverity::Warning, "PoolNodeLost", message);
+    emit_pool_event(step, EventSeverity::Warning, EventReason::PoolNodeLost, message);
     Some(())
 }
 
@@ -246,7 +246,7 @@ pub(super) fn report(
         emit_pool_event(
             step,
             EventSeverity::Warning,
-            "PoolBlocked",
+            EventReason::PoolBlocked,
             format!("pool {}: {reason}", pool.spec.name),
         );
     }

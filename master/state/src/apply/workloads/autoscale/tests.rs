@@ -64,7 +64,7 @@ fn number(cluster: &Cluster, id: ServiceId) -> u32 {
 }
 
 fn reasons(cluster: &Cluster) -> Vec<&str> {
-    cluster.state.events().map(|event| &*event.reason).collect()
+    cluster.state.events().map(|event| event.reason.as_str()).collect()
 }
 
 #[test]
