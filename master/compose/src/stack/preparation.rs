@@ -3,7 +3,7 @@
 //! Invariant: the CLI and the masters only collect [`DeploymentFacts`]. [`Stack::prepare`] is the only list of steps, so
 //! the same files give the same specs on both paths.
 //!
-//! See `image_pins` for the images, which are resolved afterward.
+//! See `image_pins` for the images, which are resolved afterward, and `legacy` for the steps for earlier releases.
 
 use std::collections::BTreeSet;
 
@@ -76,18 +76,14 @@ impl Stack {
         if Capability::FreePorts.is_enabled_at(*level) {
             warnings.extend(self.choose_ports(deployed, used_ports));
         }
-        warnings.extend(self.reinterpreted_values(deployed));
-        warnings.extend(self.keep_own_processes(deployed, stored_file, *level));
-        warnings.extend(self.keep_ipv4_only(deployed, stored_file, *level));
-        self.keep_balanced_ranges(deployed, *level);
+        // This compares ports with the deployed ones, so their modes and numbers must be final.
+        warnings.extend(self.keep_legacy_meanings(deployed, stored_file, *level));
         self.keep_restarts(deployed);
         warnings.extend(self.complete_restart_policies(deployed, *level));
         self.reserve_names(deployed);
-        self.keep_volume_affinities(running);
-        if !Capability::DataGroups.is_enabled_at(*level) {
-            self.add_volume_affinities();
-        }
-        self.keep_script_modes(running);
+        // This compares affinities with the deployed ones, so an ignored `pid` must have lost its affinity by now.
+        self.keep_legacy_defaults(running, *level);
+        // Last, because it lifts loopback limits that the files or the steps above have set.
         warnings.extend(self.keep_open_ports(deployed, *has_history));
         Ok(())
     }

@@ -303,7 +303,7 @@ fn required_by<'s>(
     found
 }
 
-const fn on_node_of(service: String) -> Affinity {
+pub(super) const fn on_node_of(service: String) -> Affinity {
     Affinity { service, key: TopologyKey::Node, direction: AffinityKind::Near, weight: None }
 }
 
@@ -334,16 +334,6 @@ pub fn shared_volumes(services: &[StackService]) -> impl Iterator<Item = String>
 }
 
 impl Stack {
-    /// For masters before version 0.5, which do not keep the users of a project's data on one node.
-    pub(crate) fn add_volume_affinities(&mut self) {
-        for StackService { spec, volumes_from, .. } in &mut self.services {
-            let mut rules: Vec<_> = volumes_from.iter().cloned().map(on_node_of).collect();
-            rules.dedup();
-            rules.retain(|rule| !spec.placement.affinities.contains(rule));
-            spec.placement.affinities.extend(rules);
-        }
-    }
-
     /// # Errors
     /// When `volumes_from` would yield an empty volume, because a service that is not selected has not shared its own.
     pub fn check_volumes_from(&self, deployed: &DeployedSpecs) -> Result<(), Vec<Diagnostic>> {

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use serde_json::Value as Json;
 use skein_common::{
     placement::Affinity,
-    service::{ContainerSpec, REPLICA_PORTS_LABEL, ServiceSpec},
+    service::{ContainerSpec, ServiceSpec},
 };
 use skein_master_state::Capability;
 
-use super::{Stack, image_pins::DeployedSpecs};
 use crate::{
     StackService,
     diagnostic::{Diagnostic, Severity},
+    stack::{Stack, image_pins::DeployedSpecs},
 };
 
 impl Stack {
@@ -87,23 +87,6 @@ impl Stack {
             service.spec.networking.ipv6 = false;
         }
         Some(Diagnostic { severity: Severity::Warning, ..found })
-    }
-
-    /// Keeps balancing the port ranges that are deployed that way, because clients may use only one of the ports.
-    pub(crate) fn keep_balanced_ranges(&mut self, deployed: &DeployedSpecs, level: u32) {
-        for StackService { spec, .. } in &mut self.services {
-            let before = deployed.get(&spec.name);
-            let ranges = spec.ports.iter().filter_map(|port| {
-                let range =
-                    spec.replica_range(port).filter(|_| Capability::ReplicaPorts.is_enabled_at(level))?;
-                let was_balanced =
-                    before.is_some_and(|old| old.ports.contains(port) && old.replica_range(port).is_none());
-                (!was_balanced).then(|| format!("{}-{}/{}", range.start(), range.end(), port.protocol))
-            });
-            let list = Vec::from_iter(ranges.collect::<BTreeSet<_>>()).join(",");
-            spec.labels.remove(REPLICA_PORTS_LABEL);
-            spec.labels.extend((!list.is_empty()).then(|| (REPLICA_PORTS_LABEL.to_owned(), list)));
-        }
     }
 
     /// Keeps the affinity that `volumes_from` used to add, because its removal would replace the running containers.
