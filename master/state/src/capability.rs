@@ -153,30 +153,20 @@ capabilities! {
     SIXTH {
         /// A webhook receiver can send chat messages.
         ChatReceivers,
-    }
-    SIXTH {
         /// A container can join the process namespace of another service.
         SharedProcesses,
         /// Each port of a range can lead to one replica.
         ReplicaPorts,
-    }
-    SIXTH {
         /// Instances can have IPv6 addresses.
         Ipv6,
-    }
-    SIXTH {
         /// A move of volumes includes the anonymous ones.
         AnonymousVolumeMoves,
-    }
-    SIXTH {
         /// Others can publish the ports of a stopped service or a finished command.
         ReleasedPorts,
         /// A one-off command can share the names of its service.
         RunAliases,
         /// A port whose number a deployment has chosen does not make its service a server.
         FreePorts,
-    }
-    SIXTH {
         /// The containers of a new service see the addresses of their clients.
         ClientAddresses,
         /// The nodes of a new cluster store the keys of routes on disk.
@@ -189,8 +179,6 @@ capabilities! {
         ScalingObstacles,
         /// A project that is deployed from a node mounts its paths in place.
         ProjectHomes,
-    }
-    SIXTH {
         /// The cluster's schedule backs up services without a policy, including the host paths of projects.
         ImplicitBackups,
         /// A command can carry its caller's token, which is checked when the command is applied.
@@ -244,26 +232,21 @@ pub enum AgentCapability {
     ClusterRepository,
 }
 
-impl AgentCapability {
-    /// The releases 0.x that count as lacking it; `None` = agents announce it.
-    const fn missing_in(self) -> Option<RangeInclusive<u32>> {
-        match self {
-            Self::VolumeTasks
-            | Self::ExtendedVolumeTasks
-            | Self::ImageTasks
-            | Self::StorageSurveys
-            | Self::MultiplexedLogs => None,
-            Self::ProjectSettings => Some(1..=3),
-            Self::ClientAddresses
-            | Self::Signals
-            | Self::HomeVolumes
-            | Self::AnonymousVolumeCopies
-            | Self::ClusterRepository => Some(1..=5),
-            // These serve projects, which earlier agents do not run.
-            Self::ProcessControl | Self::WritableProjectFiles => Some(4..=4),
-        }
-    }
-}
+/// The capabilities that were released without a flag in `Hello`, and the releases 0.x that count as lacking them.
+///
+/// This list is closed. A version is only a guess: a development build has the number of an earlier release, and a
+/// version that cannot be parsed counts as current.
+const UNANNOUNCED: &[(AgentCapability, RangeInclusive<u32>)] = &[
+    (AgentCapability::ProjectSettings, 1..=3),
+    // These two serve projects, which earlier agents do not run.
+    (AgentCapability::ProcessControl, 4..=4),
+    (AgentCapability::WritableProjectFiles, 4..=4),
+    (AgentCapability::ClientAddresses, 1..=5),
+    (AgentCapability::Signals, 1..=5),
+    (AgentCapability::HomeVolumes, 1..=5),
+    (AgentCapability::AnonymousVolumeCopies, 1..=5),
+    (AgentCapability::ClusterRepository, 1..=5),
+];
 
 /// What one agent can do.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -290,8 +273,8 @@ impl AgentCapabilities {
 
     #[must_use]
     pub fn supports(&self, capability: AgentCapability) -> bool {
-        match capability.missing_in() {
-            Some(releases) => self.release.is_none_or(|release| !releases.contains(&release)),
+        match UNANNOUNCED.iter().find(|(listed, _)| *listed == capability) {
+            Some((_, releases)) => self.release.is_none_or(|release| !releases.contains(&release)),
             None => self.announced.contains(&capability),
         }
     }
@@ -324,6 +307,14 @@ mod tests {
                 is_supported,
                 "{version}"
             );
+        }
+    }
+
+    #[test]
+    fn no_capability_after_version_0_6_is_inferred_from_the_version() {
+        let agent = AgentCapabilities::of_version("0.6.0");
+        for (capability, _) in UNANNOUNCED {
+            assert!(agent.supports(*capability), "announce {capability:?} in Hello");
         }
     }
 
