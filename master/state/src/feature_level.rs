@@ -27,8 +27,10 @@ impl FeatureLevel {
     pub const FIFTH: Self = Self(5);
     /// Version 0.6: projects keep their containers and their directories, and containers see their clients.
     pub const SIXTH: Self = Self(6);
+    /// Version 0.7: the masters finish the workflows that a client starts.
+    pub const SEVENTH: Self = Self(7);
     /// The highest level that this build supports.
-    pub const NEWEST: Self = Self::SIXTH;
+    pub const NEWEST: Self = Self::SEVENTH;
     /// The level from which a cluster is upgraded to [`Self::NEWEST`].
     pub const PREVIOUS: Self = Self(Self::NEWEST.0 - 1);
 
@@ -46,7 +48,8 @@ impl FeatureLevel {
             3 => "0.3",
             4 => "0.4",
             5 => "0.5",
-            _ => "0.6",
+            6 => "0.6",
+            _ => "0.7",
         }
     }
 
