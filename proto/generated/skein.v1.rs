@@ -19216,6 +19216,9 @@ pub struct ReadComposeRequest {
     /// Swarm does. A project cannot be read as Swarm does until it has been removed.
     #[prost(enumeration = "ComposeDialect", tag = "5")]
     pub dialect: i32,
+    /// Without a dialect, reads a stack that has no services as a project. Masters before 0.7 ignore it.
+    #[prost(bool, tag = "6")]
+    pub prefer_project: bool,
 }
 /// If any finding is an error, only `findings` is set.
 #[derive(Debug)]
@@ -19299,7 +19302,8 @@ pub enum ComposeDialect {
     Unspecified = 0,
     /// As `docker stack deploy` reads it.
     Swarm = 1,
-    /// As `docker compose` reads it. An uploaded file can mount only the relative paths that its export lists.
+    /// As `docker compose` reads it. An uploaded file can mount the relative paths that its export lists and, unless the
+    /// project has files from a checkout, writable directories that start empty.
     Project = 2,
 }
 impl ComposeDialect {

@@ -3,7 +3,10 @@
 use skein_common::service::ServiceSpec;
 use skein_proto::{
     MAX_DEPLOYMENT_BYTES,
-    v1::{self, DeploymentOutcome, stack_service_client::StackServiceClient},
+    v1::{
+        self, DeploymentOutcome, console_service_client::ConsoleServiceClient,
+        stack_service_client::StackServiceClient,
+    },
 };
 use tonic::{Code, Status};
 
@@ -209,6 +212,47 @@ async fn a_project_is_never_read_as_swarm_does() {
         let rejected = deploy(&admin, request).await.unwrap_err();
         assert!(rejected.message().contains(error), "{rejected}");
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_new_stack_is_read_as_a_project_on_request() {
+    use v1::ComposeDialect::{Project, Swarm, Unspecified};
+    let cluster = SecuredCluster::start().await;
+    let mut client = StackServiceClient::new(log_in(&cluster, v1::Role::Admin).await);
+    for (stack, dialect, prefer_project, expected) in [
+        ("a", Unspecified, false, (Swarm, true)),
+        ("a", Unspecified, true, (Swarm, false)),
+        ("b", Swarm, true, (Swarm, false)),
+        ("c", Unspecified, true, (Project, false)),
+    ] {
+        let file = in_dialect(dialect, "services: { seed: { image: nginx } }");
+        let mut request = v1::DeployStackRequest { stack: stack.to_owned(), ..file };
+        request.compose.as_mut().unwrap().prefer_project = prefer_project;
+        let response = client.deploy_stack(request).await.unwrap().into_inner();
+        let warns = response.warnings.concat().contains("restart even after they succeed");
+        assert_eq!((response.deployment.unwrap().dialect(), warns), expected, "{stack} {prefer_project}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_mounts_only_the_paths_that_can_start_empty() {
+    let cluster = SecuredCluster::start().await;
+    let admin = log_in(&cluster, v1::Role::Admin).await;
+    let read = async |mounts: &str| {
+        let file = format!("name: shop\nservices: {{ web: {{ <<: *a, volumes: ['{mounts}'] }} }}");
+        let request = in_dialect(v1::ComposeDialect::Project, &file).compose.unwrap();
+        let response = ConsoleServiceClient::new(admin.clone()).read_compose(request).await.unwrap();
+        response.into_inner().findings.into_iter().map(|one| one.message).collect::<String>()
+    };
+    let accepted = read("./data:/d").await;
+    assert!(accepted.contains("./data is stored in the volume shop_project.data"), "{accepted}");
+    for mounts in ["./data:/d:ro", "./password.txt:/p", ".:/app", "../data:/d", "./a:/a', './a/b:/b"] {
+        assert!(read(mounts).await.contains("cannot send a path"), "{mounts}");
+    }
+    deploy(&admin, web("")).await.unwrap();
+    assert!(read("./data:/d").await.contains("cannot send a path"));
     cluster.stop().await;
 }
 

@@ -7,7 +7,7 @@ use std::{io, path::Path};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use skein_common::{placement::constraint::ROLE_LABEL, service::MountKind};
 use skein_compose::{
-    ComposeInput, ComposeSource, Diagnostic, MissingFiles, Severity, Stack, StackService,
+    ComposeInput, ComposeSource, Diagnostic, MissingFiles, ProjectPath, Severity, Stack, StackService,
     input::encoding,
     project::{self, ProjectOptions},
     stack::{
@@ -67,9 +67,68 @@ fn parse_and_prepare(
     }
     let facts = deployment_facts(state, &stack.name);
     let mut warnings = Vec::new();
+    if request.dialect() == ComposeDialect::Unspecified && !stack.is_project && facts.deployed.is_empty() {
+        warnings.extend(restart_warning(&stack));
+    }
+    if !has_checkout(state, &stack.name) {
+        warnings.extend(accept_empty_directories(&mut stack, request));
+    }
     stack.prepare(&facts, &mut warnings)?;
     stack.warnings.extend(warnings);
     Ok((stack, facts.deployed))
+}
+
+/// Files that were written for `docker compose` often have a command that must run only once.
+fn restart_warning(stack: &Stack) -> Option<Diagnostic> {
+    let service = stack.services.iter().find(|one| one.has_default_restart && !one.spec.mode.is_job())?;
+    let message = "this new stack is read as Swarm does, so services without a restart policy restart even after they \
+                   succeed: to run a command once, set deploy.restart_policy.condition, or use the project dialect";
+    Some(warning(stack, service, "spec", message.to_owned()))
+}
+
+fn warning(stack: &Stack, service: &StackService, field: &str, message: String) -> Diagnostic {
+    Diagnostic { severity: Severity::Warning, ..stack.diagnostic_for_field(service, field, message) }
+}
+
+fn is_swarm_stack(state: &ClusterState, stack: &str) -> bool {
+    state.services_of_stack(stack).next().is_some() && !state.is_project(stack)
+}
+
+/// Whether the stack's relative paths may refer to a directory with content, which an upload lacks.
+fn has_checkout(state: &ClusterState, stack: &str) -> bool {
+    let mut mounts = state.services_of_stack(stack).flat_map(|one| &one.spec.container.mounts);
+    mounts.any(|mount| mount.options.files.as_deref().is_some_and(|reference| !reference.is_empty()))
+        || state.volumes().project_home(stack).is_some()
+        || is_swarm_stack(state, stack)
+}
+
+/// Treats writable directories as `skein compose up` does if the checkout lacks them. Returns a warning for each mount.
+fn accept_empty_directories(stack: &mut Stack, request: &ReadComposeRequest) -> Vec<Diagnostic> {
+    let empty: Vec<_> =
+        stack.paths.iter().filter(|path| has_nothing_to_send(path, stack, request)).cloned().collect();
+    let mut warnings = Vec::new();
+    for ProjectPath { key, name, .. } in empty {
+        stack.set_files(&name, "");
+        for service in &stack.services {
+            if let Some(index) = service.spec.container.mounts.iter().position(|mount| mount.source == name) {
+                let message = format!(
+                    "{key} is stored in the volume {name}, which starts as an empty directory unless it exists: if \
+                     you have files there, deploy them with skein compose up instead"
+                );
+                warnings.push(warning(stack, service, &format!("spec.container.mounts[{index}]"), message));
+            }
+        }
+    }
+    warnings
+}
+
+/// Nested paths need their mount points sent, and a path outside the project may be shared with another one.
+fn has_nothing_to_send(path: &ProjectPath, stack: &Stack, request: &ReadComposeRequest) -> bool {
+    let uploaded = request.files.keys().map(|name| Path::new(UPLOAD).join(name));
+    let mounted = stack.paths.iter().filter(|other| other.name != path.name).map(|other| other.local.clone());
+    let overlaps =
+        uploaded.chain(mounted).any(|other| other.starts_with(&path.local) || path.local.starts_with(&other));
+    path.reference.is_none() && path.holds_data && path.key.starts_with("./") && !overlaps
 }
 
 fn deployment_facts(state: &ClusterState, stack: &str) -> DeploymentFacts {
@@ -131,12 +190,23 @@ fn parse(request: &ReadComposeRequest, state: &ClusterState) -> Result<Stack, Ve
         (_, Some(name)) => {
             project::read(&ComposeInput { stack: Some(&name), ..input }, &ProjectOptions::default())?
         }
+        (ComposeDialect::Unspecified, None)
+            if request.prefer_project && !targets_swarm_stack(&input, state) =>
+        {
+            project::read(&input, &ProjectOptions::default())?
+        }
         (_, None) => skein_compose::read(&input)?,
     };
     if request.stack.is_empty() && root.ends_with(&stack.name) {
         return Err(file_error(first, "the stack has no name: enter one, or add name: to the file"));
     }
     Ok(stack)
+}
+
+/// The dialects can derive different names from the same files.
+fn targets_swarm_stack(input: &ComposeInput<'_>, state: &ClusterState) -> bool {
+    let as_project = project::name(input, &ProjectOptions::default()).ok().map(|(_, stack)| stack);
+    [project::target_stack(input), as_project].iter().flatten().any(|name| is_swarm_stack(state, name))
 }
 
 /// The error for a file that would give a project the meaning that Swarm gives it.

@@ -192,7 +192,9 @@ fn check_secrets(secrets: &[ConfigSpec], found: &mut Violations) {
 
 /// Identifies uploaded files and how they are read. They may contain secrets, so the result must not be stored.
 pub(super) fn upload_digest(upload: &v1::ReadComposeRequest) -> Digest {
-    let v1::ReadComposeRequest { files, compose_files, stack, variables, dialect } = upload;
+    // A retry may reach a master of 0.6, which does not know `prefer_project`.
+    let v1::ReadComposeRequest { files, compose_files, stack, variables, dialect, prefer_project: _ } =
+        upload;
     let files: BTreeMap<_, _> = files.iter().map(|(name, content)| (name, digest(content))).collect();
     let variables: BTreeMap<_, _> = variables.iter().collect();
     digest(&rmp_serde::to_vec(&(files, compose_files, stack, variables, dialect)).unwrap_or_default())
