@@ -4513,7 +4513,8 @@ pub struct NodeCondition {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
     /// Unreachable, Isolated, NetworkUnavailable, NetworkBroken, NameServerDown, DiskUnusable, Withdrawn, ClockSkew,
-    /// SharedNetworkInUse, EngineUnresponsive, PortInUse, ClientAddressesHidden or Duplicate. Later versions may add types.
+    /// SharedNetworkInUse, EngineUnresponsive, PortInUse, ClientAddressesHidden, Unprivileged or Duplicate. Later versions
+    /// may add types.
     #[prost(string, tag = "2")]
     pub r#type: ::prost::alloc::string::String,
     /// Whether requests fail because of it.
@@ -7150,7 +7151,8 @@ pub struct ServiceSpec {
     /// Unique in the cluster: 1 to 63 characters from a-z A-Z 0-9 _ . -, starting with a letter or digit.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// User-defined labels.
+    /// Labels. Those that start with skein. or io.skein. can change how Skein treats the service, so keep them when you
+    /// replace this map.
     #[prost(map = "string, string", tag = "2")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -14232,6 +14234,9 @@ pub struct NodeChecks {
     /// Why the node cannot pass the addresses of clients to containers. Empty if it can, or has no routed network.
     #[prost(string, tag = "88")]
     pub client_address_error: ::prost::alloc::string::String,
+    /// The agent may not change the machine's network, so the engine resolves service names instead of its name server.
+    #[prost(bool, tag = "89")]
+    pub unprivileged: bool,
 }
 /// A problem that a node has found on its own machine.
 #[derive(Debug)]
