@@ -71,7 +71,7 @@ pub use propose::{LEADER_TIMEOUT, ProposeError};
 pub use raft_server::RaftServer;
 pub use read::ReadError;
 pub use state_comparison::{ReplaceStateError, StateComparison};
-pub use status::{ClusterStatus, Member, Role};
+pub use status::{ClusterStatus, Member, MemberHealth, Role};
 pub use upgrade::MemberVersion;
 
 pub use crate::raft::{

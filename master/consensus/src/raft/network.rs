@@ -45,6 +45,7 @@ use super::{
 };
 
 mod commit_notices;
+pub(crate) mod health;
 pub mod peers;
 mod round_trip;
 
@@ -185,6 +186,7 @@ impl NetStreamAppend<TypeConfig> for PeerConnection {
             let mut request = Request::new(requests);
             request.metadata_mut().insert(CLOCK_KEY, clock::now().unix_ms().into());
             self.peers.write_round_trip(request.metadata_mut());
+            self.peers.write_health(request.metadata_mut());
             let answers =
                 self.call(option.hard_ttl().max(ANSWER_TIMEOUT), client.append_entries(request)).await?;
             let state = Some(AppendResponseStream { answers, sent, received: 0, lane, peer });

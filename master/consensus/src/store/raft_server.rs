@@ -214,6 +214,7 @@ impl RaftService for RaftServer {
         let leader = self.admit(request.metadata())?;
         self.store.0.peers.read_clock(leader, request.metadata());
         self.store.0.peers.read_round_trip(request.metadata());
+        self.store.0.peers.read_health(request.metadata());
         let refused = Arc::new(Mutex::new(None));
         let requests = AppendRequestStream {
             wire: request.into_inner(),

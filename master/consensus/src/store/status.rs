@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use super::Store;
+pub use crate::raft::network::health::MemberHealth;
 
 /// A member's role in consensus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub struct Member {
     pub state_differs: bool,
     /// The round-trip time of a heartbeat. Only the leader knows this.
     pub round_trip: Option<Duration>,
+    /// `None` = unknown, as under a leader before version 0.7.
+    pub health: Option<MemberHealth>,
 }
 
 /// The control plane as one master sees it. Unknown indexes are zero.
@@ -84,6 +87,7 @@ impl Store {
                 matched: matched(*id).or_else(|| metrics.last_log_index.filter(|_| *id == metrics.id)),
                 state_differs: differing.contains(&node.name),
                 round_trip: self.0.peers.round_trip(*id).filter(|_| leadership.is_self),
+                health: self.0.peers.health(*id, leadership.leader_id),
             })
             .collect();
         let waits_to_be_added = members.is_empty() && self.0.identity.formation().is_none();

@@ -10,7 +10,7 @@ use skein_common::{
     node::Node,
     service::CronCalendar,
 };
-use skein_master_consensus::store::{Member, Role};
+use skein_master_consensus::store::{Member, MemberHealth, Role};
 use skein_master_planner::{
     disruption::Purpose,
     orchestrator::{
@@ -394,6 +394,12 @@ pub fn member(member: &Member, leader: Option<&str>) -> v1::Member {
         matched_index: member.matched,
         state_differs: member.state_differs,
         round_trip: member.round_trip.map(duration_to_wire),
+        health: i32::from(match member.health {
+            None => v1::MemberHealth::Unspecified,
+            Some(MemberHealth::Healthy) => v1::MemberHealth::Healthy,
+            Some(MemberHealth::Lagging) => v1::MemberHealth::Lagging,
+            Some(MemberHealth::Unreachable) => v1::MemberHealth::Unreachable,
+        }),
     }
 }
 

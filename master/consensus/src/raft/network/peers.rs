@@ -29,7 +29,10 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::round_trip::RoundTrip;
+use super::{
+    health::{HealthAssessment, MemberHealth, MemberProgress},
+    round_trip::RoundTrip,
+};
 use crate::raft::{
     MemberNode, TypeConfig,
     codec::{self, FrameKind, VoteMessage, VoteReply},
@@ -48,6 +51,8 @@ pub const EMPTY_KEY: &str = "skein-empty";
 pub const CLOCK_KEY: &str = "skein-clock";
 /// The longest round-trip time that the leader measures, in milliseconds. Sent with its heartbeats.
 const ROUND_TRIP_KEY: &str = "skein-round-trip";
+/// The leader's [`HealthAssessment`]. Sent with its heartbeats since version 0.7.
+const HEALTH_KEY: &str = "skein-health";
 
 /// Largest message between masters: a replication message is kept near 2 MiB, but one command may
 /// be as large as [`crate::store::MAX_COMMAND_BYTES`].
@@ -92,6 +97,7 @@ pub struct Peers {
     clocks: Arc<Mutex<BTreeMap<u64, (Timestamp, Instant)>>>,
     /// Followers make few calls, so they rely on the leader's measurement.
     reported_round_trip: RoundTrip,
+    health: Arc<Mutex<HealthAssessment>>,
     /// Drives all connections, whichever task uses them first.
     pub runtime: Handle,
 }
@@ -179,6 +185,7 @@ impl Peers {
             metrics: Arc::default(),
             clocks: Arc::default(),
             reported_round_trip: RoundTrip::default(),
+            health: Arc::default(),
             runtime: Handle::current(),
         }
     }
@@ -263,6 +270,46 @@ impl Peers {
         {
             self.reported_round_trip.record(Duration::from_millis(ms.into()));
         }
+    }
+
+    /// Assesses the members, and adds the result to a heartbeat.
+    pub fn write_health(&self, metadata: &mut MetadataMap) {
+        let Some(metrics) = self.metrics.get() else { return };
+        let metrics = metrics.0.borrow_watched();
+        let members = metrics.replication.iter().flatten().map(|(id, matched)| MemberProgress {
+            id: *id,
+            responds: self.responds(*id),
+            matched: matched.map_or(0, |matched| matched.index),
+        });
+        let (members, committed) =
+            (Vec::from_iter(members), metrics.local_committed.map_or(0, |id| id.index));
+        drop(metrics);
+        let mut health = self.health.lock();
+        *health = health.next(&members, committed, Instant::now());
+        if let Ok(value) = health.encode().parse::<AsciiMetadataValue>() {
+            metadata.insert(HEALTH_KEY, value);
+        }
+    }
+
+    pub fn read_health(&self, metadata: &MetadataMap) {
+        if let Some(header) = metadata.get(HEALTH_KEY).and_then(|value| value.to_str().ok()) {
+            *self.health.lock() = HealthAssessment::decode(header, Instant::now());
+        }
+    }
+
+    /// Without a leader, this master's own requests for votes show who responds. `None` = only the leader can know,
+    /// and it has not reported it.
+    #[must_use]
+    pub fn health(&self, id: u64, leader: Option<u64>) -> Option<MemberHealth> {
+        let assessed = self.health.lock().of(id, Instant::now());
+        let responds = leader == Some(id) || self.responds(id);
+        assessed
+            .or(responds.then_some(MemberHealth::Healthy))
+            .or(leader.is_none().then_some(MemberHealth::Unreachable))
+    }
+
+    fn responds(&self, id: u64) -> bool {
+        id == self.identity.id() || self.round_trip(id).is_some()
     }
 
     /// Queries the log position of the master with this ID at exactly this address; `None` if it is unreachable.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// After this long without a response, the round-trip time is unknown.
-const MAX_AGE: Duration = Duration::from_secs(10);
+pub(super) const MAX_AGE: Duration = Duration::from_secs(10);
 
 /// A moving average in which each sample has a weight of 1/8, as in TCP. All clones share it.
 #[derive(Debug, Clone, Default)]
