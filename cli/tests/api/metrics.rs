@@ -17,8 +17,7 @@ fn answer(curves: Vec<v1::MetricCurve>) -> v1::QueryMetricsResponse {
         start: Some(prost_types::Timestamp { seconds: 1, nanos: 0 }),
         step: Some(prost_types::Duration { seconds: 15, nanos: 0 }),
         curves,
-        left_out: 0,
-        resolution: None,
+        ..Default::default()
     }
 }
 
@@ -52,7 +51,8 @@ async fn query_shows_a_table_or_a_chart_for_a_single_series() {
 #[tokio::test]
 async fn invalid_queries_and_missing_metrics_are_reported() {
     let world = world();
-    world.lock().unwrap().figures = [("known".to_owned(), answer(vec![]))].into();
+    let warned = v1::QueryMetricsResponse { warnings: vec!["use another".to_owned()], ..answer(vec![]) };
+    world.lock().unwrap().figures = [("known".to_owned(), warned)].into();
     let refusal = violations(&[("expression", "line 1, column 4: a name is expected")]);
     world.lock().unwrap().refusals.insert("query_metrics", [refusal].into());
     let a = serve("a", &world).await;
@@ -60,6 +60,7 @@ async fn invalid_queries_and_missing_metrics_are_reported() {
     assert!(ended.code == 1 && ended.err.contains("expression: line 1, column 4"), "{ended:?}");
     let ended = skein(&[&a], "metrics query known").await;
     assert!(ended.code == 0 && ended.err.contains("skein metrics ls"), "{ended:?}");
+    assert!(ended.err.starts_with("warning: use another\n"), "{ended:?}");
     let metric = v1::MetricName { name: "known".to_owned(), ..Default::default() };
     {
         let mut world = world.lock().unwrap();

@@ -14,3 +14,4 @@ pub mod frames;
 pub mod instance_counters;
 pub mod query;
 pub mod series;
+pub mod unrecorded;

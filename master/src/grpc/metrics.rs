@@ -13,6 +13,7 @@ use skein_master_metrics::{
         StepValue,
     },
     series::SeriesLimits,
+    unrecorded,
 };
 use skein_proto::{
     convert::{duration_from_wire, duration_to_wire, timestamp_from_wire, timestamp_to_wire},
@@ -45,8 +46,9 @@ impl MetricsService for Api {
         let leader = on_leader!(self, MetricsServiceClient::query_metrics(&request));
         let (scope, now) = (current_call::scope(), self.store.now());
         let query = decode_query(request.into_inner()).map_err(CallError::from)?;
+        let warnings = unrecorded::warnings(&query.expression);
         let answered = blocking::run(move || evaluate_query(&leader, &query, &scope, now)).await;
-        let answered = answered.map(encode_curves).map_err(|error| {
+        let answered = answered.map(|curves| encode_curves(curves, warnings)).map_err(|error| {
             let mut found = Violations::default();
             found.add("expression", error.to_string());
             found
@@ -114,7 +116,7 @@ fn evaluate_query(
     query.evaluate_range()
 }
 
-fn encode_curves(answer: Curves) -> v1::QueryMetricsResponse {
+fn encode_curves(answer: Curves, warnings: Vec<String>) -> v1::QueryMetricsResponse {
     let curve = |curve: ResultSeries| v1::MetricCurve {
         labels: curve.labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
         values: curve.values,
@@ -125,6 +127,7 @@ fn encode_curves(answer: Curves) -> v1::QueryMetricsResponse {
         resolution: Some(duration_to_wire(answer.resolution)),
         left_out: u32::try_from(answer.left_out).unwrap_or(u32::MAX),
         curves: answer.curves.into_iter().map(curve).collect(),
+        warnings,
     }
 }
 

@@ -129,6 +129,9 @@ async fn query(app: &App, args: &QueryArgs) -> Result<(), Failure> {
             "the leader does not support --until or --peak: upgrade the masters".to_owned(),
         ));
     }
+    for warning in &answer.warnings {
+        app.terminal.print_stderr(&format!("warning: {}", text::printable(warning)));
+    }
     let value = || json::of_message("QueryMetricsResponse", &answer);
     match app.format {
         OutputFormat::Json => return Ok(app.terminal.print(&pretty(&value()))?),
