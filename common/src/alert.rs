@@ -6,6 +6,7 @@
 //! See `master/metrics` for the expression language, and for when a receiver is notified.
 
 mod check;
+mod edit;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -17,6 +18,7 @@ use crate::{
 };
 
 pub use self::check::{MAX_RECEIVERS, MAX_ROUTES, MAX_RULES, matcher, wrong_label};
+pub use self::edit::{AlertEdit, AlertEditError};
 
 /// Label names and values. They identify an alert.
 pub type LabelSet = BTreeMap<String, String>;

@@ -1,5 +1,7 @@
 //! The AlertService handlers.
 
+mod edit;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use skein_common::{
@@ -101,6 +103,15 @@ impl AlertService for Api {
         let written = write.run(&self.store, CommandKind::ConfigureAlerts { expected, config }).await?;
         let etag = view::etag(written.state.alerts().modified_revision());
         Ok(Response::new(v1::SetAlertConfigResponse { etag }))
+    }
+
+    async fn update_alert_config(
+        &self,
+        request: Request<v1::UpdateAlertConfigRequest>,
+    ) -> RpcResult<v1::UpdateAlertConfigResponse> {
+        let written = edit::update(self, request.into_inner()).await?;
+        let etag = view::etag(written.state.alerts().modified_revision());
+        Ok(Response::new(v1::UpdateAlertConfigResponse { etag }))
     }
 
     async fn create_silence(

@@ -54,3 +54,9 @@ config["route"]["group_wait"] = "0s"
 config.update(disabled=["*"], rules=[{"alert": "Always", "expr": "vector(1)", "severity": "warning"}])
 alert("apply", "-f", "-", stdin=json.dumps(config))
 all_receive("[FIRING:1] Always")
+
+assert "secret rm alert.slack" in alert("rm", "slack")
+alert("rm", "ntfy", "missing", code=1)
+alert("rm", "--rule", "Always")
+left = alert("config")
+assert "ntfy" in left and "slack" not in left and "Always" not in left

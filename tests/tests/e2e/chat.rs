@@ -1,4 +1,4 @@
-//! `skein alert add`, against a server on the master's machine that records its requests.
+//! `skein alert add` and `rm`, against a server on the master's machine that records its requests.
 
 use anyhow::Result;
 use skein_tests::machines::{MachineSet, form};

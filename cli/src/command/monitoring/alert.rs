@@ -1,6 +1,7 @@
 //! `skein alert`: lists alerts, and manages their rules, receivers and silences.
 
 mod add;
+mod remove;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -23,6 +24,7 @@ pub enum AlertCommand {
     Ls(LsArgs),
     Rules(RulesArgs),
     Add(add::AddArgs),
+    Rm(remove::RmArgs),
     Apply(ApplyArgs),
     Config(ConfigArgs),
     Test(TestArgs),
@@ -162,6 +164,7 @@ pub async fn run(app: &App, command: AlertCommand) -> Result<(), Failure> {
         }
         AlertCommand::Rules(args) => rules(app, &args.rules).await,
         AlertCommand::Add(args) => add::run(app, args).await,
+        AlertCommand::Rm(args) => remove::run(app, &args).await,
         AlertCommand::Apply(args) => apply(app, args).await,
         AlertCommand::Config(ConfigArgs {}) => {
             let (config, _) = app.api.alert_config().await?;

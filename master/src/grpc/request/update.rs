@@ -135,7 +135,7 @@ fn check_new_ranges(state: &ClusterState, config: &ClusterConfig) -> Result<(), 
     found.into_result(())
 }
 
-fn is_stale(error: &CallError) -> bool {
+pub(in crate::grpc) fn is_stale(error: &CallError) -> bool {
     matches!(error, CallError::Rejected(Rejection::StaleEtag { .. }))
 }
 

@@ -6,9 +6,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use hyper::Uri;
-use skein_common::alert::{
-    AlertConfig, AlertReceiverSpec, AlertRouteSpec, ChatFormat, NO_SEVERITY, ReceiverKind, SEVERITY,
-};
+use skein_common::alert::{AlertConfig, AlertReceiverSpec, ChatFormat, ReceiverKind};
 
 use crate::{
     app::App, command::resources::secret::read_secret_input, failure::Failure, legacy::capabilities,
@@ -19,7 +17,7 @@ const MAX_URL_BYTES: u64 = 2048;
 /// Send alerts to Slack, Discord, Telegram or ntfy
 ///
 /// Adds a receiver for all alerts, and sends it a test message. The URL is stored in the secret alert.NAME. Repeat the
-/// command to change the URL. To select alerts or remove the receiver, use skein alert config and skein alert apply.
+/// command to change the URL. To select alerts, use skein alert config and skein alert apply.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -97,30 +95,15 @@ fn set_receiver(
         ))),
         None => {
             let kind = ReceiverKind::Webhook { url: reference, headers: BTreeMap::new(), format: Some(chat) };
-            config.receivers.push(AlertReceiverSpec {
+            config.set_receiver(AlertReceiverSpec {
                 name: name.to_owned(),
                 kind,
                 send_resolved: true,
                 timeout: None,
             });
-            route_all_to(&mut config.route, name);
             Ok("added")
         }
     }
-}
-
-fn route_all_to(root: &mut AlertRouteSpec, name: &str) {
-    if root.receiver.is_empty() {
-        name.clone_into(&mut root.receiver);
-        return;
-    }
-    let all =
-        AlertRouteSpec { matchers: vec![format!("{SEVERITY}!=\"{NO_SEVERITY}\"")], ..Default::default() };
-    // The root's receiver gets only the alerts that match no child, so it now needs a child of its own.
-    if !root.routes.iter().any(|route| route.matchers == all.matchers) {
-        root.routes.push(all.clone());
-    }
-    root.routes.insert(0, AlertRouteSpec { receiver: name.to_owned(), goes_on: true, ..all });
 }
 
 #[cfg(test)]

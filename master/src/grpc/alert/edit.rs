@@ -1,0 +1,95 @@
+//! `UpdateAlertConfig`: changes one rule or receiver with a read-modify-write cycle, as in `request/update.rs`.
+//!
+//! Invariant: only the request's own rule or receiver is checked, so a broken one does not block changes to the others.
+
+use std::sync::Arc;
+
+use skein_common::{
+    Violations,
+    alert::{AlertConfig, AlertEdit, AlertEditError},
+};
+use skein_master_state::{
+    CommandKind, Rejection,
+    command::{ObjectKind, Precondition},
+};
+use skein_proto::v1::{self, update_alert_config_request::Change};
+
+use crate::{
+    grpc::{
+        Api,
+        request::{
+            update::is_stale,
+            write::{MAX_TURNS, RequestValidator, WriteResult},
+        },
+    },
+    status::CallError,
+};
+
+pub(super) async fn update(
+    api: &Api,
+    request: v1::UpdateAlertConfigRequest,
+) -> Result<WriteResult, CallError> {
+    let mut checks = RequestValidator::default();
+    let expected = checks.etag(&request.etag);
+    let edit = checks.required("change", request.change).and_then(|change| decode(change, &mut checks));
+    let body = ("update_alert_config", &edit, expected);
+    let write = checks.write(request.request_id, request.validate_only, &body).map_err(with_request_paths)?;
+    let edit = edit.ok_or_else(Violations::default)?;
+    let mut turn = 0;
+    loop {
+        api.store.linearize().await?;
+        let state = api.store.snapshot();
+        if let Some(written) = write.original_result(state.clone()) {
+            return Ok(written);
+        }
+        if let AlertEdit::SetReceiver(receiver) = &edit {
+            let alone = AlertConfig { receivers: vec![receiver.clone()], ..Default::default() };
+            super::check_credentials(&alone, &api.credentials).map_err(with_request_paths)?;
+        }
+        let config = Arc::new(state.alerts().config().edited(&edit).map_err(rejection)?);
+        let read = expected.or(Some(state.alerts().modified_revision()));
+        let kind = CommandKind::ConfigureAlerts { expected: read, config };
+        match write.turn(turn).run(&api.store, kind).await {
+            Err(error) if expected.is_none() && is_stale(&error) && turn < MAX_TURNS => turn += 1,
+            result => return result,
+        }
+    }
+}
+
+/// Validates a rule or receiver as a configuration that contains nothing else.
+fn decode(change: Change, checks: &mut RequestValidator) -> Option<AlertEdit> {
+    match change {
+        Change::DeleteRule(name) => Some(AlertEdit::DeleteRule(name)),
+        Change::DeleteReceiver(name) => Some(AlertEdit::DeleteReceiver(name)),
+        Change::SetRule(rule) => {
+            let alone = v1::AlertConfig { rules: vec![rule], ..Default::default() };
+            super::config(alone, checks)?.rules.pop().map(AlertEdit::SetRule)
+        }
+        Change::SetReceiver(receiver) => {
+            let route = Some(v1::AlertRoute { receiver: receiver.name.clone(), ..Default::default() });
+            let alone = v1::AlertConfig { route, receivers: vec![receiver], ..Default::default() };
+            super::config(alone, checks)?.receivers.pop().map(AlertEdit::SetReceiver)
+        }
+    }
+}
+
+/// Translates the field paths of such a configuration. The request has no route.
+fn with_request_paths(mut found: Violations) -> Violations {
+    found.0.retain(|one| one.field != "config.route.receiver");
+    for one in &mut found.0 {
+        one.field =
+            one.field.replace("config.rules[0]", "set_rule").replace("config.receivers[0]", "set_receiver");
+    }
+    found
+}
+
+fn rejection(error: AlertEditError) -> Rejection {
+    match &error {
+        AlertEditError::NotFound { kind, name } => {
+            Rejection::NotFound { kind: ObjectKind::Alerts, id: format!("{kind} {name}") }
+        }
+        AlertEditError::NeededByRoot(_) => {
+            Rejection::FailedPrecondition { message: error.to_string(), precondition: Precondition::InUse }
+        }
+    }
+}
