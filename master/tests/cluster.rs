@@ -23,6 +23,7 @@ mod metrics;
 mod networks;
 mod owners;
 mod pages;
+mod partial_updates;
 mod restricted;
 mod revocation;
 mod routing;

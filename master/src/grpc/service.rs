@@ -22,7 +22,9 @@ use self::service_watch::{ServiceTopic, has_labels};
 use super::{
     Api, RpcResult,
     request::{
-        decode, read, reserved,
+        decode,
+        field_mask::reset_fields,
+        read, reserved,
         update::check_rules_are_kept,
         write::{MAX_TURNS, WriteOptions, WriteResult},
     },
@@ -88,11 +90,18 @@ impl ServiceService for Api {
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
+        let request = request.into_inner();
+        // A caller with an etag has read the spec, and one with the mask "*" intends to replace it.
+        let is_blind =
+            request.etag.is_empty() && request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty());
+        let given = request.spec.as_ref().filter(|_| is_blind).cloned().map(Box::new);
         let (reference, change, expected, write) =
-            decode::update_service(request.into_inner()).map_err(CallError::from)?;
+            decode::update_service(request).map_err(CallError::from)?;
         let id = write.service_id(&self.store, &reference).await?;
+        let before = read::snapshot(&self.store).service(id).map(|service| service.spec.clone());
         let (spec, written) = self.change_service(id, change, expected, &write).await?;
-        let warnings = write_warnings(&self.store, &written, &spec);
+        let mut warnings = write_warnings(&self.store, &written, &spec);
+        warnings.extend(given.zip(before).and_then(|(given, before)| reset_warning(&given, &before, &spec)));
         Ok(Response::new(v1::UpdateServiceResponse { service: Some(shown(&written)?), warnings }))
     }
 
@@ -362,4 +371,11 @@ fn deleting(before: &Service, revision: Revision) -> Arc<Service> {
     let mut service = before.clone();
     (service.deleting, service.modified_revision) = (true, revision);
     Arc::new(service)
+}
+
+fn reset_warning(given: &v1::ServiceSpec, before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
+    let [before, after] = [before, after].map(v1::ServiceSpec::from);
+    let reset = reset_fields("skein.v1.ServiceSpec", given, &before, &after).join(", ");
+    (!reset.is_empty())
+        .then(|| format!("update_mask: without a mask, the whole spec is replaced, which resets {reset}"))
 }
