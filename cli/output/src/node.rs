@@ -28,8 +28,9 @@ impl TableRow for Node {
         column("STATE"),
         column("AVAILABILITY"),
         column("ADDRESS"),
-        column("CPU"),
-        column("MEMORY"),
+        // Without spaces, so that scripts can still split the header into columns.
+        column("CPU-RESERVED"),
+        column("MEMORY-RESERVED"),
         column("INSTANCES"),
         column("AGE"),
         wide("PLATFORM"),

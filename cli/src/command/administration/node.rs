@@ -44,7 +44,7 @@ Examples:
   skein node ls -o wide          also show platform, versions and labels
   skein node ls --watch
 
-CPU and MEMORY show reserved / allocatable resources.
+CPU-RESERVED and MEMORY-RESERVED show reserved / allocatable resources. For actual usage, run skein top.
 A degraded node is up, but containers do not work there as they should; skein doctor shows how to fix it."
 )]
 pub struct LsArgs {
