@@ -1,7 +1,6 @@
 //! The rules that diagnose a cluster. Masters apply them for `Diagnose`, and `skein doctor` for older masters.
 //!
-//! Invariant: the result depends only on the arguments. They are API messages, so it reveals nothing that the caller
-//! could not read with other calls.
+//! Invariant: the result depends only on the arguments. It never quotes the settings of an alert receiver.
 
 mod client_addresses;
 mod data;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use skein_common::{Timestamp, service::STACK_LABEL};
 use skein_proto::v1::{
-    JobPhase, Protocol, PublishMode, RolloutPhase, RunState, Service, ServiceSpec, ServiceStatus,
+    self, JobPhase, Protocol, PublishMode, RolloutPhase, RunState, Service, ServiceSpec, ServiceStatus,
     service_spec::Mode,
 };
 
@@ -181,6 +181,12 @@ impl StackSummary {
             summary.desired += status.desired;
         }
         found.into_values().collect()
+    }
+}
+
+impl From<StackSummary> for v1::StackSummary {
+    fn from(StackSummary { name, services, ready, desired }: StackSummary) -> Self {
+        Self { name, services: u32::try_from(services).unwrap_or(u32::MAX), ready, desired }
     }
 }
 

@@ -35,7 +35,7 @@ async fn facts(app: &App) -> Result<ClusterFacts, Failure> {
     // A list of nodes omits their data.
     let listed = app.api.nodes().await?;
     let calls = stream::iter(&listed).map(|one| app.api.node(&one.id));
-    let nodes = calls.buffered(CONCURRENT_CALLS).try_collect().await?;
+    let nodes: Vec<_> = calls.buffered(CONCURRENT_CALLS).try_collect().await?;
     let alerts = match app.api.alert_config().await {
         Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => None,
         result => Some(result?.0),

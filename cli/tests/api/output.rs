@@ -81,8 +81,8 @@ async fn node_list_shows_reservations() {
     world.lock().unwrap().nodes = vec![node("n1")];
     assert_eq!(
         skein(&[&a], "node ls").await.out,
-        "NAME  ID     STATE  AVAILABILITY  ADDRESS   CPU  MEMORY  INSTANCES  AGE  MESSAGE\n\
-         n1    id-n1  ready  active        10.0.0.1  0/4  0B/8G   0\n"
+        "NAME  ID     STATE  AVAILABILITY  ADDRESS   CPU-RESERVED  MEMORY-RESERVED  INSTANCES  AGE  MESSAGE\n\
+         n1    id-n1  ready  active        10.0.0.1  0/4           0B/8G            0\n"
     );
     skein(&[&a], "node ls --stale").await;
     assert_eq!(world.lock().unwrap().keys("list_nodes"), ["1", "2"]);
@@ -120,6 +120,18 @@ async fn cluster_status_queries_each_member() {
         (&json["leader"], &json["clusterId"], &json["members"][1]["name"]),
         (&"m1".into(), &"0123456789abc".into(), &"m2".into())
     );
+}
+
+#[tokio::test]
+async fn doctor_diagnoses_masters_that_do_not_report_health() {
+    let world = world();
+    let a = serve("m1", &world).await;
+    // Its port is open, so only the missing round-trip time shows the fault.
+    let members = vec![v1::Member { name: "m2".to_owned(), api_address: a.clone(), ..Default::default() }];
+    world.lock().unwrap().status =
+        v1::GetStatusResponse { leader: "m1".to_owned(), members, ..Default::default() };
+    let ended = skein(&[&a], "doctor").await;
+    assert!(ended.out.contains(&format!("failed   masters     m2 at {a} is unreachable\n")), "{ended:?}");
 }
 
 fn line(instance: &str, seconds: i64, text: &str) -> Result<v1::StreamLogsResponse, Status> {

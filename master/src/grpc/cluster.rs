@@ -1,6 +1,7 @@
 //! The ClusterService handlers.
 
 mod cluster_key;
+mod diagnosis;
 
 use std::{sync::Arc, time::Duration};
 
@@ -76,6 +77,11 @@ impl ClusterService for Api {
             Err(problem) => (None, problem),
         };
         Ok(Response::new(v1::GetMemberStatusResponse { status, problem }))
+    }
+
+    async fn diagnose(&self, request: Request<v1::DiagnoseRequest>) -> RpcResult<v1::DiagnoseResponse> {
+        let findings = diagnosis::findings(self, request.into_inner().consistency).await?;
+        Ok(Response::new(v1::DiagnoseResponse { findings }))
     }
 
     async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> RpcResult<v1::AddMasterResponse> {

@@ -18,6 +18,7 @@ use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection, authorization::authorize_read, command::ObjectKind,
     workloads::deployments::Deployment,
 };
+use skein_output::service::StackSummary;
 use skein_proto::v1::{self, stack_service_server::StackService};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response};
@@ -49,6 +50,19 @@ impl StackService for Api {
             self.deploy(request, digest).await.map_err(|error| request::locate_error(&stack, error))?;
         let warnings = request::locate_warnings(&stack, &response.warnings);
         Ok(Response::new(v1::DeployStackResponse { warnings, ..response }))
+    }
+
+    async fn list_stacks(
+        &self,
+        request: Request<v1::ListStacksRequest>,
+    ) -> RpcResult<v1::ListStacksResponse> {
+        let state = read::state(&self.store, request.into_inner().consistency).await?;
+        let summarize = move || {
+            let services = Vec::from_iter(state.services().map(|one| response::view::service(&state, one)));
+            StackSummary::of(&services)
+        };
+        let stacks = blocking::run(summarize).await.into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::ListStacksResponse { stacks }))
     }
 
     async fn roll_back_stack(

@@ -183,6 +183,28 @@ async fn without_quorum_writes_fail_fast_and_stale_reads_work() {
     cluster.services(last).get_service(stale).await.unwrap();
     let status = cluster.cluster(last).get_status(v1::GetStatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.leader.as_str(), status.members.len()), ("", 3));
+    let found = cluster.cluster(last).diagnose(v1::DiagnoseRequest::default()).await.unwrap().into_inner();
+    let failed = found.findings.iter().filter(|one| one.status() == v1::FindingStatus::Failed);
+    let mut failed = Vec::from_iter(failed.map(|one| one.check.as_str()));
+    failed.dedup();
+    assert_eq!(failed, ["masters", "cluster"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_and_a_follower_report_a_dead_master() {
+    let mut cluster = MasterTestCluster::start(3).await;
+    let dead = cluster.follower().await;
+    cluster.halt(dead).await;
+    let mut expected = [v1::MemberHealth::Healthy; 3];
+    expected[dead] = v1::MemberHealth::Unreachable;
+    for index in (0..3).filter(|index| *index != dead) {
+        until("the status shows the dead master", async || {
+            let status = cluster.cluster(index).get_status(v1::GetStatusRequest {}).await.ok()?.into_inner();
+            status.members.iter().map(v1::Member::health).eq(expected).then_some(())
+        })
+        .await;
+    }
     cluster.stop().await;
 }
 

@@ -202,6 +202,7 @@ async fn stacks(caller: &mut CoverageClient) -> Result<()> {
     let stack = json!({ "stack": "shop" });
     caller
         .all_answer(vec![
+            ("StackService/ListStacks", json!({}), json!({ "stacks": [{ "name": "shop", "services": 1 }] })),
             ("StackService/ListDeployments", stack.clone(), json!({ "rollback_target": "1" })),
             ("StackService/RollBackStack", stack.clone(), json!({ "deployment": { "restores": "1" } })),
             ("StackService/GetDeployment", get(2), outcome("ROLLED_BACK")),
@@ -390,6 +391,12 @@ async fn alerts_and_pools(caller: &mut CoverageClient) -> Result<()> {
             ("AlertService/ListSilences", json!({}), json!({ "silences": [{ "comment": "quiet" }] })),
             ("AlertService/ExpireSilence", json!({ "id": silence["silence"]["id"] }), json!({})),
             ("AlertService/TestReceiver", json!({ "receiver": "nobody" }), json!({})),
+            (
+                "ClusterService/Diagnose",
+                json!({}),
+                json!({ "findings": [{ "check": "alerts", "status": "FINDING_STATUS_OK" }] }),
+            ),
+            ("AlertService/UpdateAlertConfig", json!({ "delete_receiver": "nobody" }), json!({})),
             ("PoolService/ApplyPool", pool, json!({ "created": true })),
             ("PoolService/GetPool", named.clone(), json!({ "pool": { "spec": { "name": "spare" } } })),
             ("PoolService/ListPools", json!({}), json!({ "pools": [{}] })),

@@ -118,6 +118,10 @@ impl ClusterService for FakeMasterServer {
         Ok(Response::new(v1::GetStatusResponse { name: self.name.clone(), ..world.status.clone() }))
     }
 
+    async fn diagnose(&self, _: Request<v1::DiagnoseRequest>) -> FakeResult<v1::DiagnoseResponse> {
+        Err(Status::unimplemented("as in version 0.6"))
+    }
+
     async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> FakeResult<v1::AddMasterResponse> {
         drop(self.call("add_master", request.into_inner().name)?);
         Ok(Response::new(v1::AddMasterResponse::default()))
