@@ -45,6 +45,7 @@ const TOLERATED_DELAY: Duration = Duration::from_secs(1);
 /// Time that a new leader may need to open the session of a node with hundreds of instances.
 const GRACE_PER_NODE: Duration = Duration::from_millis(20);
 const LONGEST_GRACE: Duration = Duration::from_mins(1);
+const SILENT_ENGINE: &str = "the container engine is not responding";
 
 /// Thresholds that determine when an unresponsive node is Unknown, Down or held.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -360,6 +361,8 @@ impl FailureDetector {
             (Liveness::Ready, String::new())
         } else if node.liveness == Liveness::Down {
             (Liveness::Down, node.liveness_reason.clone())
+        } else if self.held.contains(&node.id) && self.silent_engines.contains(&node.id) {
+            (Liveness::Unknown, SILENT_ENGINE.to_owned())
         } else if self.held.contains(&node.id) {
             let seconds = down_after.as_secs();
             let reason = format!(
@@ -375,7 +378,7 @@ impl FailureDetector {
             let reason = if watched.is_confirmed_dead {
                 "no heartbeat, and the machine does not respond to other nodes".to_owned()
             } else if self.silent_engines.contains(&node.id) {
-                "the container engine is not responding".to_owned()
+                SILENT_ENGINE.to_owned()
             } else {
                 format!("no heartbeat for {} s", silence.as_secs())
             };

@@ -88,6 +88,11 @@ impl NodeContacts {
         self.contacts.lock().silent_engines.insert(node);
     }
 
+    /// Without a session, the state of the node's engine is unknown.
+    pub fn forget_engine(&self, node: NodeId) {
+        self.contacts.lock().silent_engines.remove(&node);
+    }
+
     /// Records the machines that a node reports as silent, and returns those that it is to watch.
     pub fn record_witness(
         &self,

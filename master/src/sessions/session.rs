@@ -112,6 +112,7 @@ impl Drop for SessionRegistration {
             dispatch.books.drains.lock().balancer_disconnected(self.mailbox.node);
             receivers.measurements.forget(self.mailbox.node);
             receivers.observer.forget(self.mailbox.node);
+            receivers.heard.forget_engine(self.mailbox.node);
         }
     }
 }

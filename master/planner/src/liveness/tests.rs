@@ -341,3 +341,12 @@ fn node_with_a_hung_engine_is_marked_down() {
     leader.run(&["n1", "n2", "n3"], 12, 12);
     assert_eq!(leader.picture(), "RRR");
 }
+
+#[test]
+fn held_node_keeps_its_engine_as_the_reason() {
+    let mut leader = TestLeader::new(1);
+    let node = leader.cluster.node("n1");
+    leader.liveness.set_unresponsive_engines([node].into());
+    assert_eq!(leader.run(&[], 0, 30).held, [node]);
+    assert_eq!(leader.cluster.state.node(node).unwrap().liveness_reason, SILENT_ENGINE);
+}
