@@ -169,7 +169,7 @@ deploy() {
     verify "3 instances are healthy after TIME, each on another node" runs_everywhere
     verify "port $WEB_PORT of each node balances: of 30 requests, each instance serves 10" is_balanced
     show skein service ps "$service"
-    # Service discovery by name requires an agent that runs as root.
+    # Names lead to other nodes only if the agents run as root.
     [ "$(id -u)" != 0 ] || verify "containers reach the service by its name: http://web:8080" within 10 is_found_by_name
     before="$(containers)"
     begin
@@ -191,11 +191,24 @@ is_balanced() {
 # The response must come from a container other than the client's.
 is_found_by_name() { skein exec "$service.1" /skein-sample get http://web:8080/ 2>/dev/null | jq -e '.hostname | test("^demo-web-[23]$")' >/dev/null; }
 
+# repeat_requests GAP COUNT SECONDS URL: starts curl every GAP ms, without waiting for the previous response.
+# Its own option --rate needs version 7.84, which Ubuntu 22.04 lacks.
+repeat_requests() {
+    local due left
+    due="$(now_ms)"
+    for _ in $(seq "$2"); do
+        curl --silent --max-time "$3" --output /dev/null --write-out '%{http_code}\n' "$4" >>"$home/answers" &
+        # By the clock, because a busy machine takes long to start curl.
+        due=$((due + $1)) && left=$((due - ${EPOCHREALTIME/[.,]/} / 1000))
+        [ "$left" -le 0 ] || sleep "${left}e-3"
+    done
+    wait
+}
+
 # send_requests NODE RATE: sends RATE requests per second to the node's published port until `all_answered`.
 send_requests() {
-    # Line-buffered, because curl is killed before it finishes.
-    stdbuf --output=L curl --silent --rate "$2/s" --max-time 3 --output /dev/null --write-out '%{http_code}\n' \
-        "http://$(ingress_of "$1"):$WEB_PORT/?[1-100000]" >"$home/answers" &
+    : >"$home/answers"
+    (trap 'wait; exit' TERM && repeat_requests 100 3000 3 "http://$(ingress_of "$1"):$WEB_PORT/?[1-$(($2 / 10))]") &
     clients=$!
 }
 all_answered() {
@@ -205,19 +218,8 @@ all_answered() {
 }
 all_succeeded() { [ "$(sort -u "$home/answers")" = 200 ]; }
 
-# send_slow_requests GAP COUNT: sends a request every GAP ms without waiting for the previous response. An
-# instance serves one of them at a time.
-send_slow_requests() (
-    due="$(now_ms)"
-    for _ in $(seq "$2"); do
-        curl --silent --max-time 60 --output /dev/null --write-out '%{http_code}\n' \
-            "http://$(ingress_of n1):$WEB_PORT/serial?ms=700" >>"$home/answers" &
-        # By the clock, because a busy machine takes long to start curl.
-        due=$((due + $1)) && left=$((due - ${EPOCHREALTIME/[.,]/} / 1000))
-        [ "$left" -le 0 ] || sleep "${left}e-3"
-    done
-    wait
-)
+# send_slow_requests GAP COUNT: an instance serves one of these requests at a time.
+send_slow_requests() (repeat_requests "$1" "$2" 60 "http://$(ingress_of n1):$WEB_PORT/serial?ms=700")
 
 try_change() { skein service scale --detach "$service=6" >/dev/null 2>&1; }
 

@@ -27,5 +27,7 @@ if [ "${#containers[@]}" -gt 0 ]; then
     echo "demo-down: removing ${#containers[@]} containers"
     docker rm --force "${containers[@]}" >/dev/null
 fi
+# Agents without root create a Docker network for each stack.
+if [ -s "$home/cluster-id" ]; then docker network prune --force --filter "label=io.skein.cluster=$(cat "$home/cluster-id")" >/dev/null || true; fi
 rm -rf "$home"
 echo "demo-down: removed $home"

@@ -24,6 +24,8 @@ prepare() {
     : >"$setup_log" >"$compiler_log"
     # Debian's Rust brings a C compiler, rustup does not.
     command -v cc >/dev/null || tests/setup.sh docker
+    [ -f "$(cc -print-file-name=libc.a)" ] \
+        || stop_with "the sample service needs a static C library: install glibc-static (Fedora, RHEL) or libc6-dev (Debian, Ubuntu)"
     if ! { tests/setup.sh docker && tests/setup.sh images; }; then touch "$home/setup-failed"; fi >"$setup_log" 2>&1 &
     setup=$!
     compile >"$compiler_log" 2>&1 &
