@@ -85,8 +85,8 @@ enum AgentSubcommand {
     /// Pass a network namespace to the agent (started by skein-probe.socket).
     #[command(hide = true)]
     ProbeNamespace,
-    /// Serve as Docker's network driver (started by skein-network.socket).
-    #[command(hide = true)]
+    /// Serve as Docker's network driver, which routed networks need. Requires root; the package starts it automatically.
+    #[command(after_help = "Example:\n  skein-agent network-driver")]
     NetworkDriver,
     /// Resume the containers that a killed agent had paused for a backup (run by skein-agent.service).
     #[command(hide = true)]

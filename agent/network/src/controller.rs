@@ -307,7 +307,8 @@ fn check_installation() -> io::Result<()> {
     } else if !command::is_installed("nft") {
         "nft is missing; install the package nftables"
     } else if !Path::new(driver::SOCKET).exists() {
-        "the network driver is not available; run systemctl restart skein-network.socket"
+        "the network driver is not available; run systemctl restart skein-network.socket, or without the \
+         package, start skein-agent network-driver"
     } else {
         return Ok(());
     };

@@ -1,10 +1,21 @@
 //! Docker's network driver `skein`: one routed veth pair for each container.
 //!
 //! Invariant: it stores nothing. The agent passes an instance as options of the endpoint, and the alias of the node's
-//! interface records the owner. It runs in its own socket-activated unit because Docker blocks while a driver is
+//! interface records the owner. It runs in its own process because Docker blocks while a driver is
 //! missing. It speaks libnetwork's remote driver protocol.
 
-use std::{collections::HashMap, error::Error, io, net::Ipv4Addr};
+use std::{
+    collections::HashMap,
+    error::Error,
+    fs::{self, DirBuilder, Permissions},
+    io,
+    net::Ipv4Addr,
+    os::unix::{
+        fs::{DirBuilderExt as _, PermissionsExt as _},
+        net,
+    },
+    path::Path,
+};
 
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
@@ -15,6 +26,7 @@ use skein_common::{InstanceId, ServiceId, routed::NetworkMember};
 use tokio::net::UnixListener;
 
 use crate::{
+    command::failed_to,
     family::IpFamily::V6,
     guests::endpoint,
     ipv6,
@@ -58,14 +70,15 @@ impl EndpointOptions {
     }
 }
 
-/// Serves Docker on the socket that systemd has passed.
+/// Serves Docker on the socket that systemd has passed, or otherwise opens it.
 ///
 /// # Errors
-/// There is no such socket, or it fails.
+/// Another driver is running, or the socket fails.
 pub fn serve() -> io::Result<()> {
-    let listener = listenfd::ListenFd::from_env().take_unix_listener(0)?;
-    let listener =
-        listener.ok_or_else(|| io::Error::other("the driver must be started by skein-network.socket"))?;
+    let listener = match listenfd::ListenFd::from_env().take_unix_listener(0)? {
+        Some(listener) => listener,
+        None => listen(Path::new(SOCKET)).map_err(failed_to(&format!("listen on {SOCKET}")))?,
+    };
     listener.set_nonblocking(true)?;
     // One thread serializes the changes, as the kernel does anyway.
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -77,6 +90,18 @@ pub fn serve() -> io::Result<()> {
             );
         }
     })
+}
+
+/// Replaces the socket of a driver that has exited.
+fn listen(path: &Path) -> io::Result<net::UnixListener> {
+    match net::UnixStream::connect(path) {
+        Ok(_) => return Err(io::Error::other("another driver or skein-network.socket already serves it")),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path)?,
+        Err(_) => DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""))?,
+    }
+    let listener = net::UnixListener::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    Ok(listener)
 }
 
 async fn respond(request: Request<Incoming>) -> Result<Response<String>, Box<dyn Error + Send + Sync>> {

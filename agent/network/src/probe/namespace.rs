@@ -1,7 +1,8 @@
 //! A network namespace that is attached to the node like a container, and the sockets inside it.
 //!
 //! The agent's unit may not create namespaces. systemd creates one for `skein-probe@.service`, which passes it to the
-//! agent and exits. The namespace and its veth pair disappear when the agent closes the sockets.
+//! agent and exits. Without the package, `unshare` does. The namespace and its veth pair disappear when the agent closes
+//! the sockets.
 
 use std::{
     fs::{self, File},
@@ -12,6 +13,7 @@ use std::{
         fd::{AsFd as _, AsRawFd as _, OwnedFd},
         unix::fs::MetadataExt as _,
     },
+    process::{self, Command, Stdio},
 };
 
 use netlink_packet_core::NLM_F_CREATE;
@@ -47,7 +49,7 @@ pub(crate) struct ProbeNamespace {
 /// Sends this process's network namespace and sockets in it through standard input, which is a Unix socket.
 ///
 /// # Errors
-/// The process was not started by `skein-probe.socket`.
+/// Standard input is not a Unix socket, or the process lacks a capability.
 pub fn hand_over() -> io::Result<()> {
     let socket =
         |kind, protocol| net::socket_with(AddressFamily::INET, kind, SocketFlags::NONBLOCK, protocol);
@@ -77,9 +79,33 @@ fn receive(stream: &UnixStream) -> io::Result<[OwnedFd; DESCRIPTORS]> {
     received.try_into().map_err(|_| io::Error::other("skein-probe@.service did not provide a namespace"))
 }
 
+/// Runs [`hand_over`] in a new namespace, and returns the socket that holds its message.
+fn unshare() -> io::Result<std::os::unix::net::UnixStream> {
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    // This path still works after an upgrade has replaced the binary.
+    let agent = format!("/proc/{}/exe", process::id());
+    let status = Command::new("unshare")
+        .args(["--net", agent.as_str(), "probe-namespace"])
+        .stdin(OwnedFd::from(theirs))
+        .stderr(Stdio::null())
+        .status()?;
+    if !status.success() {
+        return Err(io::Error::other(format!(
+            "{SOCKET} does not exist, and unshare --net failed ({status})"
+        )));
+    }
+    ours.set_nonblocking(true)?;
+    Ok(ours)
+}
+
 impl ProbeNamespace {
     pub(crate) async fn create(pair: VethPair) -> io::Result<Self> {
-        let stream = UnixStream::connect(SOCKET).await?;
+        let stream = match UnixStream::connect(SOCKET).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                UnixStream::from_std(spawn_blocking(unshare).await??)?
+            }
+            connected => connected?,
+        };
         let descriptors = stream.async_io(Interest::READABLE, || receive(&stream)).await?;
         spawn_blocking(move || Self::attach(pair, descriptors)).await?
     }

@@ -1,10 +1,11 @@
 //! Controls wireguard-go, the fallback for kernels without WireGuard (<https://www.wireguard.com/xplatform/>).
 //!
-//! It runs in its own systemd unit, so it outlives the agent.
+//! It runs in its own systemd unit, or as a daemon without the package, so it outlives the agent.
 
 use std::{
     io::{self, BufRead as _, BufReader, Write as _},
     os::unix::net::UnixStream,
+    path::Path,
     thread,
     time::{Duration, Instant},
 };
@@ -29,7 +30,12 @@ pub(super) fn start() -> io::Result<Link> {
             "the kernel does not support WireGuard; install the package wireguard-go",
         ));
     }
-    command::run("systemctl", &["restart", "--no-block", UNIT], "")?;
+    if has_unit()? {
+        command::run("systemctl", &["restart", "--no-block", UNIT], "")?;
+    } else {
+        // With a log level, the daemon would hold the pipes open. With our session, it would exit on the agent's Ctrl-C.
+        command::run("env", &["-u", "LOG_LEVEL", "setsid", "wireguard-go", TUNNEL], "")?;
+    }
     let started = Instant::now();
     while started.elapsed() < TIMEOUT {
         if let Some(link) = links::find(TUNNEL)?.filter(|_| UnixStream::connect(SOCKET).is_ok()) {
@@ -40,8 +46,15 @@ pub(super) fn start() -> io::Result<Link> {
     Err(io::Error::other(format!("wireguard-go did not start; see journalctl -u {UNIT}")))
 }
 
+/// Without the unit, wireguard-go exits when its device is deleted.
 pub(super) fn stop() -> io::Result<()> {
-    command::run("systemctl", &["stop", UNIT], "").map(drop)
+    if has_unit()? { command::run("systemctl", &["stop", UNIT], "").map(drop) } else { Ok(()) }
+}
+
+fn has_unit() -> io::Result<bool> {
+    Ok(Path::new("/run/systemd/system").exists()
+        && command::run("systemctl", &["show", "--value", "--property=LoadState", UNIT], "")?.trim()
+            != "not-found")
 }
 
 pub(super) fn peers() -> io::Result<Vec<TunnelKey>> {
