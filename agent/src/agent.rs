@@ -279,7 +279,10 @@ impl LocalNetworking<'_> {
         close_unserved(sockets, config.proxy.is_some(), names.is_some());
         // Without names, the agent has already logged that it may not change the machine's network.
         let is_unprivileged = config.names.and(config.proxy).is_some() && names.is_none();
-        if let Some(config) = config.firewall.clone().filter(|_| !is_unprivileged) {
+        if is_unprivileged {
+            runtime.resolve_with(ContainerResolver::StackBridge);
+            checks.set_unprivileged();
+        } else if let Some(config) = config.firewall.clone() {
             let (network, containers) = (view.clone(), worker.addresses());
             let filter =
                 PortFilter { config, network, containers, names: names.clone(), checks: checks.clone() };

@@ -387,6 +387,8 @@ pub enum ContainerResolver {
     Expected,
     /// The engine's own, because the engine runs without its default bridge.
     NoBridge,
+    /// The engine's own, in a network for each stack, because the agent lacks the privileges for a name server.
+    StackBridge,
     Agent(Ipv4Addr),
 }
 

@@ -1,7 +1,7 @@
 //! Service discovery for containers: a name server on this node, and virtual addresses on its loopback interface.
 //!
 //! Invariant: a name resolves only once its address exists and has a listener. An agent without permission to add
-//! addresses provides neither and logs this once, and containers keep using the engine's resolvers.
+//! addresses provides neither and logs this once, and the engine resolves names instead (`stack_bridges`).
 //!
 //! See `names` in `agent/core` for name resolution, and `agent/balancer` for the traffic.
 

@@ -158,6 +158,10 @@ impl NodeChecks {
         u16::try_from(self.unsent.lock().probe_port).ok().filter(|port| *port != 0)
     }
 
+    pub(crate) fn set_unprivileged(&self) {
+        self.unsent.lock().unprivileged = true;
+    }
+
     pub(crate) fn set_name_server_error(&self, error: &str) {
         error.clone_into(&mut self.unsent.lock().name_server_error);
     }

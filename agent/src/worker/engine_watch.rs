@@ -117,7 +117,8 @@ impl EngineWatch {
 
     fn mark_unavailable(&mut self, reason: &str) {
         if !std::mem::replace(&mut self.is_away, true) {
-            tracing::warn!(reason, "container engine unavailable; leaving containers unchanged");
+            let next = "check that Docker is running, and that this user may use its socket";
+            tracing::warn!(reason, next, "container engine unavailable; leaving containers unchanged");
         }
     }
 

@@ -28,6 +28,7 @@ pub struct NodeChecks {
     /// How far cluster time was ahead of the masters' own clocks.
     pub cluster_ahead: Duration,
     pub name_server_error: String,
+    pub is_unprivileged: bool,
     pub client_address_error: String,
     pub shared_network_uses: Vec<(ServiceId, ServiceId)>,
     /// Another machine recently tried to connect with this node's identity.
@@ -99,6 +100,11 @@ pub fn conditions(
             let remedy =
                 "on the node, bind other DNS servers to specific addresses; see ss -lnup 'sport = :53'";
             add(node, "NameServerDown", true, message, remedy);
+        }
+        if latest.is_unprivileged {
+            let message = "its agent lacks root, so containers resolve only the service names of their own stack and \
+                node, and no aliases";
+            add(node, "Unprivileged", false, message.to_owned(), "if you need more, run the agent as root");
         }
         for port in &latest.taken_ports {
             let message =

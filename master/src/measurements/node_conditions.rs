@@ -85,6 +85,7 @@ impl NodeConditions {
                 client_address_error: sanitized(&checks.client_address_error),
                 shared_network_uses: service_pairs(&checks.shared_network_uses),
                 has_duplicate: false,
+                is_unprivileged: checks.unprivileged,
                 network_fault: fault(false),
                 disk_fault: fault(true),
                 is_engine_silent: checks.faults.iter().any(|fault| fault.is_engine),

@@ -26,8 +26,8 @@ impl ServiceNames {
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(
                     error,
-                    "services have no virtual addresses on this node and are reachable only \
-                     through their published ports: the agent needs the CAP_NET_ADMIN capability"
+                    "services of other stacks and nodes are reachable only through their published ports, and \
+                     aliases do not resolve: the agent needs root or the CAP_NET_ADMIN capability"
                 );
                 None
             }

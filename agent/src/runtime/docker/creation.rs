@@ -100,7 +100,9 @@ impl DockerRuntime {
         drop(time::timeout(NAMES_WITHIN, known).await);
         match *self.resolver.borrow() {
             ContainerResolver::Agent(address) => Ok(Some(address)),
-            ContainerResolver::Engine | ContainerResolver::NoBridge => Ok(None),
+            ContainerResolver::Engine | ContainerResolver::StackBridge | ContainerResolver::NoBridge => {
+                Ok(None)
+            }
             ContainerResolver::Expected => {
                 Err(RuntimeError::NetworkPending("waiting for the node's name server".to_owned()))
             }
@@ -115,7 +117,8 @@ impl DockerRuntime {
         creator: &ContainerIdentity,
         exposed: &[String],
     ) -> Result<ContainerCreateBody, RuntimeError> {
-        let has_services = *self.resolver.borrow() != ContainerResolver::Engine;
+        let resolver = *self.resolver.borrow();
+        let has_services = !matches!(resolver, ContainerResolver::Engine | ContainerResolver::StackBridge);
         let mut body;
         let options = config.container.options();
         match config.network {
@@ -131,6 +134,9 @@ impl DockerRuntime {
                     resolv_conf::keep_engine_options(&mut body).await;
                 }
                 addresses.open(config.ports.iter().chain(&exposed::ports(config, exposed)), &mut body);
+                if resolver == ContainerResolver::StackBridge {
+                    Box::pin(self.bridges.join(&self.connection, owner, config, &mut body)).await?;
+                }
             }
             InstanceNetwork::Routed(address) => {
                 let endpoint = self.routed.prepare(&self.connection, &self.address, config, address).await?;

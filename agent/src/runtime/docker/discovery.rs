@@ -20,7 +20,8 @@ pub(super) fn describe(body: &mut ContainerCreateBody, config: &ContainerConfig,
     let project = label(COMPOSE_LABELS[0], &config.stack);
     let service = label(COMPOSE_LABELS[1], service_key(&config.stack, &config.identity.service_name));
     // Docker lists the ports itself outside routed networks, and a job without a name must not receive requests.
-    if body.networking_config.is_none() || config.exposed.is_none() || is_run(config) {
+    let is_routed = config.network.address().is_some() && body.networking_config.is_some();
+    if !is_routed || config.exposed.is_none() || is_run(config) {
         return;
     }
     body.exposed_ports = Some(config.declared_ports.clone());

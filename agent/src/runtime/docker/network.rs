@@ -6,6 +6,7 @@
 
 pub(super) mod guest_networks;
 pub(super) mod resolv_conf;
+pub(super) mod stack_bridges;
 pub(super) mod stack_networks;
 
 use std::{

@@ -20,7 +20,12 @@ use skein_common::service::MountKind;
 use tokio::{fs, task};
 
 pub(super) use self::ledger::RunLedger;
-use super::{DockerRuntime, labels, network::routed_address, sidecars::process_owner, view};
+use super::{
+    DockerRuntime, labels,
+    network::{routed_address, stack_bridges},
+    sidecars::process_owner,
+    view,
+};
 use crate::runtime::{ContainerConfig, Owner, RuntimeError};
 
 impl DockerRuntime {
@@ -49,7 +54,8 @@ impl DockerRuntime {
             config.anonymous_volumes.entry(target).or_insert(name);
         }
         bypass_links(&mut config, present).await;
-        let (body, _) = Box::pin(self.request_body(owner, &config, &creator)).await?;
+        let (mut body, _) = Box::pin(self.request_body(owner, &config, &creator)).await?;
+        stack_bridges::keep_network(&mut body, present);
         let (wanted, labels) =
             (body.host_config.clone().unwrap_or_default(), body.labels.clone().unwrap_or_default());
         let is_dead = matches!(

@@ -57,6 +57,10 @@ pub async fn an_ordinary_user_deploys_copies_and_attaches() -> Result<()> {
     let skein = "runuser -u ordinary -- env -C /srv/ordinary HOME=/srv/ordinary skein";
     machine.run(&format!("useradd -m -b /srv --groups docker ordinary; {skein} up")).await?;
     deploy(&machine, skein).await?;
+    for name in ["web", "web.shop", "shop_web"] {
+        machine.run(&format!("{skein} exec shop_web /skein-sample get http://{name}:8080/")).await?;
+    }
+    eventually(&machine, &format!("{skein} doctor | grep 'its agent lacks root'")).await?;
 
     machine
         .run(&format!("mkdir -p /tmp/links; ln -s /scratch /tmp/links/a; {skein} cp /tmp/links shop_web:/"))

@@ -21,7 +21,7 @@ use crate::runtime::{
 };
 
 /// Longer than the creation of a container can take.
-const RESERVED_FOR: Duration = Duration::from_mins(10);
+pub(super) const RESERVED_FOR: Duration = Duration::from_mins(10);
 
 pub(super) fn name(stack: &str) -> String {
     if stack.is_empty() { DRIVER.to_owned() } else { format!("{DRIVER}-{stack}") }
@@ -101,7 +101,7 @@ pub(super) async fn create(
 }
 
 /// Docker itself protects only the networks of running containers.
-async fn remove_if_unused(connection: &EngineConnection, name: &str) -> Result<(), CallError> {
+pub(super) async fn remove_if_unused(connection: &EngineConnection, name: &str) -> Result<(), CallError> {
     let options =
         ListContainersOptions { all: true, filters: Some(filter("network", name)), ..Default::default() };
     let removed = connection.call(connection.limits.change, |docker| async move {
