@@ -2,6 +2,7 @@
 //!
 //! Invariant: leaving `up` changes nothing in the cluster, unless the user asked it to stop the services.
 
+mod connectivity;
 mod no_recreate;
 pub mod watch;
 
@@ -310,6 +311,7 @@ async fn start(
     if !args.deploy.remove_orphans {
         deploy::report_orphans(app, stack, &known);
     }
+    Box::pin(connectivity::warn(app, stack, &known)).await;
     let starts = !args.no_start;
     if args.attached.aborts() {
         kept.to_start.iter_mut().chain([&mut *stack]).for_each(|part| disable_restarts(part, &known));
