@@ -280,7 +280,7 @@ impl fmt::Display for Failure {
                     );
                 }
                 f.write_str("\nnext: specify the masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein \
-                    context --help; to set up this machine, run skein init or skein join")
+                    context --help; to set up this machine, run skein init or skein join, or skein up for a trial")
             }
             Self::SocketDenied(path) => write!(
                 f,

@@ -1,6 +1,7 @@
 //! The machine that the CLI runs on: the package's settings, units and data directories, and Docker.
 //!
-//! Invariant: only `init`, `join`, `leave`, `doctor` and `cluster create` use this module. All others use only the API.
+//! Invariant: only `init`, `join`, `leave`, `up`, `doctor` and `cluster create` use this module. All others use only
+//! the API.
 
 pub mod address;
 pub mod checks;

@@ -45,24 +45,69 @@ impl MachineRoles {
 pub async fn prerequisites(host: &Installation, roles: MachineRoles) -> Vec<CheckResult> {
     let mut results = Vec::new();
     if roles.node {
-        match DockerEndpoint::of(&host.agent.settings).get("/info").await {
-            Ok(info) => {
-                results.extend(docker(&info));
-                results.push(routed::check(info["ServerVersion"].as_str().unwrap_or_default(), roles.routed));
-                results.extend(info["DockerRootDir"].as_str().map(|root| disk(Path::new(root))));
-            }
-            Err(error) => results.push(Failed.of(
-                "docker",
-                error,
-                "run systemctl enable --now docker, or install Docker if it is missing",
-            )),
-        }
+        results = engine(host, roles).await.unwrap_or_else(|failed| vec![failed]);
     }
     results.extend(roles.units(host).map(|unit| disk(&unit.data_dir())));
     results.extend(roles.units(host).filter_map(open_files));
+    results.extend(surroundings(host, roles));
+    results
+}
+
+/// The same checks for a node without the package. Its flags may solve a problem, so none is more than a warning.
+///
+/// # Errors
+/// The warning that Docker is unusable.
+pub async fn unpackaged(host: &Installation) -> Result<Vec<CheckResult>, CheckResult> {
+    let roles = MachineRoles { master: false, node: true, routed: false };
+    let soften = |result: CheckResult| match result.status {
+        Failed => CheckResult { status: Warning, ..result },
+        _ => result,
+    };
+    let mut results = engine(host, roles).await.map_err(soften)?;
+    results.push(disk(&host.agent.data_dir()));
+    if is_root() {
+        results.extend(surroundings(host, roles));
+    }
+    Ok(results.into_iter().map(soften).collect())
+}
+
+/// What an agent that this user starts cannot do.
+pub fn privileges() -> Option<CheckResult> {
+    (!is_root()).then(|| {
+        Warning.of(
+            "root",
+            "without root, service names resolve only within their stack and machine, and aliases, published ports \
+             below 1024 and volume backups do not work",
+            "if you need them, run Skein as root; see docs/reference/compatibility.md#without-root",
+        )
+    })
+}
+
+pub fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+async fn engine(host: &Installation, roles: MachineRoles) -> Result<Vec<CheckResult>, CheckResult> {
+    let remedy = if is_root() {
+        "run systemctl enable --now docker, or install Docker if it is missing"
+    } else {
+        "install and start Docker; for permission to use it, run sudo usermod -aG docker $USER and log in again"
+    };
+    let info = DockerEndpoint::of(&host.agent.settings).get("/info").await;
+    let info = info.map_err(|error| Failed.of("docker", error, remedy))?;
+    let mut results = docker(&info);
+    if is_root() {
+        results.push(routed::check(info["ServerVersion"].as_str().unwrap_or_default(), roles.routed));
+    }
+    results.extend(info["DockerRootDir"].as_str().map(|root| disk(Path::new(root))));
+    Ok(results)
+}
+
+/// Reading the firewall's rules requires root.
+fn surroundings(host: &Installation, roles: MachineRoles) -> Vec<CheckResult> {
     let firewall = firewall(roles);
     let filters_input = firewall.status == Warning;
-    results.extend([time_sync(), firewall]);
+    let mut results = vec![time_sync(), firewall];
     if roles.node {
         results.extend(conflicts::checks(host, filters_input));
     }

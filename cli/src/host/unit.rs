@@ -1,6 +1,7 @@
 //! The package's two systemd units, each with its configuration file and data directory.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -54,18 +55,30 @@ impl Installation {
         Ok(Self { master: PackagedUnit::load("master")?, agent: PackagedUnit::load("agent")?, _lock: None })
     }
 
+    /// Describes, for the checks, an agent that is started without the package and with these variables.
+    pub fn unpackaged(environment: &BTreeMap<String, String>) -> Result<Self, Failure> {
+        let file = environment.get("SKEIN_AGENT_CONFIG").map(PathBuf::from).unwrap_or_default();
+        let mut agent = PackagedUnit::with_file("agent", file)?;
+        for (variable, value) in environment {
+            if let Some(key) = variable.strip_prefix("SKEIN_AGENT_") {
+                agent.settings.set(&key.to_lowercase().replace('_', "-"), value.as_str());
+            }
+        }
+        Ok(Self { master: PackagedUnit::with_file("master", PathBuf::new())?, agent, _lock: None })
+    }
+
     /// Opens the installation for a command that changes it.
     pub fn lock() -> Result<Self, Failure> {
         let usage = |text: &str| Failure::Usage(text.to_owned());
-        if !rustix::process::geteuid().is_root() {
-            return Err(usage(
-                "this command changes system services and requires root\nnext: run it with sudo",
-            ));
-        }
         if !Self::exists() {
             return Err(usage(
                 "this command requires systemd and the Skein package\n\
                  next: install the package, or use skein up to run a cluster without it",
+            ));
+        }
+        if !rustix::process::geteuid().is_root() {
+            return Err(usage(
+                "this command changes system services and requires root\nnext: run it with sudo",
             ));
         }
         let lock = File::open(SETTINGS).ok().filter(|directory| directory.try_lock().is_ok());
@@ -132,7 +145,11 @@ pub struct PackagedUnit {
 
 impl PackagedUnit {
     fn load(role: &'static str) -> Result<Self, Failure> {
-        let settings = SettingsFile::load(format!("{SETTINGS}/{role}.toml").into())?;
+        Self::with_file(role, format!("{SETTINGS}/{role}.toml").into())
+    }
+
+    fn with_file(role: &'static str, file: PathBuf) -> Result<Self, Failure> {
+        let settings = SettingsFile::load(file)?;
         Ok(Self { role, name: format!("skein-{role}"), settings })
     }
 

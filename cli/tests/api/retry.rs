@@ -62,7 +62,7 @@ async fn reports_when_no_master_is_reachable() {
     let expected = "skein: no master is reachable\n  127.0.0.1:1: Connection refused (os error 111)\n  \
                     127.0.0.1:2: Connection refused (os error 111)\n\
                     next: specify the masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein context --help; \
-                    to set up this machine, run skein init or skein join\n";
+                    to set up this machine, run skein init or skein join, or skein up for a trial\n";
     // After a second the command reports that it is still waiting.
     assert!(ended.err.ends_with(expected), "{}", ended.err);
 }

@@ -129,6 +129,7 @@ fn regular_tests() -> Vec<MachineTest> {
         install::setup::three_installs_one_init_and_two_joins_form_a_cluster,
         stack::a_stack_is_deployed_updated_drained_and_rebalanced,
         install::transition::tls_migration_and_key_rotation_work_under_traffic,
+        install::up::the_manual_setup_is_routed_without_the_units,
         install::up::up_starts_a_secured_cluster_and_down_stops_it,
     ]
 }

@@ -17,6 +17,7 @@ use skein_output::{
 
 use crate::{
     app::App,
+    connection::is_socket,
     failure::Failure,
     host::{
         checks::{self, MachineRoles},
@@ -31,7 +32,7 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Check this machine and the cluster, and show how to fix problems
 ///
-/// As root, checks Docker, disk space, file limits, the clock, the firewall, the systemd units and name resolution in
+/// Checks Docker and disk space, and as root the clock, the firewall, the package's units and name resolution in
 /// containers. On a master or with a login, also checks the masters, the nodes, the connections between them,
 /// whether data is backed up, split or left behind, and whether alerts have a receiver. Exits with code 1 if a check fails;
 /// warnings do not affect the exit code.
@@ -50,13 +51,14 @@ pub async fn run(app: &App) -> Result<(), Failure> {
         results.iter().filter(is_shown).try_for_each(|result| app.report(&format!("{result}\n")))
     };
     let is_default = app.api.masters.addresses() == [format!("127.0.0.1:{DEFAULT_PORT}")];
-    let mut results = machine(!is_default).await;
+    let is_packaged = Installation::exists() && checks::is_root();
+    let mut results =
+        if is_packaged { machine(!is_default).await } else { unpackaged(app, is_default).await };
     print(&results)?;
     let printed = results.len();
-    let checked_machine = results.iter().any(|result| result.status != Skipped);
     match cluster::check(app).await {
         Ok(found) => results.extend(found),
-        Err(Failure::Unreachable(_)) if is_default && checked_machine => results.push(Skipped.of(
+        Err(Failure::Unreachable(_)) if is_default && is_packaged => results.push(Skipped.of(
             "cluster",
             "no master runs here, and you are not logged in",
             "run skein doctor on a master",
@@ -73,14 +75,28 @@ pub async fn run(app: &App) -> Result<(), Failure> {
     }
 }
 
+/// Checks a machine for `skein up` or the manual setup, unless it is only the client of a cluster elsewhere.
+async fn unpackaged(app: &App, has_no_login: bool) -> Vec<CheckResult> {
+    let has_master = app.api.masters.addresses().iter().any(|address| is_socket(address));
+    let mut results = vec![if Installation::exists() {
+        Skipped.of("machine", "checking the package's units requires root", "sudo skein doctor")
+    } else {
+        Skipped.of("machine", "the Skein package is not installed here", "")
+    }];
+    let may_be_set_up = has_no_login && !Installation::exists();
+    if cfg!(target_os = "linux") && (has_master || may_be_set_up) {
+        results.extend(match Installation::unpackaged(&app.environment) {
+            Ok(host) => checks::unpackaged(&host).await.unwrap_or_else(|docker| vec![docker]),
+            Err(failure) => vec![Warning.of("settings", failure.to_string(), "correct the file")],
+        });
+        // A running agent reports its own privileges.
+        results.extend(checks::privileges().filter(|_| !has_master));
+    }
+    results
+}
+
 /// A client has a login, or the address of a master.
 async fn machine(is_client: bool) -> Vec<CheckResult> {
-    if !Installation::exists() {
-        return vec![Skipped.of("machine", "the Skein package is not installed here", "")];
-    }
-    if !rustix::process::geteuid().is_root() {
-        return vec![Skipped.of("machine", "checking this machine requires root", "sudo skein doctor")];
-    }
     let host = match Installation::read() {
         Ok(host) => host,
         Err(failure) => return vec![Failed.of("settings", failure.to_string(), "correct the file")],

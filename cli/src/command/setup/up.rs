@@ -3,6 +3,8 @@
 //! Invariant: `down` stops only processes that `up` started, so a PID is trusted only if its executable also matches.
 //! Data and containers are kept, and the next `up` reuses them. See `packaging` for clusters that start at boot.
 
+mod binaries;
+
 use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions},
@@ -15,12 +17,14 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+use skein_output::check::CheckStatus;
 use skein_proto::v1::Liveness;
 
 use crate::{
     api::ApiClient,
     connection::ClientCredentials,
     failure::Failure,
+    host::{checks, unit::Installation},
     masters::FailoverClient,
     progress::poll::Poller,
     target::contexts::{self, ClusterContext},
@@ -43,8 +47,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Start or join a cluster without the package; to deploy, use compose up
 ///
-/// Runs a master and an agent in the background and stores their data in ~/.local/state/skein. Docker must be running,
-/// and you need permission to use it. To start the cluster at boot, install the package instead.
+/// Checks the machine, runs a master and an agent in the background, and stores their data in ~/.local/state/skein.
+/// Docker must be running, and you need permission to use it; root is not required. To start the cluster at boot,
+/// install the package instead.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -65,6 +70,9 @@ pub struct UpArgs {
     /// Directory for data and logs [default: ~/.local/state/skein]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Set up this machine even if Docker is unavailable
+    #[arg(long)]
+    pub ignore_checks: bool,
 }
 
 /// Stop the processes started by skein up
@@ -106,7 +114,7 @@ impl Daemon<'_> {
     }
 
     fn start(&self, arguments: &[String]) -> Result<(), Failure> {
-        let path = find(self.program);
+        let path = binaries::find(self.program)?;
         let failed = |error: &io::Error| Failure::Failed(format!("{}: {error}", path.display()));
         let log = OpenOptions::new().create(true).append(true).open(self.log_file());
         let log = log.map_err(|error| failed(&error))?;
@@ -142,12 +150,6 @@ impl Daemon<'_> {
         let _is_gone = fs::remove_file(self.pid_file());
         Ok(true)
     }
-}
-
-/// Finds the binary in the same directory as this one, or otherwise in `PATH`.
-fn find(program: &str) -> PathBuf {
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name(program));
-    beside.filter(|path| path.exists()).unwrap_or_else(|| PathBuf::from(program))
 }
 
 fn folder(given: Option<&PathBuf>, environment: &BTreeMap<String, String>) -> Result<PathBuf, Failure> {
@@ -226,10 +228,32 @@ fn role(joins: bool, folder: &Path) -> Result<MachineRole, Failure> {
     }
 }
 
+/// Prints this machine's problems. Only a new node stops without Docker, because after a reboot it may start later.
+async fn check_machine(
+    terminal: &Terminal,
+    environment: &BTreeMap<String, String>,
+    args: &UpArgs,
+    folder: &Path,
+) -> Result<(), Failure> {
+    let mut host = Installation::unpackaged(environment)?;
+    host.agent.settings.set("data-dir", folder.join("agent").display().to_string());
+    let results = match checks::unpackaged(&host).await {
+        Ok(results) => results,
+        Err(docker) if args.ignore_checks || host.has_node() => vec![docker],
+        Err(docker) => return Err(Failure::Failed(format!("{}\nnext: {}", docker.message, docker.remedy))),
+    };
+    for result in results.into_iter().chain(checks::privileges()) {
+        if result.status == CheckStatus::Warning {
+            terminal.print_stderr(&result.to_string());
+        }
+    }
+    Ok(())
+}
+
 /// Starts the cluster and waits until it can run services.
 ///
 /// # Errors
-/// When the master or the agent fails to start, or the node is not ready in time.
+/// When Docker is unavailable, the master or the agent fails to start, or the node is not ready in time.
 pub async fn up(
     terminal: &Terminal,
     environment: &BTreeMap<String, String>,
@@ -238,6 +262,8 @@ pub async fn up(
     let folder = folder(args.data_dir.as_ref(), environment)?;
     let _lock = lock(&folder)?;
     let role = role(args.join.is_some(), &folder)?;
+    Box::pin(check_machine(terminal, environment, args, &folder)).await?;
+    binaries::build(terminal, environment).await?;
     let [master, agent] = [MASTER, AGENT].map(|program| Daemon { program, folder: &folder });
     let socket = folder.join("master.sock");
     let local = format!("unix:{}", socket.display());
@@ -285,6 +311,7 @@ pub async fn up(
     contexts.log_in(Some(CONTEXT), ClusterContext { masters: vec![local], ..ClusterContext::default() });
     contexts::save(&path, &contexts)?;
     terminal.print_line(&format!("a cluster is running on this machine; its API is at {address}"))?;
+    terminal.note(&format!("to call it: grpcurl -plaintext unix://{} list", socket.display()));
     terminal.note(
         "next: run skein compose up -d in your project, or skein stack deploy -c compose.yaml NAME; skein down \
          stops the cluster",
@@ -331,7 +358,7 @@ fn master_arguments(api: SocketAddr, folder: &Path, socket: &Path) -> Vec<String
 fn agent_arguments(address: IpAddr, folder: &Path, join: &str) -> Vec<String> {
     let mut words = vec!["run".to_owned()];
     // Secrets must be in memory, and only root can write to /run.
-    let secrets = if rustix::process::geteuid().is_root() { "/run/skein".into() } else { user_tmpfs_dir() };
+    let secrets = if checks::is_root() { "/run/skein".into() } else { user_tmpfs_dir() };
     for (flag, value) in [
         ("--join", join.to_owned()),
         ("--data-dir", folder.join("agent").display().to_string()),
@@ -377,7 +404,13 @@ mod tests {
     use super::*;
 
     fn args(address: Option<&str>, port: Option<u16>) -> UpArgs {
-        UpArgs { join: None, address: address.map(|text| text.parse().unwrap()), port, data_dir: None }
+        UpArgs {
+            join: None,
+            address: address.map(|text| text.parse().unwrap()),
+            port,
+            data_dir: None,
+            ignore_checks: false,
+        }
     }
 
     #[test]
