@@ -64,14 +64,14 @@ type LastVersion = Option<(ProjectCopy, String)>;
 
 /// All mounts of a volume share one lock. The lock of a read-only copy has the name of its directory.
 fn lock_name(mount: &Mount, directory: &str) -> String {
-    if mount.is_node_local() { format!("{VOLUME}{}", mount.source) } else { directory.to_owned() }
+    if mount.storage().is_node_local() { format!("{VOLUME}{}", mount.source) } else { directory.to_owned() }
 }
 
 /// The mounts of project files, each with the name of its directory and its version.
 fn mounts(assignment: &Assignment) -> impl Iterator<Item = (&Mount, String, &String)> {
     assignment.container.mounts.iter().filter_map(|mount| {
         let reference = mount.options.files.as_ref()?;
-        let name = if mount.is_node_local() {
+        let name = if mount.storage().is_node_local() {
             format!("{:016x}-{}", balance::key(assignment.stack.as_bytes()), mount.source)
         } else {
             format!("{VERSION}{}", reference.replace(['/', ':'], "-"))
@@ -91,7 +91,8 @@ fn shared_versions<'a>(
 }
 
 fn volume_user<'a>(one: &'a Assignment, mount: &Mount) -> Option<VolumeUser<'a>> {
-    let same = one.container.mounts.iter().find(|own| own.source == mount.source && own.is_node_local())?;
+    let mut mounts = one.container.mounts.iter();
+    let same = mounts.find(|own| own.source == mount.source && own.storage().is_node_local())?;
     let reference = same.options.files.as_deref()?;
     Some(VolumeUser { service: one.service, generation: one.generation, desired: one.desired, reference })
 }
@@ -102,8 +103,9 @@ fn volume_users<'a>(all: &'a [Arc<Assignment>], mount: &Mount) -> Vec<VolumeUser
 
 /// The instances whose specs mount this directory's files without a volume.
 fn bind_users<'a>(all: &'a [Arc<Assignment>], name: &str) -> Vec<&'a Assignment> {
-    let is_user =
-        |one: &&Assignment| mounts(one).any(|(mount, own, _)| own == name && mount.kind == MountKind::Files);
+    let is_user = |one: &&Assignment| {
+        mounts(one).any(|(mount, own, _)| own == name && mount.storage().is_plain_files())
+    };
     all.iter().map(Arc::as_ref).filter(is_user).collect()
 }
 
@@ -168,8 +170,9 @@ impl ProjectFiles {
                     io::Result::Ok((copy.bind_source()?, copy))
                 })
                 .await??;
-                if let Some(path) =
-                    source.as_mut().filter(|_| assignment.container.is_kept() && !mount.is_node_local())
+                if let Some(path) = source
+                    .as_mut()
+                    .filter(|_| assignment.container.is_kept() && !mount.storage().is_node_local())
                 {
                     *path =
                         links::point(&self.directory()?, assignment.lineage(), &mount.target, path).await?;
@@ -179,7 +182,7 @@ impl ProjectFiles {
             let (source, copy, version) = unpacked.await.map_err(|error| {
                 RuntimeError::MissingFile(format!("failed to get the files for {}: {error}", mount.target))
             })?;
-            conflicts.extend(mount.is_node_local().then_some((&mount.target, version.conflicts)));
+            conflicts.extend(mount.storage().is_node_local().then_some((&mount.target, version.conflicts)));
             if let Some(source) = source {
                 bind(&mut container.mounts, mount, &source, copy.volume.is_some());
             }
@@ -223,8 +226,8 @@ impl ProjectFiles {
     async fn locate(&self, mount: &Mount, name: &str, user: &ContainerIdentity) -> io::Result<ProjectCopy> {
         let mut copy = ProjectCopy { directory: self.directory()?.join(name), volume: None };
         let exists = || legacy::has_file_volume(&*self.runtime, self.owner, mount);
-        if mount.kind == MountKind::Volume
-            || (mount.is_node_local() && (copy.has_moved_into_volume() || exists().await?))
+        if mount.storage().is_volume()
+            || (mount.storage().is_node_local() && (copy.has_moved_into_volume() || exists().await?))
         {
             let created = self.runtime.create_volume_for(self.owner, &mount.source, user).await;
             copy.volume = Some(created.map_err(io::Error::other)?);

@@ -12,10 +12,7 @@ mod withheld_source;
 
 use std::{collections::BTreeSet, io};
 
-use skein_common::{
-    image::with_tag,
-    service::{Mount, MountKind},
-};
+use skein_common::{image::with_tag, service::Mount};
 use skein_compose::{ProjectPath, STACK_LABEL, Stack, StackService};
 use skein_master_state::{AgentCapabilities, AgentCapability};
 use skein_output::text::{bytes, printable};
@@ -68,7 +65,7 @@ async fn settle_files(app: &App, stack: &mut Stack, sends: bool) -> Result<(), F
     }
     let mounts = deployed_mounts(app, stack).await?;
     let deployed: BTreeSet<_> =
-        mounts.iter().filter(|mount| mount.is_local_volume()).map(|mount| mount.source.clone()).collect();
+        mounts.iter().filter(|mount| mount.storage().pins()).map(|mount| mount.source.clone()).collect();
     let nodes =
         if stack.paths.iter().any(|path| path.holds_data) { app.api.nodes().await? } else { Vec::new() };
     if nodes.iter().filter_map(|node| node.description.as_ref()).any(|node| {
@@ -117,7 +114,7 @@ fn is_absent(exists: io::Result<bool>, is_deployed: bool) -> bool {
 /// The deployed version of a read-only path that only another checkout has, such as the server's certificates.
 fn kept_version<'a>(path: &ProjectPath, deployed: &'a [Mount]) -> Option<&'a str> {
     let mut copies =
-        deployed.iter().filter(|mount| mount.kind == MountKind::Files && mount.source == path.name);
+        deployed.iter().filter(|mount| mount.storage().is_plain_files() && mount.source == path.name);
     let reference = copies.find_map(|mount| mount.options.files.as_deref().filter(|one| !one.is_empty()))?;
     (!path.holds_data && path.mount_points.is_empty() && lacks_ignored_content(&path.project, &path.local))
         .then_some(reference)

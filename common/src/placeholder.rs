@@ -8,7 +8,7 @@ use crate::{
     InstanceId, ServiceId, Violations,
     instance::Slot,
     node::Node,
-    service::{ContainerSpec, MountKind, ServiceSpec},
+    service::{ContainerSpec, ServiceSpec},
 };
 
 /// Docker's names, and our names for the same values.
@@ -128,7 +128,7 @@ pub fn fill_service(container: &mut ContainerSpec, id: ServiceId, name: &str) {
 pub fn fill_volume_names(spec: &mut ServiceSpec, id: ServiceId) {
     let (name, slot) =
         (&spec.name, if spec.mode.is_per_node() { "{{.Node.Name}}" } else { "{{.Instance.Slot}}" });
-    for mount in spec.container.mounts.iter_mut().filter(|mount| mount.kind == MountKind::Volume) {
+    for mount in spec.container.mounts.iter_mut().filter(|mount| mount.storage().is_volume()) {
         mount.source = replace(&mount.source, |placeholder| match placeholder {
             ".Service.ID" => Some(id.to_string()),
             ".Service.Name" => Some(name.clone()),

@@ -29,6 +29,7 @@ pub mod rollout;
 mod route;
 mod schedule;
 mod sizing;
+mod storage;
 mod update;
 mod validate;
 mod zero_replicas;
@@ -55,7 +56,7 @@ pub use self::balance::{
 };
 pub use self::command_run::{COMMAND_RETENTION, OneOff, PreStartStep, ProcessOverrides};
 pub use self::container_options::{ContainerOptions, DEFAULT_CPU_SHARES, ProjectMembership};
-pub use self::data::{ANONYMOUS_RETENTION, DataPolicy, is_system_path, sources_overlap};
+pub use self::data::{ANONYMOUS_RETENTION, DataPolicy, sources_overlap};
 pub use self::depends_on::{Dependency, DependencyCondition};
 pub use self::home::HomeTie;
 pub use self::host_access::{HostAccess, HostDevice};
@@ -86,6 +87,7 @@ pub use self::schedule::{
     DEFAULT_TOLERANCE, MAX_SCHEDULED_NAME, MissedRuns, Schedule,
 };
 pub use self::sizing::SizingPolicy;
+pub use self::storage::{KeepsNode, Storage, is_system_path};
 pub use self::update::{
     DEFAULT_MONITOR, DEFAULT_PROGRESS_DEADLINE, DisruptionBudget, FailureAction, KEPT_GENERATIONS,
     UpdateOrder, UpdatePolicy,

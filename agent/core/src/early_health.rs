@@ -11,10 +11,7 @@
 use std::time::Duration;
 
 use skein_common::{
-    InstanceId, Timestamp,
-    instance::assignment::Assignment,
-    routed::InstanceNetwork,
-    service::{Generation, MountKind},
+    InstanceId, Timestamp, instance::assignment::Assignment, routed::InstanceNetwork, service::Generation,
 };
 
 use crate::container::{ContainerPorts, SeenContainer};
@@ -167,7 +164,7 @@ impl VolumeUse {
     /// Every attempt of the first generation counts as new, because a crash may have interrupted the initialization.
     pub(crate) fn of(assignment: &Assignment, container: &SeenContainer) -> Self {
         let mut mounts = assignment.container.mounts.iter();
-        let writes = mounts.any(|mount| mount.kind != MountKind::Tmpfs && !mount.read_only);
+        let writes = mounts.any(|mount| mount.storage().is_persistent() && !mount.read_only);
         match (writes || !container.volumes.is_empty(), assignment.generation) {
             (false, _) => Self::None,
             (true, Generation(1)) => Self::New,

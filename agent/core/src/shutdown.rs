@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use skein_common::{InstanceId, Timestamp, instance::assignment::Assignment, service::MountKind};
+use skein_common::{InstanceId, Timestamp, instance::assignment::Assignment};
 
 /// After this time, all remaining containers are stopped together.
 pub const ORDER_LIMIT: Duration = Duration::from_mins(2);
@@ -50,7 +50,7 @@ impl Shutdown {
     pub(crate) fn advance(&mut self, running: &[&Assignment], now: Timestamp) {
         let needed: BTreeSet<_> = running.iter().flat_map(|one| &one.depends_on).collect();
         let rank = |one: &Assignment| {
-            let has_volume = one.container.mounts.iter().any(|mount| mount.kind == MountKind::Volume);
+            let has_volume = one.container.mounts.iter().any(|mount| mount.storage().is_volume());
             (needed.contains(&one.service_name), has_volume)
         };
         let mut first = BTreeMap::new();

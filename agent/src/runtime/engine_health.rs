@@ -11,10 +11,7 @@
 use std::{mem, sync::Arc, time::Duration};
 
 use skein_agent_core::EngineVerdict;
-use skein_common::{
-    instance::assignment::Assignment,
-    service::{Mount, RestartCondition},
-};
+use skein_common::{instance::assignment::Assignment, service::RestartCondition};
 use tokio::{
     sync::watch,
     task,
@@ -90,7 +87,7 @@ pub(crate) async fn monitor_starts(
 fn should_keep_serving(running: &[(String, Arc<Assignment>)], is_alive: impl Fn(&str) -> bool) -> bool {
     let services = || running.iter().filter(|(_, assignment)| assignment.is_named);
     let is_bound = |one: &Assignment| {
-        one.container.mounts.iter().any(Mount::is_local_volume)
+        one.container.mounts.iter().any(|mount| mount.storage().pins())
             || !one.exclusive_sources.is_empty()
             || !one.anonymous_volumes.is_empty()
             || one.restart.condition == RestartCondition::None

@@ -95,7 +95,7 @@ async fn local_volume(node: &VolumeTaskContext, instance: &str) -> Result<Option
     let (assignments, volumes) = (node.worker.assignments().await, list_engine_volumes(node).await?);
     let assignment = assignments.iter().filter(|one| one.instance.to_string() == instance);
     let mounts = assignment.flat_map(|one| &one.container.mounts);
-    Ok(mounts.filter(|mount| mount.is_local_volume() && !mount.read_only).find_map(|mount| {
+    Ok(mounts.filter(|mount| mount.storage().pins() && !mount.read_only).find_map(|mount| {
         let volume = volumes.iter().find(|volume| volume.name == mount.source && volume.mounts.is_none())?;
         (volume.folder.is_dir() && !volume.folder.join(SINGLE_FILE).exists())
             .then(|| (volume.folder.clone(), mount.target.clone()))

@@ -19,10 +19,7 @@ use skein_agent_core::{
     RuntimeError, balance,
     storage::mount_points::{self, MountVerdict},
 };
-use skein_common::{
-    instance::assignment::Assignment,
-    service::{Mount, MountKind, is_system_path},
-};
+use skein_common::{instance::assignment::Assignment, service::Mount};
 use skein_os::durable_file;
 use tokio::task;
 
@@ -35,7 +32,7 @@ const MOUNTS: &str = "/proc/self/mounts";
 static RECORDS: Mutex<()> = Mutex::new(());
 
 #[derive(Debug)]
-enum Storage {
+enum GuardedPath {
     HostPath(PathBuf),
     /// The directory of the engine's volumes.
     Volumes(PathBuf),
@@ -49,11 +46,11 @@ pub(super) async fn check(
 ) -> Result<(), RuntimeError> {
     let paths = assignment.container.mounts.iter().filter_map(guarded_path);
     let directory = engine.is_absolute().then(|| engine.join("volumes"));
-    let volumes = directory.clone().map(Storage::Volumes);
-    let named = assignment.container.mounts.iter().filter(|mount| mount.is_local_volume());
+    let volumes = directory.clone().map(GuardedPath::Volumes);
+    let named = assignment.container.mounts.iter().filter(|mount| mount.storage().pins());
     let names = named.map(|mount| &mount.source).chain(assignment.anonymous_volumes.values());
     let names = Vec::from_iter(names.cloned());
-    let all: Vec<_> = paths.map(|path| Storage::HostPath(path.to_owned())).chain(volumes).collect();
+    let all: Vec<_> = paths.map(|path| GuardedPath::HostPath(path.to_owned())).chain(volumes).collect();
     if all.is_empty() || !cfg!(target_os = "linux") {
         return Ok(());
     }
@@ -77,14 +74,14 @@ pub(crate) async fn check_path(data_dir: &Path, path: &Path) -> Result<(), Strin
     if !cfg!(target_os = "linux") {
         return Ok(());
     }
-    let (all, records) = ([Storage::HostPath(path.to_owned())], data_dir.join(DIRECTORY));
+    let (all, records) = ([GuardedPath::HostPath(path.to_owned())], data_dir.join(DIRECTORY));
     let checked = task::spawn_blocking(move || check_all(&all, &records, Path::new(MOUNTS))).await;
     checked.unwrap_or_else(|panicked| Err(panicked.to_string()))
 }
 
 /// With shared propagation, the container itself may mount the path, as rclone does, and would wait for itself.
 fn guarded_path(mount: &Mount) -> Option<&Path> {
-    if mount.kind != MountKind::Bind || is_system_path(&mount.source) {
+    if !mount.storage().is_user_path() {
         return None;
     }
     let path = Path::new(&mount.source);
@@ -92,7 +89,7 @@ fn guarded_path(mount: &Mount) -> Option<&Path> {
 }
 
 /// Blocks.
-fn check_all(all: &[Storage], records: &Path, mounts: &Path) -> Result<(), String> {
+fn check_all(all: &[GuardedPath], records: &Path, mounts: &Path) -> Result<(), String> {
     let mounts = fs::read(mounts).map_err(|error| failed("read", mounts, &error))?;
     let mounts = String::from_utf8_lossy(&mounts);
     all.iter().try_for_each(|storage| storage.check(records, &mounts))
@@ -143,7 +140,7 @@ fn failed(verb: &str, file: &Path, error: &io::Error) -> String {
     )
 }
 
-impl Storage {
+impl GuardedPath {
     /// Explains which mount is missing, or else updates the record.
     fn check(&self, records: &Path, mounts: &str) -> Result<(), String> {
         let (path, remedy) = match self {
@@ -170,7 +167,7 @@ impl Storage {
 
 #[cfg(test)]
 mod tests {
-    use skein_common::service::MountOptions;
+    use skein_common::service::{MountKind, MountOptions};
 
     use super::*;
 
@@ -182,9 +179,10 @@ mod tests {
         let (records, disk) = (directory.path().join("records"), directory.path().join("disk"));
         let mounted = format!("{ROOT}/dev/vdb {} ext4 rw 0 0\n", disk.display());
         fs::create_dir_all(disk.join("stray")).unwrap();
-        for (storage, remedy) in
-            [(Storage::HostPath(disk.clone()), "mount it, or"), (Storage::Volumes(disk), "restart Docker")]
-        {
+        for (storage, remedy) in [
+            (GuardedPath::HostPath(disk.clone()), "mount it, or"),
+            (GuardedPath::Volumes(disk), "restart Docker"),
+        ] {
             assert_eq!(storage.check(&records, &mounted), Ok(()));
             assert!(storage.check(&records, ROOT).unwrap_err().contains(remedy));
             assert_eq!(storage.check(&records, &mounted), Ok(()));
@@ -224,7 +222,8 @@ mod tests {
     fn a_container_waits_if_its_disk_cannot_be_checked_or_recorded() {
         let directory = tempfile::tempdir().unwrap();
         let (records, mounts) = (directory.path().join("records"), directory.path().join("mounts"));
-        let problem = || check_all(&[Storage::HostPath("/mnt/db".into())], &records, &mounts).unwrap_err();
+        let problem =
+            || check_all(&[GuardedPath::HostPath("/mnt/db".into())], &records, &mounts).unwrap_err();
         assert!(problem().contains("failed to read"), "{}", problem());
         fs::write(&mounts, format!("{ROOT}/dev/vdb /mnt ext4")).unwrap();
         std::os::unix::fs::symlink("nowhere", &records).unwrap();

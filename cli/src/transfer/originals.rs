@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use skein_common::service::{Mount, MountKind, ServiceSpec};
+use skein_common::service::{Mount, ServiceSpec};
 use skein_compose::{ProjectPath, Stack};
 use skein_project_files::{PathRole, role_of_path};
 use skein_proto::v1::{Liveness, Node, NodeStorage, StorageQuery};
@@ -71,7 +71,7 @@ fn new_mounts<'a>(stack: &'a Stack, deployed: &[ServiceSpec], new: &[&ProjectPat
             mounts.iter().any(|outer| outer != inner && Path::new(&inner.target).starts_with(&outer.target))
         };
         let is_new = |mount: &&Mount| {
-            if mount.kind == MountKind::Volume && mount.source.is_empty() {
+            if mount.is_anonymous_volume() {
                 // At a home, the masters take it over.
                 service.placement.home.is_none()
                     && !is_mask(mount)

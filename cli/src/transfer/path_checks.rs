@@ -51,7 +51,9 @@ pub async fn check_paths(
             };
             if is_known { warnings.push(text) } else { problems.push(text) }
         }
-        if path.holds_data && !mounts().any(|mount| mount.source == path.name && mount.is_node_local()) {
+        if path.holds_data
+            && !mounts().any(|mount| mount.source == path.name && mount.storage().is_node_local())
+        {
             problems.extend(omitted_user(stack, path, &deployed, prunes));
             warnings.extend(deliberate_location(path));
             if path.local.is_symlink() && !path.local.exists() && !was_sent(app, stack, path).await? {

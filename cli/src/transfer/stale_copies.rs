@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_common::service::{Mount, MountKind, is_system_path};
+use skein_common::service::Mount;
 use skein_compose::{ProjectPath, Stack};
 use skein_project_files::{PathRole, role_of_path};
 use skein_proto::v1::{Liveness, StorageQuery, Volume};
@@ -29,8 +29,8 @@ pub(super) fn other_views<'a>(stack: &'a Stack, path: &ProjectPath) -> Vec<(&'a 
     for service in stack.services.iter().filter(|_| path.holds_data) {
         let mounts = &service.spec.container.mounts;
         let is_stale = |mount: &&Mount| {
-            if mount.kind == MountKind::Bind {
-                return !is_system_path(&mount.source) && own.starts_with(&mount.source) && may_be_data(path);
+            if mount.storage().is_user_path() {
+                return own.starts_with(&mount.source) && may_be_data(path);
             }
             stack.paths.iter().find(|other| other.name == mount.source).is_some_and(|other| {
                 // `ProjectPath::copied_from` covers a writable directory around the file.

@@ -10,7 +10,7 @@ use std::{path::Path, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MountKind, Schedule, ServiceSpec,
+    Mount, Schedule, ServiceSpec,
     schedule::{CalendarError, CronCalendar},
 };
 use crate::{Timestamp, Violations};
@@ -152,6 +152,11 @@ impl ServiceSpec {
         self.known_labels().omitted_from_backups().any(|path| path == Path::new(target))
     }
 
+    /// The mounts of the host paths that a backup could contain, whatever its policy is.
+    pub fn savable_host_paths(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts_where(|storage| storage.is_saved() && storage.is_host_path())
+    }
+
     /// Whether its policy, or the implicit one, can save host paths. No automatic failover writes to another host's.
     #[must_use]
     pub fn can_save_host_paths(&self) -> bool {
@@ -162,7 +167,7 @@ impl ServiceSpec {
         };
         self.is_in_project()
             && !self.mode.is_per_node()
-            && self.data_mounts().any(|mount| mount.kind == MountKind::Bind)
+            && self.savable_host_paths().next().is_some()
             && self.backup.as_deref().map_or_else(|| self.accepts_implicit_backups(), saves_all)
     }
 
@@ -260,7 +265,7 @@ fn check_programs(method: &BackupMethod, found: &mut Violations) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{ContainerSpec, Mount, MountKind, MountOptions, ServiceMode};
+    use crate::service::{ContainerSpec, MountKind, MountOptions, ServiceMode};
 
     fn spec(policy: BackupPolicy) -> ServiceSpec {
         let mut spec = ServiceSpec::new("db", ContainerSpec::new("postgres:16"));

@@ -1,12 +1,12 @@
-//! Decides which mounts of a service hold data that exists on only one node.
+//! A service's data policy, and the mounts that hold its data.
 //!
-//! See `node_data` in `master/state` for where that data is.
+//! See `storage` for the rules of each kind, and `VolumeIndex` in `master/state` for where that data is.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mount, MountKind, ServiceSpec, labels::PROJECT_LABEL};
+use super::{Mount, ServiceSpec, Storage, labels::PROJECT_LABEL};
 use crate::Violations;
 
 /// How long an anonymous volume with data is kept after the masters have released it.
@@ -19,22 +19,6 @@ const MAX_FAILOVER_AFTER: Duration = Duration::from_hours(365 * 24);
 const MAX_PATHS: usize = 64;
 const MAX_PATH_BYTES: usize = 4_096;
 
-/// Everything below these paths belongs to the machine, not to a service.
-const SYSTEM_TREES: [&str; 9] = [
-    "/dev",
-    "/etc/localtime",
-    "/etc/timezone",
-    "/lib/modules",
-    "/proc",
-    "/run",
-    "/sys",
-    "/var/lib/docker/containers",
-    "/var/run",
-];
-/// Monitoring tools mount these directories as a whole.
-const SYSTEM_DIRECTORIES: [&str; 6] =
-    ["/", "/etc", "/tmp", "/var/lib/docker", "/var/lib/docker/volumes", "/var/log"];
-
 /// What a user has declared about the data of a service. Paths are those in the container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -45,29 +29,6 @@ pub struct DataPolicy {
     pub disposable: BTreeSet<String>,
     /// `None` = the default.
     pub failover_after: Option<Duration>,
-}
-
-impl Mount {
-    /// Whether the container can store data on its node through this mount, which has a name or a host path.
-    #[must_use]
-    pub fn is_node_local(&self) -> bool {
-        if self.kind != MountKind::Bind {
-            return self.is_local_volume() || (self.kind == MountKind::Files && !self.read_only);
-        }
-        !(self.read_only || is_socket(&self.target) || is_system_path(&self.source))
-    }
-}
-
-fn is_socket(path: &str) -> bool {
-    path.ends_with(".sock") || path.ends_with(".socket")
-}
-
-/// Whether a path on a node belongs to the machine, so that mounting it says nothing about data.
-#[must_use]
-pub fn is_system_path(path: &str) -> bool {
-    is_socket(path)
-        || SYSTEM_TREES.iter().any(|tree| Path::new(path).starts_with(tree))
-        || SYSTEM_DIRECTORIES.iter().any(|directory| Path::new(path) == Path::new(directory))
 }
 
 /// Whether two mount sources are the same volume, or host paths of which one contains the other.
@@ -87,11 +48,12 @@ impl ServiceSpec {
 
     /// The local volumes and bind mounts with data. Only agents know the anonymous volumes.
     pub fn data_mounts(&self) -> impl Iterator<Item = &Mount> {
-        self.container.mounts.iter().filter(|mount| mount.is_node_local() && self.protects(&mount.target))
+        self.mounts_where(Storage::is_node_local)
     }
 
+    /// See [`Storage::pins`].
     pub fn local_volumes(&self) -> impl Iterator<Item = &Mount> {
-        self.data_mounts().filter(|mount| mount.kind == MountKind::Volume)
+        self.mounts_where(Storage::pins)
     }
 
     /// Whether instances have local volumes and must therefore run where their data is.
@@ -106,9 +68,9 @@ impl ServiceSpec {
         self.data_mounts().chain(self.device_volumes()).filter(move |mount| !is_shared && !mount.read_only)
     }
 
-    /// See [`Mount::is_device_volume`].
+    /// See [`Storage::is_device`].
     pub fn device_volumes(&self) -> impl Iterator<Item = &Mount> {
-        self.container.mounts.iter().filter(|mount| mount.is_device_volume() && self.protects(&mount.target))
+        self.mounts_where(Storage::is_device)
     }
 
     /// Whether the service belongs to a Compose project.
@@ -184,7 +146,7 @@ pub(super) fn check(spec: &ServiceSpec, found: &mut Violations) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::{ContainerSpec, MountOptions};
+    use crate::service::{ContainerSpec, MountKind, MountOptions};
 
     fn binding(source: &str, read_only: bool) -> ServiceSpec {
         let (source, target, options) = (source.to_owned(), "/data".to_owned(), MountOptions::default());

@@ -2,7 +2,7 @@
 //!
 //! See `docs/design/projects.md` for the rationale.
 
-use super::{MountKind, ServiceSpec, service_key};
+use super::{ServiceSpec, service_key};
 
 /// Parts of the names of images and services.
 const DISCOVERING_PROXIES: [&str; 4] = ["traefik", "caddy-docker-proxy", "nginx-proxy", "docker-gen"];
@@ -13,7 +13,7 @@ impl ServiceSpec {
     pub fn docker_socket_mount(&self) -> Option<usize> {
         let mut mounts = self.container.mounts.iter();
         let position =
-            mounts.position(|one| one.kind == MountKind::Bind && one.source.ends_with("/docker.sock"));
+            mounts.position(|one| one.storage().is_host_path() && one.source.ends_with("/docker.sock"));
         position.filter(|_| self.is_in_project())
     }
 

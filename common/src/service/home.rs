@@ -6,7 +6,7 @@
 
 use std::{fmt, path::Path};
 
-use super::{HomePath, Mount, MountKind, ServiceSpec};
+use super::{HomePath, Mount, ServiceSpec};
 use crate::{Violations, placement::ProjectHome};
 
 const MAX_TEXT_BYTES: usize = 4_096;
@@ -40,14 +40,14 @@ impl Mount {
     /// Its path at home, if that takes the place of a volume.
     #[must_use]
     pub fn home_volume(&self) -> Option<&HomePath> {
-        self.only_at_home().filter(|_| self.kind == MountKind::Volume)
+        self.only_at_home().filter(|_| self.storage().is_volume())
     }
 
     /// Makes a mount from another checkout use the home of the `known` mount of that path, unless it brings another
     /// snapshot. Returns whether it does. A read-only path never becomes writable.
     pub fn inherit_home(&mut self, known: &Self) -> bool {
         let inherits = match known.options.home.as_deref() {
-            Some(HomePath { travels: false, .. }) => self.read_only || known.kind == MountKind::Volume,
+            Some(HomePath { travels: false, .. }) => self.read_only || known.storage().is_volume(),
             Some(_) => {
                 (self.kind, &self.options.files) == (known.kind, &known.options.files)
                     && (self.read_only || !known.read_only)
@@ -78,6 +78,7 @@ impl ServiceSpec {
     pub fn home_tie(&self) -> Option<HomeTie<'_>> {
         self.placement.home.as_ref()?;
         let mounts = || self.container.mounts.iter();
+        // Users see only the first tie. Project paths come first, because a placement rule does not lift those.
         (mounts().filter(|mount| !mount.read_only).find_map(Mount::home_volume).map(HomeTie::Writable))
             .or_else(|| mounts().find_map(Mount::only_at_home).map(HomeTie::NoSnapshot))
             .or_else(|| self.host_tie())
@@ -86,7 +87,8 @@ impl ServiceSpec {
     /// The file was written for one machine, so "the host" is the home, unless the user says where the service runs.
     fn host_tie(&self) -> Option<HomeTie<'_>> {
         let container = &self.container;
-        let is_on_host = |one: &&Mount| one.kind == MountKind::Bind && self.protects(&one.target);
+        // This includes system paths: they hold no data, but a service may exist to watch this machine.
+        let is_on_host = |one: &&Mount| self.storage_of(one).is_host_path();
         if self.mode.is_per_node() || self.placement.selects_nodes() {
             None
         } else if self.networking.host {
@@ -107,7 +109,7 @@ impl ServiceSpec {
     pub fn uses_snapshot(&self, is_at_home: bool) -> bool {
         let is_snapshot = |mount: &Mount| match &mount.options.home {
             Some(home) => home.travels && !is_at_home,
-            None => mount.kind == MountKind::Files,
+            None => mount.storage().is_plain_files(),
         };
         self.placement.home.is_some() && self.container.mounts.iter().any(is_snapshot)
     }

@@ -12,9 +12,6 @@ use crate::{Violations, image::is_pushed, placement::ProjectHome};
 /// The kernel's kinds of mount propagation, as Docker spells them.
 pub const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
 
-/// File systems that only one machine can mount.
-const LOCAL_TYPES: [&str; 8] = ["btrfs", "ext2", "ext3", "ext4", "overlay", "tmpfs", "xfs", "zfs"];
-
 /// A path in the container whose data is outside it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
@@ -28,6 +25,7 @@ pub struct Mount {
     pub options: MountOptions,
 }
 
+/// How a mount is written, stored and sent. Decisions use [`Mount::storage`] instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MountKind {
     Bind,
@@ -97,32 +95,9 @@ impl Mount {
             // It is authorized by its path, whatever its snapshot is.
             home: _,
         } = &self.options;
-        match self.kind {
-            MountKind::Bind => true,
-            MountKind::Volume => !driver_options.is_empty() || !matches!(driver.as_str(), "" | "local"),
-            MountKind::Tmpfs | MountKind::Files => false,
-        }
-    }
-
-    /// Whether the data stays on the node where it was written. This is true for named volumes of the engine's local
-    /// driver, unless they are mounted from somewhere else. A volume backed by a directory of the node (`o: bind`) is
-    /// as local as that directory.
-    #[must_use]
-    pub fn is_local_volume(&self) -> bool {
-        self.kind == MountKind::Volume
-            && !self.source.is_empty()
-            && matches!(self.options.driver.as_str(), "" | "local")
-            && (self.options.driver_options.is_empty() || self.options.is_host_directory())
-    }
-
-    /// Whether the driver options mount a node's own disk or memory. Skein can neither back up nor move such a volume,
-    /// because it has content only while a container uses it.
-    #[must_use]
-    pub fn is_device_volume(&self) -> bool {
-        let MountOptions { driver, driver_options, .. } = &self.options;
-        !(self.is_local_volume() || self.source.is_empty() || driver_options.is_empty())
-            && matches!(driver.as_str(), "" | "local")
-            && driver_options.get("type").is_none_or(|kind| LOCAL_TYPES.contains(&kind.as_str()))
+        let has_options = !driver_options.is_empty() || !matches!(driver.as_str(), "" | "local");
+        let storage = self.storage();
+        storage.is_host_path() || (storage.is_volume() && has_options)
     }
 }
 
@@ -145,12 +120,6 @@ pub fn is_tmpfs_flag(option: &str) -> bool {
 }
 
 impl MountOptions {
-    /// Parses the options like `mount -o bind`: words separated by commas.
-    fn is_host_directory(&self) -> bool {
-        let mut words = self.driver_options.get("o").into_iter().flat_map(|words| words.split(','));
-        words.any(|word| matches!(word.trim(), "bind" | "rbind"))
-    }
-
     /// Adds the violations in the options of a mount of this kind.
     pub(super) fn check(&self, kind: MountKind, field: &str, found: &mut Violations) {
         let none = Self::default();
@@ -206,35 +175,6 @@ impl MountOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn host_directory_volume_is_local() {
-        for (driver, options, is_local) in [
-            ("", "", true),
-            ("local", "", true),
-            ("", "type=none o=bind device=/srv/x", true),
-            ("local", "type=none o=rw,rbind device=/srv/x", true),
-            ("", "type=nfs o=addr=10.0.0.1,rw device=:/x", false),
-            ("", "type=tmpfs device=tmpfs", false),
-            ("rexray", "", false),
-            ("rexray", "o=bind", false),
-        ] {
-            let pairs = options.split_whitespace().filter_map(|pair| pair.split_once('='));
-            let driver_options = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-            let mount = Mount {
-                kind: MountKind::Volume,
-                source: "data".to_owned(),
-                target: "/data".to_owned(),
-                read_only: false,
-                options: MountOptions {
-                    driver: driver.to_owned(),
-                    driver_options,
-                    ..MountOptions::default()
-                },
-            };
-            assert_eq!(mount.is_local_volume(), is_local, "{driver} {options}");
-        }
-    }
 
     #[test]
     fn a_volume_has_a_plain_name() {

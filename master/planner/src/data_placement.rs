@@ -5,7 +5,7 @@
 //! the same number share the volumes that their services have in common. In a Compose project, all replicas share them,
 //! as they do on one machine.
 //!
-//! See `node_data` in `master/state` for where data is.
+//! See `VolumeIndex` in `master/state` for where data is.
 
 pub(crate) mod proxy_backends;
 
@@ -50,24 +50,35 @@ pub struct Replica<'a> {
 }
 
 impl<'a> Replica<'a> {
+    /// `None` = any node will do. The sources are ordered by what ignoring them would cost: first what the replica
+    /// cannot start without, then data that it may leave behind, and last the ties that involve none of its data.
     #[must_use]
     pub fn pin(self, generation: Generation, planned: &PlannedNodes, now: Timestamp) -> Option<DataPin> {
         let Self { state, service, slot } = self;
         let spec = state.spec(service.id, generation).filter(|spec| !spec.mode.is_per_node())?;
         let at = |node| DataPin { node, until: None };
+        // 1. A path at home has data before the first run creates a pin, and any other node would refuse the mount.
         if let Some(node) = state.volumes().node_with_paths(spec) {
             return Some(at(node));
         }
-        // A restore expects a replica on its node until the dump is loaded.
+        // 2. Its own volumes, which another node would create empty. Even without any, a restore expects the replica
+        //    on its node until the dump is loaded.
+        // 3. The same volumes of another service. A replica that has its own copy must not switch to that one.
         if (spec.has_local_volumes() || state.volumes().lacks_data(service.id, slot))
-            && let Some(node) = state.volumes().home(service.id, slot).or_else(|| self.shared_node(planned))
+            && let Some(node) =
+                state.volumes().pinned_node(service.id, slot).or_else(|| self.shared_node(planned))
         {
             return Some(at(node));
         }
+        // 4. A partner has continued with the data elsewhere, so the replica's own records refer to a stale copy.
         self.pin_to_moved_data(generation, now)
+            // 5. Its own host paths and anonymous volumes, which it must not abandon merely to join a partner.
             .or_else(|| self.pin_to_latest_data(generation, now))
+            // 6. Without available data of its own, it joins the replicas that use the same files.
             .or_else(|| self.pin_in_project(planned, now))
+            // 7. A tie to the home's machine ranks below data, which a move or a restore may have taken elsewhere.
             .or_else(|| self.tied_node().map(at))
+            // 8. A proxy is recognized by a heuristic, which must not override anything that is known.
             .or_else(|| proxy_backends::tied_node(state, &service.spec).map(at))
     }
 
@@ -169,6 +180,7 @@ impl<'a> Replica<'a> {
     fn pin_while_available(self, node: &Node, now: Timestamp) -> Option<DataPin> {
         let until =
             (node.liveness == Liveness::Down).then(|| node.liveness_at + self.service.spec.failover_after());
+        // A planned reboot can take longer than `failover_after`, and its drain is not a request to leave data.
         let until = until.map(|until| until.max(node.expected_back_by().unwrap_or_default()));
         let is_available = (node.availability != Availability::Drained || node.is_drained_for_reboot())
             && until.is_none_or(|until| now < until);
@@ -177,12 +189,9 @@ impl<'a> Replica<'a> {
 
     /// Where the replica's data binds it.
     fn stored_at(self, now: Timestamp) -> Option<DataPin> {
-        let home = self
-            .state
-            .volumes()
-            .home(self.service.id, self.slot)
-            .filter(|_| self.service.spec.has_local_volumes());
-        home.map(|node| DataPin { node, until: None })
+        let pinned = self.state.volumes().active_pin(self.service, self.slot);
+        pinned
+            .map(|node| DataPin { node, until: None })
             .or_else(|| self.pin_to_latest_data(self.service.generation, now))
     }
 
@@ -229,6 +238,7 @@ impl<'a> Replica<'a> {
         others.extend(partners.map(|service| Self { state, service, slot: FIRST }));
         let stored = others.iter().filter_map(|one| one.stored_at(now));
         let placed = others.iter().filter_map(|one| one.placed_at(planned));
+        // Existing data outranks a mere placement, and current services outrank what removed ones have left.
         stored.chain(placed).chain(self.paths_of_absent_writers(now)).find(|pin| {
             state.node(pin.node).is_some_and(|node| node.suits(&service.spec))
                 && !state.volumes().stale_copies(service, slot).contains(&pin.node)
@@ -271,13 +281,13 @@ impl<'a> Replica<'a> {
         let Self { state, service, slot } = self;
         let is_undecided = |other: &Service| {
             let mut unwanted = state.instances_in(other.id, slot).filter(|one| !one.is_live() && !one.lost);
-            state.volumes().home(other.id, slot).is_none()
+            state.volumes().pinned_node(other.id, slot).is_none()
                 && unwanted
                     .any(|one| one.occupies().is_some() && one.observed.progress.phase < InstancePhase::Ready)
         };
         matches!(slot, Slot::Number(_))
             && service.spec.has_local_volumes()
-            && state.volumes().home(service.id, slot).is_none()
+            && state.volumes().pinned_node(service.id, slot).is_none()
             && self.sharers().any(is_undecided)
     }
 
@@ -291,12 +301,13 @@ impl<'a> Replica<'a> {
         let mut excluded = state.volumes().stale_copies(service, slot);
         excluded
             .extend(group.iter().filter(|other| conflict(&service.spec, &other.spec)).filter_map(node_of));
-        let homes = self.sharers().filter_map(|other| state.volumes().home(other.id, slot));
-        let retained = state.volumes().retained_homes(slot, &volumes);
+        let pinned = self.sharers().filter_map(|other| state.volumes().pinned_node(other.id, slot));
+        let retained = state.volumes().retained_nodes(slot, &volumes);
         let is_allowed = |id: &NodeId| {
             !excluded.contains(id) && state.node(*id).is_some_and(|node| node.suits(&service.spec))
         };
-        homes.chain(retained).chain(group.iter().filter_map(node_of)).find(is_allowed)
+        // A copy in use is more recent than that of a removed service. A placement may have no data yet.
+        pinned.chain(retained).chain(group.iter().filter_map(node_of)).find(is_allowed)
     }
 
     /// The first replica of a group chooses the node for all: the one with their project's data if it suits them, or
@@ -329,6 +340,7 @@ impl<'a> Replica<'a> {
         if let Some(id) = home.into_iter().chain(used).find(|id| suitable.iter().any(|node| node.id == *id)) {
             return Some(id);
         }
+        // The scheduler's ranking is overridden only if it could pick a node that does not suit the whole group.
         others.first().and(group.first())?;
         suitable.into_iter().max_by_key(|node| free(node).memory_bytes).map(|node| node.id)
     }

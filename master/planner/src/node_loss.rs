@@ -28,7 +28,7 @@ pub struct LostReplica {
     pub service: ServiceId,
     pub slot: Slot,
     /// The lost node, which has its volumes.
-    pub home: NodeId,
+    pub origin: NodeId,
     /// When the node went down.
     pub since: Timestamp,
     /// The node that the replica moves to, or the reason why it must wait.
@@ -39,7 +39,7 @@ struct RestoreCandidate<'a> {
     service: &'a Service,
     policy: &'a BackupPolicy,
     instance: &'a Instance,
-    home: &'a Node,
+    origin: &'a Node,
     known: ReplicaBackups,
 }
 
@@ -56,8 +56,8 @@ pub fn lost_replicas(state: &ClusterState, now: Timestamp) -> Vec<LostReplica> {
     let decided = waiting.iter().map(|waiting| LostReplica {
         service: waiting.service.id,
         slot: waiting.instance.slot,
-        home: waiting.home.id,
-        since: waiting.home.liveness_at,
+        origin: waiting.origin.id,
+        since: waiting.origin.liveness_at,
         target: target(state, &mut scheduler, waiting),
     });
     decided.collect()
@@ -72,18 +72,18 @@ fn restore_candidate<'a>(
     let policy = service.spec.backup.as_deref()?;
     let rule = policy.on_node_loss?;
     let known = state.volumes().backups_of(service.id, instance.slot);
-    let home = state.volumes().home(service.id, instance.slot);
+    let pinned = state.volumes().pinned_node(service.id, instance.slot);
     // A dump also covers data in host paths and anonymous volumes.
     let recorded =
         state.volumes().latest_data(service, instance.generation, instance.slot).map(|record| record.node);
     let is_bound = service.spec.has_local_volumes() || known.lacks_data();
-    let home = state.node(if is_bound { home } else { recorded.or(home) }?)?;
-    let is_lost = home.liveness == Liveness::Down && home.liveness_at + rule.after <= now;
+    let origin = state.node(if is_bound { pinned } else { recorded.or(pinned) }?)?;
+    let is_lost = origin.liveness == Liveness::Down && origin.liveness_at + rule.after <= now;
     // Failures before the node was lost do not count.
-    let failure = known.failed_restore.as_ref().filter(|failure| failure.at >= home.liveness_at);
+    let failure = known.failed_restore.as_ref().filter(|failure| failure.at >= origin.liveness_at);
     let has_paused = failure.is_none_or(|failure| failure.retry_at() <= now);
-    let is_due = is_lost && !home.is_under_maintenance(now) && has_paused && known.hold().is_none();
-    is_due.then_some(RestoreCandidate { service, policy, instance, home, known })
+    let is_due = is_lost && !origin.is_under_maintenance(now) && has_paused && known.hold().is_none();
+    is_due.then_some(RestoreCandidate { service, policy, instance, origin, known })
 }
 
 fn after_restores(state: &ClusterState) -> Scheduler<'_> {
@@ -118,9 +118,9 @@ fn target<'a>(
     scheduler: &mut Scheduler<'a>,
     waiting: &RestoreCandidate<'a>,
 ) -> Result<NodeId, String> {
-    let RestoreCandidate { service, policy, instance, home, known } = waiting;
+    let RestoreCandidate { service, policy, instance, origin, known } = waiting;
     let last = known.last.ok_or("the instance has no backup")?;
-    if !policy.allows_restore_from(home.liveness_at, last) {
+    if !policy.allows_restore_from(origin.liveness_at, last) {
         return Err(format!("the latest backup ({last}) is older than x-skein.backup.on_node_loss allows"));
     }
     place(state, scheduler, service, instance.slot, None)
@@ -154,7 +154,7 @@ fn successors(state: &ClusterState, service: &Service, slot: Slot) -> BTreeSet<N
             || one.spec.data_mounts().any(|mount| paths.iter().any(|path| path.overlaps(&mount.source)))
     });
     let moved = related.filter(|one| !volumes.former_copies(one.id, slot).is_disjoint(&left));
-    moved.filter_map(|one| volumes.home(one.id, slot)).collect()
+    moved.filter_map(|one| volumes.pinned_node(one.id, slot)).collect()
 }
 
 /// The node on which a restore has resumed the services that share this replica's volumes, while it stays stopped.
@@ -255,8 +255,8 @@ mod tests {
         if has_backup {
             cluster.accept(change(service, VolumeChange::BackedUp { at: cluster.now }));
         }
-        let home = cluster.live(service)[0].node.expect("it runs");
-        cluster.judge(home, Liveness::Down);
+        let origin = cluster.live(service)[0].node.expect("it runs");
+        cluster.judge(origin, Liveness::Down);
         cluster.settle();
         (cluster, service)
     }
@@ -296,8 +296,8 @@ mod tests {
         assert_eq!(targets(&cluster), [], "it pauses after a failure");
         cluster.pass(MINUTE);
         assert_eq!(targets(&cluster).len(), 1);
-        let home = cluster.state.volumes().home(service, Slot::Number(1)).expect("a home");
-        cluster.judge(home, Liveness::Ready);
+        let origin = cluster.state.volumes().pinned_node(service, Slot::Number(1)).expect("a pin");
+        cluster.judge(origin, Liveness::Ready);
         assert_eq!(targets(&cluster), []);
     }
 
@@ -307,10 +307,10 @@ mod tests {
         assert_eq!(targets(&lose(None, true).0), []);
         assert_eq!(targets(&lose(at_once(None), false).0), [Err("the instance has no backup".to_owned())]);
         let (mut cluster, service) = lose(at_once(Some(MINUTE)), true);
-        let home = cluster.state.volumes().home(service, Slot::Number(1)).expect("a home");
-        cluster.judge(home, Liveness::Ready);
+        let origin = cluster.state.volumes().pinned_node(service, Slot::Number(1)).expect("a pin");
+        cluster.judge(origin, Liveness::Ready);
         cluster.pass(MINUTE * 2);
-        cluster.judge(home, Liveness::Down);
+        cluster.judge(origin, Liveness::Down);
         cluster.settle();
         let reason = why_it_waits(&cluster);
         assert!(reason.ends_with("is older than x-skein.backup.on_node_loss allows"), "{reason}");

@@ -76,7 +76,7 @@ pub struct PlacementItem {
     /// The only node it may run on (global services, local volumes).
     pub pinned: Option<NodeId>,
     /// It is pinned because its local volumes are on that node.
-    pub is_home: bool,
+    pub follows_data: bool,
     /// Nodes with a stale copy of its local volumes, on which it must not run.
     pub former_copies: BTreeSet<NodeId>,
     /// Nodes where this slot failed recently, latest last. They are used only when no other node is left.
@@ -114,7 +114,7 @@ pub struct NodeAllocation {
     pub devices: Vec<DeviceShare>,
 }
 
-pub(crate) const HOME: &str = "its local volumes are on ";
+pub(crate) const VOLUMES_ARE_ON: &str = "its local volumes are on ";
 
 /// One scheduling pass over one state.
 #[derive(Clone)]
@@ -144,7 +144,7 @@ impl PlacementItem {
         Self {
             instance,
             pinned: None,
-            is_home: false,
+            follows_data: false,
             former_copies: BTreeSet::new(),
             failed_on: Vec::new(),
             bound: None,
@@ -270,7 +270,7 @@ impl<'a> Scheduler<'a> {
         match self.refusal(work, position) {
             None => self.take(work, item.instance, position).0,
             Some(refusal) => {
-                let why = if item.is_home { HOME } else { "" };
+                let why = if item.follows_data { VOLUMES_ARE_ON } else { "" };
                 let name = &self.fleet.rooms[position].node.description.name;
                 PlacementDecision::Unplaced { explanation: format!("{why}{name}: {refusal}") }
             }

@@ -19,7 +19,7 @@ use skein_common::{
     NodeId,
     instance::Slot,
     node::Liveness,
-    service::{FOREIGN_WRITERS_LABEL, Mount, MountKind, ServiceSpec},
+    service::{FOREIGN_WRITERS_LABEL, Mount, ServiceSpec},
 };
 use skein_master_state::{
     Capability, ClusterState, CommandKind, Rejection,
@@ -232,7 +232,7 @@ impl<'a> StorageAdmission<'a> {
             let volumes = volumes.filter(|(mount, _)| self.path_at_home(mount).is_none());
             let paths = spec
                 .data_mounts()
-                .filter(|mount| mount.kind == MountKind::Bind && !mount.source.contains("{{"));
+                .filter(|mount| mount.storage().is_host_path() && !mount.source.contains("{{"));
             let marked = spec.container.mounts.iter().filter(|mount| !spec.protects(&mount.target));
             let others = paths.chain(marked.filter(|mount| self.intent.external.contains(&mount.source)));
             let all = volumes.chain(others.map(|mount| (mount, mount.source.clone())));
@@ -276,15 +276,14 @@ impl<'a> StorageAdmission<'a> {
     /// The node on which the replica has already stored data there, and will start again.
     fn recorded_node(self, one: &StorageUse<'_>) -> Option<NodeId> {
         let (state, slot) = (self.after, Slot::Number(one.slot));
-        let home =
-            state.volumes().home(one.service.id, slot).filter(|_| one.service.spec.has_local_volumes());
+        let pinned = state.volumes().active_pin(one.service, slot);
         let records = state
             .volumes()
             .data_records(one.service, slot)
             .iter()
             .filter(|record| record.source == one.source && record.kind != DataKind::AnonymousVolume);
         let latest = records.max_by_key(|record| record.instance)?;
-        home.or_else(|| {
+        pinned.or_else(|| {
             state.node(latest.node).filter(|node| node.suits(&one.service.spec)).map(|node| node.id)
         })
     }

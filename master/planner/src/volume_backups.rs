@@ -12,7 +12,7 @@ use skein_common::{
     NodeId, ServiceId, Timestamp,
     instance::{Instance, Slot},
     node::Liveness,
-    service::{BackupPolicy, Mount, MountKind},
+    service::{BackupPolicy, Mount},
 };
 use skein_master_state::{ClusterState, state::Service};
 
@@ -85,7 +85,8 @@ fn storage_gained_at(state: &ClusterState, service: &Service, slot: Slot) -> Opt
         return None;
     }
     let is_saved = |mount: &Mount| {
-        mount.kind == MountKind::Volume
+        let storage = mount.storage();
+        (storage.is_saved() && storage.is_volume())
             || state.volumes().saved_host_paths(service).iter().any(|path| path.contains(&mount.source))
     };
     let before = service.kept.iter().copied().rfind(|generation| {

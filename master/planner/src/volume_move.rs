@@ -8,11 +8,11 @@ use skein_common::{
     NodeId, ServiceId,
     instance::Slot,
     node::Availability,
-    service::{Mount, MountKind, sources_overlap},
+    service::{Mount, Storage, sources_overlap},
 };
 use skein_master_state::{
     AgentCapabilities, AgentCapability, Capability, ClusterState,
-    state::{DataKind, DataNeed, NodeData, Service},
+    state::{DataKind, DataNeed, NodeData, Service, volumes::LocationQuery},
     storage::data_locations::VolumeMove,
 };
 
@@ -36,7 +36,7 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
     let deployed = || state.services().map(AsRef::as_ref).filter(|one: &&Service| !one.deleting);
     let mut group: Vec<_> =
         deployed().filter(|one| one.spec.name == target || one.spec.stack() == target).collect();
-    let nodes = group.iter().flat_map(|service| homes(state, service, to)).map(|(_, node)| node);
+    let nodes = group.iter().flat_map(|service| replica_nodes(state, service, to)).map(|(_, node)| node);
     let nodes: BTreeSet<_> =
         nodes.filter(|node| *node != to && request.from.is_none_or(|from| from == *node)).collect();
     let from = match Vec::from_iter(nodes)[..] {
@@ -63,14 +63,16 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
     }
     let (mut replicas, mut volumes, mut user) = (Vec::new(), BTreeSet::new(), None);
     for service in group {
-        let own = Vec::from_iter(homes(state, service, to).filter(|(_, node)| *node == from));
+        let own = Vec::from_iter(replica_nodes(state, service, to).filter(|(_, node)| *node == from));
         let mut running =
             state.instances_of(service.id).filter(|one| one.node == Some(from) && one.occupies().is_some());
         let must_stop = has_project_data(&service.spec) || !own.is_empty();
         user = user.or(running.next().map(AsRef::as_ref).filter(|_| must_stop));
         check_service(state, service, from, request)?;
         let (anonymous, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from).partition(|data| {
-            data.kind == DataKind::AnonymousVolume && !own.is_empty() && moves_anonymous(state, to)
+            data.kind.storage().is_some_and(Storage::can_move)
+                && !own.is_empty()
+                && moves_anonymous(state, to)
         });
         check_left_data(state, service, &left, request)?;
         volumes.extend(anonymous.into_iter().map(|data| data.source));
@@ -132,7 +134,7 @@ fn unnamed_data(state: &ClusterState, service: &Service, node: NodeId) -> impl I
 }
 
 /// The node of each replica with a volume or a host path. A schedule has only the records of its runs.
-fn homes<'a>(
+fn replica_nodes<'a>(
     state: &'a ClusterState,
     service: &'a Service,
     to: NodeId,
@@ -143,8 +145,7 @@ fn homes<'a>(
         && (service.spec.data_mounts().next().is_some()
             || (service.owner.is_none() && moves_anonymous(state, to)));
     slots.into_iter().filter(move |_| has_data).filter_map(|slot| {
-        let recorded = || Some(state.volumes().latest_data(service, service.generation, slot)?.node);
-        Some(((service.id, slot), state.volumes().home(service.id, slot).or_else(recorded)?))
+        Some(((service.id, slot), state.volumes().locate(service.id, slot, LocationQuery::LastUsed)?.node))
     })
 }
 
@@ -153,7 +154,8 @@ fn check_home_paths(state: &ClusterState, service: &Service, to: NodeId) -> Resu
     let (spec, volumes) = (&service.spec, state.volumes());
     let moved = || spec.container.mounts.iter().filter_map(Mount::home_volume);
     let left = volumes.home_mounts().find(|(name, mount, home)| {
-        (mount.kind, home.travels, home.project.stack.as_str()) == (MountKind::Files, false, spec.stack())
+        !(mount.storage().can_move() || home.travels)
+            && home.project.stack == spec.stack()
             && volumes.node_of(&home.project) != Some(to)
             && (*name == spec.name || moved().any(|own| sources_overlap(&own.path, &home.path)))
     });
@@ -169,7 +171,7 @@ fn check_service(
     request: MoveRequest<'_>,
 ) -> Result<(), String> {
     let (name, to) = (&service.spec.name, state.node_name(request.to));
-    for ((id, slot), _) in homes(state, service, request.to).filter(|(_, node)| *node == from) {
+    for ((id, slot), _) in replica_nodes(state, service, request.to).filter(|(_, node)| *node == from) {
         if service.owner.is_none() && !state.node(request.to).is_some_and(|node| node.suits(&service.spec)) {
             return Err(format!(
                 "the placement constraints of {name} exclude {to}: change them and deploy, choose another node, or \

@@ -228,10 +228,10 @@ impl VolumePlanner {
             return Some(reason);
         }
         // Failing now would leave the replica stopped, whereas a retry after the boot completes the restore.
-        let home =
+        let origin =
             task.work.replica().and_then(|(service, slot)| self.state.volumes().data_node(service, slot));
         let awaits_boot = task.step == TaskStep::Writing
-            && home == Some(task.node)
+            && origin == Some(task.node)
             && self.state.node(task.node).is_some_and(|node| self.now < node.liveness_at + REBOOT);
         if !awaits_boot && liveness(task.node).is_none_or(|liveness| liveness == Liveness::Down) {
             return Some(format!("{} went down", self.state.node_name(task.node)));

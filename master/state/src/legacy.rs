@@ -51,7 +51,7 @@ impl ClusterState {
     /// Records the volumes that exist when the cluster gains [`Capability::DataRecords`].
     pub(crate) fn record_existing_volumes(&mut self) {
         let state = self.clone();
-        for ((id, slot), node) in state.volumes().homes() {
+        for ((id, slot), node) in state.volumes().pins() {
             let Some(service) = state.service(id).filter(|service| service.owner.is_none()) else {
                 continue;
             };

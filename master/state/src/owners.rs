@@ -12,7 +12,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use skein_common::{
     Revision, Violations, placeholder,
-    service::{Mount, MountKind, PortPublishing, Protocol, Route, ServiceSpec, host_error, is_volume_name},
+    service::{Mount, PortPublishing, Protocol, Route, ServiceSpec, host_error, is_volume_name},
 };
 
 const MAX_NAME: usize = 255;
@@ -229,7 +229,7 @@ pub(crate) fn can_have_backups(spec: &ServiceSpec) -> bool {
 
 /// The mounts of named volumes, each with the pattern of its names.
 pub(crate) fn volumes(spec: &ServiceSpec) -> impl Iterator<Item = (&Mount, String)> {
-    let mounts = spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
+    let mounts = spec.container.mounts.iter().filter(|mount| mount.storage().is_volume());
     mounts
         .map(|mount| (mount, placeholder::pattern(spec, &mount.source)))
         .filter(|(_, name)| !name.is_empty())

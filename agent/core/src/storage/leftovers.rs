@@ -45,7 +45,7 @@ impl Leftover {
 
     pub(crate) fn may_share_data_with(&self, new: &Assignment) -> bool {
         let mounts_data =
-            || new.container.mounts.iter().any(|mount| mount.is_node_local() && !mount.read_only);
+            || new.container.mounts.iter().any(|mount| mount.storage().is_node_local() && !mount.read_only);
         match self.replica {
             Some(replica) => {
                 replica == (new.service, new.slot) && (mounts_data() || !self.volumes.is_empty())

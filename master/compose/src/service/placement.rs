@@ -85,7 +85,7 @@ fn is_role_constraint(text: &str) -> bool {
 /// Returns the path where the container writes data that stays on its node. On another node the service would start
 /// without it.
 pub fn local_data_path(container: &ContainerSpec) -> Option<&str> {
-    let is_data = |mount: &&Mount| !mount.read_only && mount.is_node_local();
+    let is_data = |mount: &&Mount| !mount.read_only && mount.storage().is_node_local();
     container.mounts.iter().find(is_data).map(|mount| mount.target.as_str())
 }
 

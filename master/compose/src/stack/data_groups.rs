@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::service::{DATA_GROUP_LABEL, MountKind, ServiceSpec, is_system_path, sources_overlap};
+use skein_common::service::{DATA_GROUP_LABEL, ServiceSpec, sources_overlap};
 
 use crate::{StackService, budget::Budget};
 
@@ -39,8 +39,6 @@ pub fn label(services: &mut [StackService], all: &[ServiceSpec], budget: &Budget
 }
 
 fn mounts(spec: &ServiceSpec, source: &str) -> bool {
-    spec.container.mounts.iter().filter(|mount| spec.protects(&mount.target)).any(|mount| {
-        sources_overlap(&mount.source, source)
-            && !(mount.kind == MountKind::Bind && is_system_path(&mount.source))
-    })
+    let mut mounts = spec.container.mounts.iter();
+    mounts.any(|mount| sources_overlap(&mount.source, source) && spec.storage_of(mount).follows_writers())
 }

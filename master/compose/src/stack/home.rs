@@ -9,7 +9,7 @@ use std::{
 
 use skein_common::{
     placement::ProjectHome,
-    service::{HomePath, Mount, MountKind},
+    service::{HomePath, Mount},
 };
 
 use super::{Stack, project_paths::EXPORTED};
@@ -37,7 +37,7 @@ impl Stack {
                 let own =
                     self.paths.iter().find(|path| path.name == mount.source).map(|path| path.local.clone());
                 found.writable.extend(
-                    own.or_else(|| (mount.kind == MountKind::Bind).then(|| mount.source.clone().into())),
+                    own.or_else(|| mount.storage().is_host_path().then(|| mount.source.clone().into())),
                 );
             }
             let written = self.document.get("services").and_then(|all| all.get(&service.key)?.get("x-skein"));

@@ -7,10 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_common::{
     image::name_component,
     placement::{Affinity, AffinityKind, TopologyKey},
-    service::{
-        CONTAINER_NAME_LABEL, DependencyCondition, Mount, MountKind, RestartCondition, ServiceMode,
-        ServiceSpec,
-    },
+    service::{CONTAINER_NAME_LABEL, DependencyCondition, Mount, RestartCondition, ServiceMode, ServiceSpec},
 };
 
 use super::{Stack, image_pins::DeployedSpecs};
@@ -267,7 +264,7 @@ impl<'a> Relations<'a> {
                         format!("{key} has no volumes in this file: list its paths under volumes"),
                     );
                 }
-                for mount in container.mounts.iter_mut().filter(|mount| mount.kind != MountKind::Tmpfs) {
+                for mount in container.mounts.iter_mut().filter(|mount| mount.storage().is_persistent()) {
                     if mount.source.is_empty() {
                         mount.source = shared_volume_name(name, &mount.target);
                     }
@@ -310,7 +307,7 @@ pub(super) const fn on_node_of(service: String) -> Affinity {
 /// A directory such as `/run/php` is no data, so nothing else keeps its users on one node.
 fn shares_only_sockets(spec: &ServiceSpec) -> bool {
     let is_shared = |mount: &Mount| {
-        mount.kind == MountKind::Bind
+        mount.storage().is_host_path()
             && !mount.read_only
             && !mount.source.ends_with("/docker.sock")
             && ["/run/", "/var/run/", "/dev/shm"].iter().any(|tree| mount.source.starts_with(tree))
@@ -341,7 +338,7 @@ impl Stack {
         let mut errors = Vec::new();
         for owner in deployed.values().filter(|one| !is_selected(&one.name)) {
             let mounts = owner.container.mounts.iter();
-            for mount in mounts.filter(|mount| mount.kind == MountKind::Volume && mount.source.is_empty()) {
+            for mount in mounts.filter(|mount| mount.is_anonymous_volume()) {
                 let shared = shared_volume_name(&owner.name, &mount.target);
                 let is_user =
                     |one: &&StackService| one.spec.container.mounts.iter().any(|own| own.source == shared);

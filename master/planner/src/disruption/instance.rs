@@ -91,7 +91,7 @@ impl Assessment<'_> {
         !state.volumes().data_of(instance).is_empty()
             || spec.known_labels().has_data_group()
             || spec.has_local_volumes()
-                && (state.volumes().home(instance.service, instance.slot).is_some()
+                && (state.volumes().pinned_node(instance.service, instance.slot).is_some()
                     || neighbors.any(|one| shares(one)))
     }
 

@@ -140,13 +140,13 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Reba
             budget: 0,
             relief_budget: 0,
         };
-        let (mut ready, mut moving, mut homeless) = (0, 0, 0);
+        let (mut ready, mut moving, mut unplaced) = (0, 0, 0);
         let live: Vec<&Instance> = live(state, service);
         for slot in live.chunk_by(|one, next| one.slot == next.slot) {
             let underway = slot.iter().any(|instance| is_moving(instance)) || slot.len() > 1;
             moving += usize::from(slot.iter().any(|instance| is_moving(instance)));
             ready += usize::from(slot.iter().any(|instance| state.is_serving(instance)));
-            homeless += usize::from(slot.iter().all(|instance| lacks_only_a_node(state, now, instance)));
+            unplaced += usize::from(slot.iter().all(|instance| lacks_only_a_node(state, now, instance)));
             // The node of the slot once all current changes are done.
             let Some(last) = slot.iter().max_by_key(|i| (i.created_revision, i.id)) else { continue };
             let Some(node) = last.node.or(last.moves_to) else { continue };
@@ -162,10 +162,10 @@ fn survey(state: &ClusterState, now: Timestamp, only: Option<ServiceId>) -> Reba
         if only.is_none_or(|only| only == service.id) {
             party.relief_budget = relief_budget(service, moving);
             party.budget = if is_complete(service, ready) { party.relief_budget } else { 0 };
-            if ready < party.replicas.len() + homeless {
+            if ready < party.replicas.len() + unplaced {
                 party.replicas.iter_mut().for_each(|replica| replica.may_restart = false);
             }
-            survey.unsettled |= is_unsettled(service, ready + homeless);
+            survey.unsettled |= is_unsettled(service, ready + unplaced);
         }
         survey.parties.push(party);
     }

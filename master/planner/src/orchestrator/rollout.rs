@@ -43,7 +43,7 @@ enum SlotState {
     /// Its restarts are exhausted.
     GivenUp,
     /// It does not fit on any node.
-    Homeless,
+    Unplaced,
     /// Not Ready yet, or being replaced.
     Unsettled,
     Outdated(ReplacementCandidate),
@@ -230,7 +230,7 @@ fn may_still_move(
 }
 
 fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> RolloutSurvey {
-    let (mut survey, mut homeless) = (RolloutSurvey::default(), 0);
+    let (mut survey, mut unplaced) = (RolloutSurvey::default(), 0);
     let held: Vec<_> = slots.held().collect();
     for (slot, hold) in held {
         let available = match hold {
@@ -262,8 +262,8 @@ fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> Rollou
             survey.budgeted_away += u32::from(available || is_missing);
             continue;
         }
-        if matches!(standing, SlotState::GivenUp | SlotState::Homeless) {
-            homeless += usize::from(matches!(standing, SlotState::Homeless));
+        if matches!(standing, SlotState::GivenUp | SlotState::Unplaced) {
+            unplaced += usize::from(matches!(standing, SlotState::Unplaced));
             survey.stranded += 1;
             survey.unavailable += 1;
             continue;
@@ -271,7 +271,7 @@ fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> Rollou
         survey.total += 1;
         survey.updated += usize::from(is_updated(draft, slots, slot, hold));
         match standing {
-            SlotState::Fine | SlotState::Away | SlotState::GivenUp | SlotState::Homeless => continue,
+            SlotState::Fine | SlotState::Away | SlotState::GivenUp | SlotState::Unplaced => continue,
             SlotState::Unsettled => survey.unsettled += 1,
             SlotState::Outdated(candidate) => survey.candidates.push(candidate),
             SlotState::ReplaceNow { reason } => {
@@ -285,7 +285,7 @@ fn survey<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a>) -> Rollou
     // the reason when its deadline passes.
     let awaited = match survey.total {
         0 => survey.stranded,
-        _ if homeless > 0 => homeless.min(stranded::emptied_by_rollout(draft, slots)),
+        _ if unplaced > 0 => unplaced.min(stranded::emptied_by_rollout(draft, slots)),
         _ => 0,
     };
     survey.stranded -= awaited;
@@ -329,7 +329,7 @@ fn judge(draft: &mut PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot, hold: 
                 return if outdated && !is_held_up {
                     SlotState::ReplaceNow { reason: updated() }
                 } else if is_unschedulable(draft, slots, &instance) {
-                    SlotState::Homeless
+                    SlotState::Unplaced
                 } else {
                     SlotState::Unsettled
                 };

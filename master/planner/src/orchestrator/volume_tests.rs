@@ -73,25 +73,25 @@ fn pinned_slot_waits_until_its_node_is_removed() {
         spec.update.order = order;
         let service = cluster.create(spec);
         cluster.settle();
-        let home = place(&cluster, service).0;
-        let node = cluster.node(&home);
+        let origin = place(&cluster, service).0;
+        let node = cluster.node(&origin);
         cluster.set_availability(node, Availability::Drained);
         cluster.settle();
-        let waits = format!("its local volumes are on {home}: drained");
+        let waits = format!("its local volumes are on {origin}: drained");
         assert_eq!(place(&cluster, service), (String::new(), InstancePhase::Pending, waits));
         cluster.set_availability(node, Availability::Active);
         cluster.settle();
-        assert_eq!(place(&cluster, service).0, home);
+        assert_eq!(place(&cluster, service).0, origin);
 
         cluster.judge(node, Liveness::Down);
         cluster.settle();
-        let waits = format!("its local volumes are on {home}: down");
+        let waits = format!("its local volumes are on {origin}: down");
         assert_eq!(place(&cluster, service), (String::new(), InstancePhase::Pending, waits));
         cluster.accept(CommandKind::DeleteNode { id: node, expected: None, force: true });
         cluster.settle();
         let (now, phase, _) = place(&cluster, service);
-        assert!(now != home && phase == InstancePhase::Ready, "{now} {phase}");
-        assert_eq!(cluster.state.volumes().home(service, Slot::Number(1)), Some(cluster.node(&now)));
+        assert!(now != origin && phase == InstancePhase::Ready, "{now} {phase}");
+        assert_eq!(cluster.state.volumes().pinned_node(service, Slot::Number(1)), Some(cluster.node(&now)));
     }
 }
 
@@ -112,7 +112,7 @@ fn only_local_volumes_pin_a_slot() {
         let service = cluster.create(spec.clone());
         cluster.settle();
         assert_eq!(
-            cluster.state.volumes().home(service, Slot::Number(1)),
+            cluster.state.volumes().pinned_node(service, Slot::Number(1)),
             None,
             "{:?}",
             spec.container.mounts
@@ -130,7 +130,7 @@ fn slot_that_never_ran_is_not_pinned() {
     cluster.plan_out();
     let first = cluster.live(service).remove(0);
     cluster.report(first.id, InstancePhase::Rejected);
-    assert_eq!(cluster.state.volumes().home(service, Slot::Number(1)), None);
+    assert_eq!(cluster.state.volumes().pinned_node(service, Slot::Number(1)), None);
     cluster.settle();
     assert_ne!(cluster.live(service).first().and_then(|i| i.node), first.node);
 }
@@ -142,16 +142,16 @@ fn pinned_instance_preempts_only_on_its_own_node() {
     spec.placement.priority = 80;
     let service = cluster.create(spec);
     cluster.settle();
-    let home = place(&cluster, service).0;
+    let origin = place(&cluster, service).0;
     cluster.scale(service, 0);
     cluster.settle();
     let low = cluster.create(reserving(replicated("low", 2), 0, 6 * GIB));
     cluster.settle();
     let stays =
-        cluster.live(low).into_iter().find(|i| i.node != Some(cluster.node(&home))).expect("one there");
+        cluster.live(low).into_iter().find(|i| i.node != Some(cluster.node(&origin))).expect("one there");
     cluster.scale(service, 1);
     cluster.settle();
-    assert_eq!(place(&cluster, service).0, home);
+    assert_eq!(place(&cluster, service).0, origin);
     assert!(cluster.live(low).iter().any(|i| i.id == stays.id), "nobody else gave way");
 }
 
@@ -177,18 +177,18 @@ fn node_removal_reports_the_lost_volumes() {
     let service = cluster.create(db());
     cluster.create(replicated("web", 4));
     cluster.settle();
-    let home = cluster.node(&place(&cluster, service).0);
-    let tied = |cluster: &Cluster| cluster.state.volumes().pinned_to(home);
+    let origin = cluster.node(&place(&cluster, service).0);
+    let tied = |cluster: &Cluster| cluster.state.volumes().pinned_to(origin);
     let volumes = |is_waiting| {
         let (instance, volumes) = ("db.1".to_owned(), vec!["data".to_owned()]);
         vec![SlotVolumes { instance, volumes, is_waiting }]
     };
     assert_eq!(tied(&cluster), volumes(false));
-    cluster.judge(home, Liveness::Down);
+    cluster.judge(origin, Liveness::Down);
     cluster.settle();
     assert_eq!(tied(&cluster), volumes(true), "it can run nowhere else");
-    let name = cluster.state.node_name(home);
-    cluster.accept(CommandKind::DeleteNode { id: home, expected: None, force: true });
+    let name = cluster.state.node_name(origin);
+    cluster.accept(CommandKind::DeleteNode { id: origin, expected: None, force: true });
     let told = cluster.state.events().next_back().map(|event| event.message.clone());
     assert_eq!(told, Some(format!("node {name} removed from the cluster; abandoned volumes: data of db.1")));
     assert_eq!(tied(&cluster), []);

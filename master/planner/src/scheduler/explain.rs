@@ -135,11 +135,11 @@ impl<'a> Scheduler<'a> {
             return Some(FilterReason::FormerCopy);
         }
         let own = item.pinned.filter(|own| self.fleet.rooms[position].node.id != *own)?;
-        if !item.is_home {
+        if !item.follows_data {
             return Some(FilterReason::OtherSlot);
         }
-        let home = self.fleet.position(own);
-        Some(FilterReason::AwayFromData(home.map(|home| self.name(home).to_owned()).unwrap_or_default()))
+        let holder = self.fleet.position(own).map(|position| self.name(position).to_owned());
+        Some(FilterReason::AwayFromData(holder.unwrap_or_default()))
     }
 
     fn name(&self, position: usize) -> &str {

@@ -170,7 +170,7 @@ impl fmt::Display for FilterReason {
             Self::NotAway(service) => write!(f, "too close to {service} (anti_affinity)"),
             Self::Constraint(text) => write!(f, "not {text}"),
             Self::Exclusive(value) => write!(f, "exclusive to {value}"),
-            Self::AwayFromData(home) => write!(f, "without its local volumes, which are on {home}"),
+            Self::AwayFromData(holder) => write!(f, "without its local volumes, which are on {holder}"),
             Self::FormerCopy => f.write_str("with a stale copy of its volumes"),
             Self::OtherSlot => f.write_str("with its own instance"),
             Self::Withdrawn => f.write_str("degraded (see skein node ls)"),

@@ -38,8 +38,8 @@ impl Scheduler<'_> {
 fn needs_own_node(spec: &ServiceSpec) -> bool {
     let is_shared =
         |mount: &Mount| spec.data.as_ref().is_some_and(|data| data.shared.contains(&mount.target));
-    let mut local =
-        spec.container.mounts.iter().filter(|mount| mount.is_node_local() || mount.is_device_volume());
+    let mounts = spec.container.mounts.iter();
+    let mut local = mounts.filter(|mount| mount.storage().is_node_local() || mount.storage().is_device());
     spec.networking.uses_host()
         || !local.all(is_shared)
         || spec

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use skein_common::service::{Mount, MountKind, ServiceSpec};
+use skein_common::service::{Mount, MountKind, ServiceSpec, Storage};
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataRecord},
@@ -62,7 +62,7 @@ pub(super) fn find(
             // A path that has become read-only at home is no longer data, so a snapshot may take its place.
             let was_source = old
                 .and_then(|old| at(old, record))
-                .is_some_and(|one| one.kind == MountKind::Files && one.read_only);
+                .is_some_and(|one| one.storage().is_plain_files() && one.read_only);
             if was_source
                 || (is_anonymous && !is_attached)
                 || old.is_some_and(|old| !provides(at(old, record), record))
@@ -181,18 +181,28 @@ fn at<'a>(mounts: &'a [Mount], record: &DataRecord) -> Option<&'a Mount> {
 
 /// Whether a container with this mount at the record's path sees the recorded data.
 fn provides(mount: Option<&Mount>, record: &DataRecord) -> bool {
-    match mount {
-        Some(mount) if mount.kind == MountKind::Files && mount.read_only && mount.options.home.is_none() => {
-            false
-        }
-        Some(mount) if !mount.source.is_empty() => match mount.source.split_once("{{") {
+    let is_anonymous = record.kind == DataKind::AnonymousVolume;
+    // A volume that the image declares needs no mount.
+    let Some(mount) = mount else { return is_anonymous };
+    match mount.storage() {
+        Storage::AnonymousVolume => is_anonymous,
+        // A read-only copy has the name of the path's volume, but only the files that were sent.
+        Storage::ReadOnlyCopy | Storage::Memory => false,
+        Storage::NamedVolume
+        | Storage::DeviceVolume
+        | Storage::NetworkVolume
+        | Storage::WritableCopy
+        | Storage::HomeData
+        | Storage::HomeView
+        | Storage::Snapshot
+        | Storage::LooseFile
+        | Storage::HostData
+        | Storage::HostView
+        | Storage::SystemPath
+        | Storage::Unprotected => match mount.source.split_once("{{") {
             Some((start, _)) => record.source.starts_with(start),
             None => Path::new(&mount.source) == Path::new(&record.source),
         },
-        _ => {
-            record.kind == DataKind::AnonymousVolume
-                && mount.is_none_or(|mount| mount.kind == MountKind::Volume)
-        }
     }
 }
 
@@ -202,7 +212,7 @@ fn replacement(record: &DataRecord, old: Option<&[Mount]>, new: &[Mount]) -> Opt
     if !provides(mount, record) {
         // An absolute path belongs to the project only in the checkout that contains it.
         let was_sent = old.and_then(|old| at(old, record)).is_some_and(|old| old.options.files.is_some());
-        let hint = if was_sent && mount.is_some_and(|mount| mount.kind == MountKind::Bind) {
+        let hint = if was_sent && mount.is_some_and(|mount| mount.storage().is_host_path()) {
             " (if that is inside the server's project, write it as a relative path)"
         } else {
             ""

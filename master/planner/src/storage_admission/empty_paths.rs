@@ -9,11 +9,11 @@ use skein_common::{
     NodeId,
     instance::Slot,
     node::Availability,
-    service::{Mount, MountKind, is_system_path, sources_overlap},
+    service::{Mount, sources_overlap},
 };
 use skein_master_state::{
     ClusterState,
-    state::{DataKind, Service},
+    state::{DataKind, Service, volumes::LocationQuery},
     storage::data_locations::FoundData,
 };
 
@@ -28,9 +28,7 @@ fn bound_node(state: &ClusterState, service: &Service, adopted: &[FoundData]) ->
     std::iter::once(service).chain(partners).find_map(|member| {
         let name = &data_owner(state, member).spec.name;
         let found = adopted.iter().find(|found| found.service == *name).map(|found| found.node);
-        found
-            .or_else(|| state.volumes().home(member.id, FIRST))
-            .or_else(|| Some(state.volumes().latest_data(member, member.generation, FIRST)?.node))
+        found.or_else(|| Some(state.volumes().locate(member.id, FIRST, LocationQuery::LastUsed)?.node))
     })
 }
 
@@ -42,7 +40,7 @@ pub(super) fn prepared(
     adopted: &[FoundData],
 ) -> Option<FoundData> {
     let StorageUse { service, slot, mount, source } = one.clone();
-    let is_followed = mount.kind == MountKind::Bind && slot == 1 && has_project_data(&service.spec);
+    let is_followed = mount.storage().is_host_path() && slot == 1 && has_project_data(&service.spec);
     if !is_followed || bound_node(state, service, adopted).is_some() {
         return None;
     }
@@ -66,8 +64,9 @@ pub(super) fn added_readers(admission: StorageAdmission<'_>) -> Vec<StorageUse<'
         let spec = &service.spec;
         let old = admission.before.service_by_name(&spec.name);
         let is_added = |mount: &&Mount| {
-            (mount.kind == MountKind::Bind && mount.read_only && spec.protects(&mount.target))
-                && !(is_system_path(&mount.source) || mount.source.contains("{{"))
+            spec.storage_of(mount).is_user_path()
+                && mount.read_only
+                && !mount.source.contains("{{")
                 && spec.data_group().all(|source| !sources_overlap(source, &mount.source))
                 && old
                     .is_none_or(|old| old.spec.container.mounts.iter().all(|one| one.source != mount.source))

@@ -6,7 +6,6 @@ use skein_common::{
     NodeId,
     instance::Slot,
     node::{Availability, Node},
-    service::MountKind,
 };
 use skein_master_state::{
     ClusterState, CommandKind, Rejection, state::DataKind, storage::data_locations::FoundData,
@@ -51,7 +50,7 @@ pub(super) fn locate(
     let (name, mut found, mut doubts) = (&spec.name, Vec::new(), Vec::new());
     // Outside projects, a host path must exist on every node that may run the service.
     let is_followed = |one: &&StorageUse<'_>| {
-        spec.protects(&one.mount.target) && (spec.is_in_project() || one.mount.kind == MountKind::Volume)
+        spec.protects(&one.mount.target) && (spec.is_in_project() || one.mount.storage().pins())
     };
     for one in uses.iter().filter(is_followed) {
         if let Some(node) = admission.recorded_node(one) {
@@ -79,10 +78,10 @@ pub(super) fn locate(
             )));
         }
     }
-    let home =
-        state.volumes().home(first.service.id, Slot::Number(first.slot)).filter(|_| spec.has_local_volumes());
-    let bound =
-        home.or_else(|| state.volumes().node_with_paths(spec)).or_else(|| node_of_latest_data(state, first));
+    let pinned = state.volumes().active_pin(first.service, Slot::Number(first.slot));
+    let bound = pinned
+        .or_else(|| state.volumes().node_with_paths(spec))
+        .or_else(|| node_of_latest_data(state, first));
     let allowed = state.nodes().filter(|node| bound.map_or_else(|| node.suits(spec), |id| id == node.id));
     let mut candidates: BTreeSet<_> = allowed.map(|node| node.id).collect();
     found.sort_by_key(|copies| copies.evidence);
@@ -102,7 +101,7 @@ pub(super) fn locate(
         false
     });
     admitted.warnings.extend(doubts.into_iter().map(|text| (name.clone(), text)));
-    if home.is_none() {
+    if pinned.is_none() {
         admitted.adopted.extend(adoptions(state, &found, &candidates)?);
     }
     Ok(())
@@ -123,10 +122,8 @@ fn node_of_latest_data(state: &ClusterState, replica: &StorageUse<'_>) -> Option
     });
     let is_replaced = records.all(|record| {
         record.kind == DataKind::AnonymousVolume
-            && service.spec.data_mounts().any(|mount| {
-                mount.kind == MountKind::Volume
-                    && Path::new(&mount.target) == Path::new(&record.target)
-                    && mount.source != record.source
+            && service.spec.local_volumes().any(|mount| {
+                Path::new(&mount.target) == Path::new(&record.target) && mount.source != record.source
             })
     });
     (!is_replaced && state.node(node)?.suits(&service.spec)).then_some(node)
@@ -136,8 +133,7 @@ fn node_of_latest_data(state: &ClusterState, replica: &StorageUse<'_>) -> Option
 fn departure(state: &ClusterState, one: &StorageUse<'_>, node: NodeId) -> Option<String> {
     let replica = Replica { state, service: one.service, slot: Slot::Number(one.slot) };
     let pin = replica.pin(one.service.generation, &PlannedNodes::new(), state.time());
-    let leaves =
-        one.mount.kind == MountKind::Bind && pin.is_none_or(|pin| pin.node != node || pin.until.is_some());
+    let leaves = !one.mount.storage().pins() && pin.is_none_or(|pin| pin.node != node || pin.until.is_some());
     let (name, data, node) = (&one.service.spec.name, describe(&one.source), state.node_name(node));
     leaves.then(|| format!("{name} would start on another node, without its data in {data} on {node}: see skein node inspect {node}"))
 }
@@ -179,7 +175,7 @@ pub(super) fn may_be_taken_over(
     one: &StorageUse<'_>,
     survey: &StorageSurvey,
 ) -> bool {
-    let may_be_trial = one.mount.kind == MountKind::Volume && !admission.after.is_legacy_service(one.service);
+    let may_be_trial = one.mount.storage().is_volume() && !admission.after.is_legacy_service(one.service);
     let mut reports = survey.values().filter_map(|all| all.get(&one.source));
     one.service.spec.exclusive_mounts().any(|mount| mount == one.mount)
         && (may_be_trial || reports.any(|report| !report.foreign_writers.is_empty()))
@@ -226,7 +222,7 @@ fn copies<'a>(
     adopted: &[FoundData],
 ) -> Option<KnownCopies<'a>> {
     let (slot, source) = (Slot::Number(of.slot), std::slice::from_ref(&of.source));
-    let mut tracked: BTreeSet<_> = state.volumes().retained_homes(slot, source).collect();
+    let mut tracked: BTreeSet<_> = state.volumes().retained_nodes(slot, source).collect();
     let mut excluded = state.volumes().stale_copies(of.service, slot);
     let mut note =
         |user: u32, node| if user == of.slot { tracked.insert(node) } else { excluded.insert(node) };
@@ -241,7 +237,8 @@ fn copies<'a>(
             if let Some(record) =
                 latest.filter(|_| user > 0 && (service.id, user) != (of.service.id, of.slot))
             {
-                note(user, state.volumes().home(service.id, Slot::Number(user)).unwrap_or(record.node));
+                let pinned = state.volumes().pinned_node(service.id, Slot::Number(user));
+                note(user, pinned.unwrap_or(record.node));
             }
         }
     }
@@ -250,7 +247,7 @@ fn copies<'a>(
     let with_data = reports.clone().filter(|(_, one)| one.has_data).map(|(node, _)| node).collect();
     // If this checkout lacks a project path, only its volume has what was deployed earlier.
     let is_prepared =
-        of.mount.kind == MountKind::Volume && of.mount.options.files.as_ref().is_none_or(String::is_empty);
+        of.mount.storage().is_volume() && of.mount.options.files.as_ref().is_none_or(String::is_empty);
     let is_drained =
         |id: &NodeId| state.node(*id).is_some_and(|node| node.availability == Availability::Drained);
     let empty = reports.filter(|(node, one)| one.exists && is_prepared && !is_drained(node));
@@ -296,14 +293,13 @@ fn adoptions(
         CopyEvidence::Empty if is_everywhere => return Ok(Vec::new()),
         _ => {}
     }
-    let unknown = found
-        .iter()
-        .filter(|one| one.evidence != CopyEvidence::Tracked || one.of.mount.kind == MountKind::Bind);
+    let unknown =
+        found.iter().filter(|one| one.evidence != CopyEvidence::Tracked || !one.of.mount.storage().pins());
     let adopt = |KnownCopies { of, .. }: &KnownCopies<'_>| FoundData {
         service: data_owner(state, service).spec.name.clone(),
         slot: *slot,
         node,
-        kind: if of.mount.kind == MountKind::Bind { DataKind::BindMount } else { DataKind::Volume },
+        kind: DataKind::of(of.mount),
         source: of.source.clone(),
         target: of.mount.target.clone(),
     };

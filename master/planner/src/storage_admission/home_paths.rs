@@ -5,7 +5,7 @@ use std::path::Path;
 use skein_common::{
     NodeId,
     node::Liveness,
-    service::{HomePath, Mount, MountKind},
+    service::{HomePath, Mount},
 };
 use skein_master_state::{
     Rejection,
@@ -105,7 +105,7 @@ impl<'a> StorageAdmission<'a> {
         let staying =
             || spec.container.mounts.iter().filter_map(|mount| Some((mount, mount.only_at_home()?)));
         let slots = volumes.known_slots(service.id).into_iter().filter(|_| spec.has_local_volumes());
-        let pinned = slots.filter_map(|slot| volumes.home(service.id, slot)).find(|node| *node != id);
+        let pinned = slots.filter_map(|slot| volumes.pinned_node(service.id, slot)).find(|node| *node != id);
         for (mount, home) in staying() {
             let own = self.before.volumes().moved_to(mount).or_else(|| volumes.node_of(&home.project));
             let problem = match own.and_then(|own| self.after.node(own)) {
@@ -175,7 +175,7 @@ impl<'a> StorageAdmission<'a> {
         let (spec, name) = (&service.spec, &service.spec.name);
         for (target, volume) in found.compose_volumes.iter().filter(|(target, _)| spec.protects(target)) {
             let mount = spec.container.mounts.iter().find(|one| Path::new(&one.target) == Path::new(target));
-            if mount.is_some_and(|one| one.kind != MountKind::Volume || !one.source.is_empty()) {
+            if mount.is_some_and(|one| !one.is_anonymous_volume()) {
                 continue;
             }
             if self.after.node(node).is_some_and(|node| node.suits(spec)) {

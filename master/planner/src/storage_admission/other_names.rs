@@ -4,7 +4,6 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use skein_common::service::MountKind;
 use skein_master_state::{
     CommandKind,
     state::{DataKind, DataRecord},
@@ -52,7 +51,7 @@ fn written_at_target<'a>(
     survey: &StorageSurvey,
 ) -> Vec<(&'a str, &'a DataRecord)> {
     let mut reports = survey.values().filter_map(|all| all.get(&one.source)).peekable();
-    let is_copy = one.mount.kind == MountKind::Volume && one.mount.options.files.is_some();
+    let is_copy = one.mount.storage().is_volume() && one.mount.options.files.is_some();
     if !is_copy || reports.peek().is_none() || reports.any(|report| report.exists) {
         return Vec::new();
     }

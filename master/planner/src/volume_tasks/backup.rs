@@ -170,7 +170,7 @@ impl VolumePlanner {
                 .map(|other| state.volumes().volume_names(other, *slot))
                 .unwrap_or_default();
             **cause == StopCause::Backup
-                && state.volumes().data_node(*id, *slot).is_none_or(|home| home == node)
+                && state.volumes().data_node(*id, *slot).is_none_or(|origin| origin == node)
                 && (volumes.iter().any(|name| saved.contains(name))
                     || state.service(*id).is_some_and(|other| writes_path(&other.spec)))
         };

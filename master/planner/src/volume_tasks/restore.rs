@@ -62,7 +62,7 @@ pub fn target_volumes(
 /// The other replicas that mount a volume which the restore replaces, or leaves behind as a stale copy.
 #[must_use]
 pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> Vec<ReplicaKey> {
-    let (home, stale) = (
+    let (origin, stale) = (
         state.volumes().data_node(restore.service, restore.slot),
         state.volumes().former_copies(restore.service, restore.slot),
     );
@@ -71,8 +71,8 @@ pub fn sharers(state: &ClusterState, restore: &RestoreWork, target: NodeId) -> V
     let is_affected = |service, slot| match (state.volumes().data_node(service, slot), slot) {
         (Some(node), _) if node == target => true,
         (_, Slot::Node(_)) => false,
-        (Some(node), _) if Some(node) == home => true,
-        (None, _) if home.is_none() && is_together(service) => true,
+        (Some(node), _) if Some(node) == origin => true,
+        (None, _) if origin.is_none() && is_together(service) => true,
         _ if slot != restore.slot || !restore.path.is_empty() => false,
         // It had the same data before a node was lost, or has none yet.
         (Some(node), _) => {

@@ -89,7 +89,7 @@ impl VolumePlanner {
                 backup: None,
                 volumes,
                 path: String::new(),
-                lost: Some(lost.home),
+                lost: Some(lost.origin),
             };
             // The scheduler reserves capacity for a restore only once it has stopped its replica.
             let is_starting = |node| {

@@ -183,36 +183,36 @@ fn a_backup_does_not_stop_a_paused_container() {
 fn a_backup_does_not_stop_a_replica_on_a_paused_node() {
     let mut leader = Leader::new();
     let db = leader.deploy(nightly("db", "data"));
-    let home = leader.runs_on(db).unwrap();
-    leader.0.set_availability(home, Availability::Paused);
+    let origin = leader.runs_on(db).unwrap();
+    leader.0.set_availability(origin, Availability::Paused);
     assert!(leader.complete(TaskStep::Opening).is_empty());
-    assert_eq!(leader.runs_on(db), Some(home));
+    assert_eq!(leader.runs_on(db), Some(origin));
 }
 
 #[test]
 fn a_replica_keeps_its_capacity_during_its_backup() {
     let mut leader = Leader::new();
     let db = leader.deploy(reserving(nightly("db", "data"), 3_000, 0));
-    let home = leader.runs_on(db);
+    let origin = leader.runs_on(db);
     leader.deploy(reserving(replicated("worker", 3), 3_000, 0));
     assert_eq!(leader.complete(TaskStep::Opening), ["backup saving"]);
     leader.complete(TaskStep::Saving);
-    assert_eq!(leader.runs_on(db), home);
+    assert_eq!(leader.runs_on(db), origin);
 }
 
 #[test]
 fn one_task_creates_the_repository_and_none_delays_a_restore() {
     let mut leader = Leader::new();
     let db = leader.deploy(nightly("db", "data"));
-    let home = leader.runs_on(db).unwrap();
+    let origin = leader.runs_on(db).unwrap();
     leader.deploy(nightly("slow", "logs"));
     assert_eq!(leader.settle(), ["backup opening", "backup queued"]);
     leader.complete(TaskStep::Opening);
     leader.complete(TaskStep::Saving);
     leader.complete(TaskStep::Opening);
-    leader.submit(VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false }, home).unwrap();
-    assert_eq!(leader.restore(db, home).unwrap(), ["backup saving", "prune deleting", "restore writing"]);
-    assert!(leader.restore(db, home).unwrap_err().contains("skein volume cancel"));
+    leader.submit(VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false }, origin).unwrap();
+    assert_eq!(leader.restore(db, origin).unwrap(), ["backup saving", "prune deleting", "restore writing"]);
+    assert!(leader.restore(db, origin).unwrap_err().contains("skein volume cancel"));
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn a_restore_never_overwrites_another_replica() {
     let mut leader = Leader::new();
     let db = leader.deploy(ServiceSpec { mode: replicated("db", 2).mode, ..with_volumes("db", &["data"]) });
     let refused =
-        leader.restore(db, leader.0.state.volumes().home(db, Slot::Number(2)).unwrap()).unwrap_err();
+        leader.restore(db, leader.0.state.volumes().pinned_node(db, Slot::Number(2)).unwrap()).unwrap_err();
     assert!(refused.starts_with("db.2 keeps its data"), "{refused}");
 }
 
@@ -254,11 +254,11 @@ fn a_restore_never_overwrites_another_replica() {
 fn a_restore_in_place_waits_for_a_reboot_and_keeps_the_link_to_its_backups() {
     let mut leader = Leader::new();
     let db = leader.deploy(with_volumes("db", &["data"]));
-    let home = leader.runs_on(db).unwrap();
-    leader.restore(db, home).unwrap();
+    let origin = leader.runs_on(db).unwrap();
+    leader.restore(db, origin).unwrap();
     leader.complete(TaskStep::Writing);
-    leader.restore(db, home).unwrap();
-    leader.0.judge(home, Liveness::Down);
+    leader.restore(db, origin).unwrap();
+    leader.0.judge(origin, Liveness::Down);
     assert_eq!(leader.settle(), ["restore writing"]);
     leader.0.pass(REBOOT);
     assert!(leader.settle().is_empty() && leader.0.state.volumes().lacks_data(db, SLOT));
@@ -443,9 +443,9 @@ fn a_late_response_does_not_complete_the_next_step() {
 fn canceling_a_queued_backup_does_not_release_a_replica_that_is_being_restored() {
     let mut leader = Leader::new();
     let service = leader.deploy(with_volumes("db", &["data"]));
-    let home = leader.runs_on(service).unwrap();
-    leader.restore(service, home).unwrap();
-    leader.queue(VolumeWork::Backup { service, slot: SLOT, fresh_start: false }, home).unwrap();
+    let origin = leader.runs_on(service).unwrap();
+    leader.restore(service, origin).unwrap();
+    leader.queue(VolumeWork::Backup { service, slot: SLOT, fresh_start: false }, origin).unwrap();
     let planner = leader.planner();
     let backup = planner.tasks.active().find(|task| task.step == TaskStep::Queued).unwrap();
     leader.0.accept(CommandKind::VolumeTask(planner.cancel(backup.id, "by a user").unwrap().update));
@@ -456,13 +456,13 @@ fn canceling_a_queued_backup_does_not_release_a_replica_that_is_being_restored()
 fn only_a_complete_restore_stops_a_replica_that_has_not_used_the_volume_yet() {
     let mut leader = Leader::new();
     let service = leader.deploy(with_volumes("db", &["data"]));
-    let home = leader.runs_on(service).unwrap();
-    leader.0.set_availability(home, Availability::Paused);
+    let origin = leader.runs_on(service).unwrap();
+    leader.0.set_availability(origin, Availability::Paused);
     let pending = leader.deploy(with_volumes("web", &["data"]));
     for (path, expected) in [("", vec![(pending, SLOT)]), ("data/file", vec![])] {
         let (volumes, path) = (snapshot().volumes, path.to_owned());
         let work = RestoreWork { service, slot: SLOT, backup: None, volumes, path, lost: None };
-        assert_eq!(sharers(&leader.0.state, &work, home), expected, "{work:?}");
+        assert_eq!(sharers(&leader.0.state, &work, origin), expected, "{work:?}");
     }
 }
 

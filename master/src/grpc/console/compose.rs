@@ -5,7 +5,7 @@
 use std::{io, path::Path};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use skein_common::{placement::constraint::ROLE_LABEL, service::MountKind};
+use skein_common::placement::constraint::ROLE_LABEL;
 use skein_compose::{
     ComposeInput, ComposeSource, Diagnostic, MissingFiles, ProjectPath, Severity, Stack, StackService,
     input::encoding,
@@ -296,7 +296,7 @@ fn needs_client(stack: &Stack, service: &StackService) -> Vec<Diagnostic> {
     let mounts = service.spec.container.mounts.iter().enumerate();
     let is_unsent = |name: &str| stack.paths.iter().any(|path| path.name == name && path.reference.is_none());
     let relative = mounts.filter(|(_, mount)| {
-        (mount.kind == MountKind::Bind && mount.source.starts_with(UPLOAD)) || is_unsent(&mount.source)
+        (mount.storage().is_host_path() && mount.source.starts_with(UPLOAD)) || is_unsent(&mount.source)
     });
     let message = if stack.is_project {
         "an upload cannot send a path of the project: run skein compose up, or use a config or a named volume. The \

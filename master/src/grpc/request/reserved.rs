@@ -10,7 +10,7 @@ use skein_common::{
     placeholder,
     placement::constraint::{MANAGER, ROLE_LABEL},
     routed::TUNNEL_PORT,
-    service::{MountKind, Protocol, Route, ServiceSpec},
+    service::{Protocol, Route, ServiceSpec},
 };
 use skein_master_consensus::store::Store;
 use skein_master_state::{
@@ -129,11 +129,11 @@ fn data_dirs(store: &Store) -> [&Path; 2] {
 /// The node's paths that a service mounts, without `..`, each with the position of its mount.
 fn host_paths(spec: &ServiceSpec) -> impl Iterator<Item = (usize, PathBuf)> {
     spec.container.mounts.iter().enumerate().filter_map(|(position, mount)| {
-        let source = match (&mount.options.home, mount.kind) {
-            (Some(home), _) => home.path.clone(),
-            (None, MountKind::Bind) => placeholder::pattern(spec, &mount.source),
-            (None, MountKind::Volume) => mount.options.driver_options.get("device")?.clone(),
-            (None, MountKind::Tmpfs | MountKind::Files) => return None,
+        let source = match &mount.options.home {
+            Some(home) => home.path.clone(),
+            None if mount.storage().is_host_path() => placeholder::pattern(spec, &mount.source),
+            None if mount.storage().is_volume() => mount.options.driver_options.get("device")?.clone(),
+            None => return None,
         };
         let mut path = PathBuf::new();
         for component in Path::new(&source).components() {

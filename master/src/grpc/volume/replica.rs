@@ -152,7 +152,7 @@ pub(super) fn replicas(state: &ClusterState, target: &str) -> Result<Vec<Replica
                 .volumes()
                 .known_slots(service.id)
                 .into_iter()
-                .filter(|slot| state.volumes().home(service.id, *slot).is_some()),
+                .filter(|slot| state.volumes().pinned_node(service.id, *slot).is_some()),
         );
     }
     slots.extend(state.volumes().implicit_replicas(&service).into_iter().map(|(slot, _)| slot));

@@ -11,9 +11,9 @@ use skein_common::{
     placement::{Affinity, DEFAULT_PRIORITY, PlacementPolicy},
     service::{
         AutoscalePolicy, BackupPolicy, BalancePolicy, ContainerOptions, ContainerSpec, DEFAULT_CPU_SHARES,
-        DEFAULT_PIDS, HomePath, JobPolicy, LoggingConfig, MetricSource, Mount, MountKind, PortPublishing,
-        PortSpec, Probe, ProbeTest, Probes, ResourceRequirements, Route, RouteTls, ServiceMode,
-        ServiceNetworking, ServiceSpec, Ulimit,
+        DEFAULT_PIDS, HomePath, JobPolicy, LoggingConfig, MetricSource, Mount, PortPublishing, PortSpec,
+        Probe, ProbeTest, Probes, ResourceRequirements, Route, RouteTls, ServiceMode, ServiceNetworking,
+        ServiceSpec, Ulimit,
     },
 };
 
@@ -69,7 +69,7 @@ pub(super) fn home_setting(mount: &Mount) -> Option<PrivilegedSetting<'_>> {
     Some(PrivilegedSetting {
         privilege: Privilege::BindMounts,
         description: format!("the host mount {}", home.path),
-        extent: Extent::Home(home, mount.kind == MountKind::Volume || !mount.read_only),
+        extent: Extent::Home(home, mount.storage().is_volume() || !mount.read_only),
     })
 }
 

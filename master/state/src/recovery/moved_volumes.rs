@@ -20,10 +20,10 @@ impl RecoveryComparison {
             held.iter().filter(|one| one.runs()).filter_map(|one| replica_of(state, one)).collect();
         let latest = self.latest_users(state, held);
         let has_left = |(replica, user): &(&Replica, &&HeldInstance)| {
-            state.volumes().home(replica.0, replica.1).is_some_and(|home| home != user.node)
+            state.volumes().pinned_node(replica.0, replica.1).is_some_and(|pinned| pinned != user.node)
         };
         let moved: Vec<_> = latest.iter().filter(has_left).map(|(replica, user)| (*replica, *user)).collect();
-        for (replica @ (id, slot), from) in state.volumes().homes().filter(|_| !moved.is_empty()) {
+        for (replica @ (id, slot), from) in state.volumes().pins().filter(|_| !moved.is_empty()) {
             if running.contains(&replica) || state.volumes().stopped_for(id, slot).is_some() {
                 continue;
             }
@@ -32,7 +32,7 @@ impl RecoveryComparison {
                 true => *other == replica,
                 false => {
                     other.1 == slot
-                        && state.volumes().home(other.0, slot) == Some(from)
+                        && state.volumes().pinned_node(other.0, slot) == Some(from)
                         && volumes_of(state, *other).iter().any(|name| volumes.contains(name))
                 }
             };

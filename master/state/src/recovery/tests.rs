@@ -293,11 +293,11 @@ fn rescheduled_instance_takes_over_its_slot() {
     cluster.settle();
     let backup = cluster.clone();
     let before = cluster.live(web).remove(0);
-    let home = before.node.expect("a node");
-    cluster.set_availability(home, skein_common::node::Availability::Drained);
+    let origin = before.node.expect("a node");
+    cluster.set_availability(origin, skein_common::node::Availability::Drained);
     cluster.settle();
     let after = cluster.live(web).remove(0);
-    assert_ne!(after.node, Some(home));
+    assert_ne!(after.node, Some(origin));
 
     let mut restored = restore(&backup, &cluster);
     let comparison = RecoveryComparison::new(&restored.state, &nodes(&restored.state), &held(&cluster));
@@ -459,7 +459,10 @@ fn stopped_replicas_follow_volumes_that_moved_after_the_backup() {
             "{shown:?}"
         );
         restored.accept(CommandKind::Recovery(comparison.finish()));
-        assert_eq!(services.map(|id| restored.state.volumes().home(id, FIRST)), [new, new, old].map(Some));
+        assert_eq!(
+            services.map(|id| restored.state.volumes().pinned_node(id, FIRST)),
+            [new, new, old].map(Some)
+        );
         assert_eq!(invariant::check(&restored.state), []);
     }
 }

@@ -148,7 +148,7 @@ impl From<ClusterState> for Stored {
             events: state.events.values().cloned().collect(),
             last_event: state.last_event,
             settings: state.settings,
-            homes: volumes.homes,
+            homes: volumes.pins,
             requests: state.requests.iter().map(|(id, request)| (id.clone(), request.clone())).collect(),
             written: state.written,
             networks: state.created_networks.into_iter().collect(),
@@ -199,7 +199,7 @@ impl From<Stored> for ClusterState {
             level: stored.level,
             written: stored.written,
             volumes: VolumeStore::from_lists(VolumeLists {
-                homes: stored.homes,
+                pins: stored.homes,
                 backups: stored.backups,
                 retained_volumes: stored.retained_volumes,
                 data: stored.data,

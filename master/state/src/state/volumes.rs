@@ -5,7 +5,8 @@
 //!
 //! | Question | Module |
 //! |---|---|
-//! | Where are a replica's volumes, stale copies and backups? | `replicas` |
+//! | Where is a replica's data, and why there? | `location` |
+//! | Which volumes, stale copies and backups does a replica have? | `replicas` |
 //! | Who uses a volume of a node, and when was it saved? | `on_node` |
 //! | Which data, including host paths, would be lost with a node? | `records` |
 //! | What does a volume keep when its service is removed? | `identity` |
@@ -17,6 +18,7 @@
 mod backup_gaps;
 mod backup_policy;
 mod identity;
+mod location;
 mod on_node;
 mod project_homes;
 mod records;
@@ -33,6 +35,7 @@ pub use self::{
     backup_gaps::{is_dispensable, is_inside_saved_volume},
     backup_policy::{HostPath, is_host_path_name},
     identity::VolumeRecord,
+    location::{DataLocation, LocationQuery, LocationReason},
     on_node::NodeVolumes,
     records::{DataNeed, DataRecord, NodeData},
     replicas::SlotVolumes,
@@ -52,7 +55,7 @@ pub struct VolumeIndex<'a> {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct VolumeStore {
     /// The node with the local volumes of a slot. It is the node on which the slot last ran with such volumes.
-    homes: OrdMap<(ServiceId, Slot), NodeId>,
+    pins: OrdMap<(ServiceId, Slot), NodeId>,
     /// Backups of the volumes of replicas that have any, or should have.
     backups: OrdMap<(ServiceId, Slot), Arc<ReplicaBackups>>,
     /// The volumes of deleted services, and volumes that were restored for a service that does not exist yet.
@@ -67,7 +70,7 @@ pub(crate) struct VolumeStore {
 
 /// The records as a snapshot lists them.
 pub(super) struct VolumeLists {
-    pub homes: Vec<(ServiceId, Slot, NodeId)>,
+    pub pins: Vec<(ServiceId, Slot, NodeId)>,
     pub backups: Vec<(ServiceId, Slot, Arc<ReplicaBackups>)>,
     pub retained_volumes: Vec<VolumeRecord>,
     pub data: Vec<(DataOwner, Vec<DataRecord>)>,
@@ -94,8 +97,8 @@ impl<'a> VolumeIndex<'a> {
 impl VolumeStore {
     /// Takes the nodes and backups of the selected services' replicas from `all`.
     pub(crate) fn copy_replicas(&mut self, all: &Self, is_own: impl Fn(&ServiceId) -> bool) {
-        let homes = all.homes.iter().filter(|((id, _), _)| is_own(id));
-        self.homes = homes.map(|(replica, node)| (*replica, *node)).collect();
+        let pins = all.pins.iter().filter(|((id, _), _)| is_own(id));
+        self.pins = pins.map(|(replica, node)| (*replica, *node)).collect();
         let backups = all.backups.iter().filter(|((id, _), _)| is_own(id));
         self.backups = backups.map(|(replica, known)| (*replica, known.clone())).collect();
     }
@@ -118,7 +121,7 @@ impl VolumeStore {
 
     pub(super) fn into_lists(self) -> VolumeLists {
         VolumeLists {
-            homes: self.homes.iter().map(|((service, slot), node)| (*service, *slot, *node)).collect(),
+            pins: self.pins.iter().map(|((service, slot), node)| (*service, *slot, *node)).collect(),
             backups: self.backups.iter().map(|((id, slot), known)| (*id, *slot, known.clone())).collect(),
             retained_volumes: self.retained_volumes.iter().cloned().collect(),
             data: self.data.into_iter().collect(),
@@ -129,7 +132,7 @@ impl VolumeStore {
 
     pub(super) fn from_lists(lists: VolumeLists) -> Self {
         Self {
-            homes: lists.homes.into_iter().map(|(service, slot, node)| ((service, slot), node)).collect(),
+            pins: lists.pins.into_iter().map(|(service, slot, node)| ((service, slot), node)).collect(),
             backups: lists.backups.into_iter().map(|(id, slot, known)| ((id, slot), known)).collect(),
             retained_volumes: lists.retained_volumes.into_iter().collect(),
             data: lists.data.into_iter().collect(),

@@ -3,7 +3,11 @@
 //! See `storage_admission` and `volume_move` in `master/planner`, which decide on them.
 
 use serde::{Deserialize, Serialize};
-use skein_common::{NodeId, Revision, ServiceId, Timestamp, instance::Slot};
+use skein_common::{
+    NodeId, Revision, ServiceId, Timestamp,
+    instance::Slot,
+    service::{Mount, Storage},
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DataKind {
@@ -14,6 +18,25 @@ pub enum DataKind {
     Image,
     /// The last copy of the backup repository in the cluster.
     Backups,
+}
+
+impl DataKind {
+    /// The kind of the record for one of a service's `data_mounts`.
+    #[must_use]
+    pub fn of(mount: &Mount) -> Self {
+        if mount.storage().is_volume() { Self::Volume } else { Self::BindMount }
+    }
+
+    /// The storage whose rules apply to a record, which can outlive its mount. `None` = no container mounts it.
+    #[must_use]
+    pub const fn storage(self) -> Option<Storage> {
+        match self {
+            Self::Volume => Some(Storage::NamedVolume),
+            Self::AnonymousVolume => Some(Storage::AnonymousVolume),
+            Self::BindMount => Some(Storage::HostData),
+            Self::Image | Self::Backups => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

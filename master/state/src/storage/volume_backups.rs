@@ -161,7 +161,8 @@ pub enum VolumeChange {
     },
     /// Lets the replica run again.
     Release {
-        /// The node that has its volumes from now on; `None` = as before.
+        /// The node that has its volumes from now on; `None` = as before. The stored name is unrelated to a
+        /// project's home.
         home: Option<NodeId>,
     },
     /// The command in the container has read the backup, or has failed.

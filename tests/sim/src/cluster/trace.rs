@@ -52,7 +52,7 @@ pub fn format_state(state: &ClusterState) -> impl Iterator<Item = String> {
     let services = state.services().map(|one| {
         let slots = state.volumes().known_slots(one.id).into_iter();
         let data: Vec<_> = slots
-            .map(|slot| (state.volumes().home(one.id, slot), state.volumes().backups_of(one.id, slot)))
+            .map(|slot| (state.volumes().pinned_node(one.id, slot), state.volumes().backups_of(one.id, slot)))
             .collect();
         format!(
             "service {} {}: generation {}, {:?}, {data:?}",

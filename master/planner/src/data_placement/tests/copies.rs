@@ -65,7 +65,7 @@ fn a_rollback_of_the_node_suspends_the_backups_of_a_service_that_only_reads_proj
     spec.container.mounts[0].options.files = Some(String::new());
     let web = cluster.create(spec);
     let node = node_of(&mut cluster, web).unwrap();
-    assert_eq!(cluster.state.volumes().home(web, FIRST), None);
+    assert_eq!(cluster.state.volumes().pinned_node(web, FIRST), None);
     back_up(&mut cluster, web);
     roll_back(&mut cluster, node);
     assert_eq!(cluster.state.volumes().backups_of(web, FIRST).last, None);
@@ -178,7 +178,7 @@ fn the_replica_that_survived_a_scale_down_is_not_replaced_by_one_with_older_data
         let db = cluster.create(spec);
         cluster.settle();
         let [first, second] =
-            [1, 2].map(|slot| cluster.state.volumes().home(db, Slot::Number(slot)).unwrap());
+            [1, 2].map(|slot| cluster.state.volumes().pinned_node(db, Slot::Number(slot)).unwrap());
         cluster.set_availability(first, Availability::Drained);
         cluster.settle();
         cluster.scale(db, 1);
@@ -205,7 +205,7 @@ fn a_removed_service_returns_to_the_replica_that_ran_last() {
         spec.placement.max_replicas_per_node = Some(1);
         let db = cluster.create(ServiceSpec { mode: replicated("", 2).mode, ..spec.clone() });
         cluster.settle();
-        let first = cluster.state.volumes().home(db, FIRST).unwrap();
+        let first = cluster.state.volumes().pinned_node(db, FIRST).unwrap();
         if is_scaled_down {
             cluster.set_availability(first, Availability::Drained);
             cluster.settle();

@@ -100,9 +100,9 @@ impl QueuedInstance {
     /// What the scheduler needs to know about the instance.
     fn item(&self, state: &ClusterState, planned: &PlannedNodes, now: Timestamp) -> PlacementItem {
         let follows = state.spec(self.service, self.generation).is_some_and(|spec| spec.has_local_volumes());
-        let home = self.pin(state, planned, now).map(|pin| pin.node);
+        let data_node = self.pin(state, planned, now).map(|pin| pin.node);
         let pinned = match self.slot {
-            Slot::Number(_) => home,
+            Slot::Number(_) => data_node,
             Slot::Node(node) => Some(node),
         };
         let service = state.service(self.service).filter(|_| follows);
@@ -116,7 +116,7 @@ impl QueuedInstance {
             others.filter(|other| now.since(other.observed.at) < BACKOFF_TRUST).collect();
         failed.sort_by_key(|other| (other.created_revision, other.id));
         let failed_on: Vec<_> = failed.into_iter().filter_map(|other| other.node).collect();
-        let is_home = home.is_some();
+        let follows_data = data_node.is_some();
         let is_first = pinned.is_none() && self.slot == Slot::Number(1);
         let common = self
             .replica(state)
@@ -128,7 +128,7 @@ impl QueuedInstance {
         PlacementItem {
             pinned,
             bound,
-            is_home,
+            follows_data,
             former_copies,
             failed_on,
             prefers_permanent: state
@@ -187,7 +187,7 @@ impl<'a> PlanDraft<'a> {
                 group
                     .waiting
                     .iter()
-                    .all(|waiting| self.state.volumes().home(waiting.service, waiting.slot).is_none()),
+                    .all(|waiting| self.state.volumes().pinned_node(waiting.service, waiting.slot).is_none()),
                 group.waiting.iter().map(|waiting| waiting.since).min(),
             )
         });
@@ -417,7 +417,7 @@ impl<'a> PlanDraft<'a> {
     ) {
         let PlacementGroup { service, spec, .. } = items;
         let decisions = scheduler.place(items);
-        let (mut homeless, mut pinned) = (0, Vec::new());
+        let (mut unplaced, mut pinned) = (0, Vec::new());
         for ((waiting, item), decision) in group.iter().zip(&items.items).zip(decisions) {
             match decision {
                 PlacementDecision::Placed(placed) => {
@@ -428,12 +428,13 @@ impl<'a> PlanDraft<'a> {
                     self.assign(waiting, placed);
                 }
                 PlacementDecision::Unplaced { mut explanation } => {
-                    if item.is_home
+                    if item.follows_data
                         && item.pinned == crate::data_placement::proxy_backends::tied_node(self.state, spec)
                     {
-                        explanation = explanation.replace(crate::scheduler::HOME, "its proxy is on ");
+                        explanation =
+                            explanation.replace(crate::scheduler::VOLUMES_ARE_ON, "its proxy is on ");
                     }
-                    if item.is_home
+                    if item.follows_data
                         && let Some(DataPin { until: Some(until), .. }) =
                             waiting.pin(self.state, &self.planned, self.now)
                     {
@@ -445,13 +446,13 @@ impl<'a> PlanDraft<'a> {
                     }
                     self.explain(waiting, &explanation);
                     // Preemption may choose any node, including one with a stale copy of the volumes.
-                    homeless += usize::from(item.pinned.is_none() && item.former_copies.is_empty());
+                    unplaced += usize::from(item.pinned.is_none() && item.former_copies.is_empty());
                     pinned.extend(item.pinned);
                 }
             }
         }
-        if homeless > 0 {
-            self.evict_victims(scheduler.preempt(items, homeless), items.spec);
+        if unplaced > 0 {
+            self.evict_victims(scheduler.preempt(items, unplaced), items.spec);
         }
         if !pinned.is_empty() {
             self.evict_victims(scheduler.preempt_on(items, &pinned), items.spec);
@@ -540,7 +541,7 @@ impl<'a> PlanDraft<'a> {
         {
             return PlacementItem { bound: Some(kept), ..item };
         }
-        if item.is_home || item.bound.is_some() {
+        if item.follows_data || item.bound.is_some() {
             return item;
         }
         let pulled =

@@ -392,20 +392,20 @@ fn drain_lets_a_job_run_until_the_drain_deadline() {
         let service = cluster.create(ServiceSpec { mode, job: limit, ..job(1, 1) });
         cluster.settle();
         let first = live(&cluster, service)[0];
-        let home = node_of(&cluster, first);
+        let origin = node_of(&cluster, first);
         restarts(&mut cluster, first, 3);
         cluster.add_node(node("n2"));
-        cluster.set_availability(home, Availability::Drained);
+        cluster.set_availability(origin, Availability::Drained);
         cluster.settle();
         assert!(live(&cluster, service).contains(&first), "{mode:?}: it may finish");
-        cluster.drain(home, Duration::from_secs(60));
+        cluster.drain(origin, Duration::from_secs(60));
         cluster.settle();
         assert!(live(&cluster, service).contains(&first), "{mode:?}: it still may");
         cluster.now = cluster.plan().wake_at.expect("the end of the drain");
         cluster.settle();
         let next = live(&cluster, service);
         assert_eq!(next.len(), 1, "{mode:?}");
-        assert_ne!(node_of(&cluster, next[0]), home, "{mode:?}: elsewhere");
+        assert_ne!(node_of(&cluster, next[0]), origin, "{mode:?}: elsewhere");
         if mode != ServiceMode::GlobalJob {
             let failures = cluster.state.instance(next[0]).map(|instance| instance.failures);
             assert_eq!(failures, Some(2), "its own count, the drain's stop does not");
@@ -438,11 +438,11 @@ fn unstarted_job_instance_leaves_a_drained_node_immediately() {
     let service = cluster.create(job(1, 1));
     cluster.plan_out();
     let first = live(&cluster, service)[0];
-    let home = node_of(&cluster, first);
+    let origin = node_of(&cluster, first);
     cluster.report(first, InstancePhase::Pulling);
-    cluster.set_availability(home, Availability::Drained);
+    cluster.set_availability(origin, Availability::Drained);
     cluster.settle();
-    assert_ne!(node_of(&cluster, live(&cluster, service)[0]), home);
+    assert_ne!(node_of(&cluster, live(&cluster, service)[0]), origin);
 }
 
 #[test]

@@ -97,14 +97,14 @@ fn affinity_holds_in_both_directions() {
     let mut cluster = zoned(&["a", "a", "b"]);
     let db = cluster.create(spec("db"));
     cluster.settle();
-    let home = cluster.live(db)[0].node.unwrap();
-    let home_zone = cluster.state.node(home).unwrap().label("zone").unwrap().to_owned();
+    let origin = cluster.live(db)[0].node.unwrap();
+    let origin_zone = cluster.state.node(origin).unwrap().label("zone").unwrap().to_owned();
     let near = related(spec("web"), "db", zone(), AffinityKind::Near);
     let told = chosen(&cluster, &place(&cluster, &near, items(3)));
-    assert_eq!(per_zone(&cluster, &told), BTreeMap::from([(home_zone.clone(), 3)]));
+    assert_eq!(per_zone(&cluster, &told), BTreeMap::from([(origin_zone.clone(), 3)]));
     let away = related(spec("web"), "db", zone(), AffinityKind::Away);
     let told = chosen(&cluster, &place(&cluster, &away, items(2)));
-    assert_eq!(per_zone(&cluster, &told).get(&home_zone), None);
+    assert_eq!(per_zone(&cluster, &told).get(&origin_zone), None);
     // A service with an anti-affinity also keeps the others away.
     let lonely = cluster.create(related(spec("lonely"), "cache", TopologyKey::Node, AffinityKind::Away));
     cluster.settle();

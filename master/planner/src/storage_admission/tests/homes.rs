@@ -2,7 +2,7 @@
 
 use skein_common::{
     placement::ProjectHome,
-    service::{Generation, HomePath, rollout::RolloutControl},
+    service::{Generation, HomePath, MountKind, rollout::RolloutControl},
 };
 use skein_master_state::workloads::deployments::DeploymentInfo;
 

@@ -48,17 +48,18 @@ impl Simulation {
             self.cluster.create(self.spec.clone());
             return Ok(());
         };
-        let home = state.volumes().data_node(service, SLOT).unwrap_or(node);
+        let origin = state.volumes().data_node(service, SLOT).unwrap_or(node);
         match self.random.below(14) {
             0 | 1 => self.restore(node)?,
-            2 | 3 => self.restore(home)?,
+            2 | 3 => self.restore(origin)?,
             choice @ 4..=6 => {
-                self.submit(VolumeWork::Backup { service, slot: SLOT, fresh_start: choice == 4 }, home)?;
+                self.submit(VolumeWork::Backup { service, slot: SLOT, fresh_start: choice == 4 }, origin)?;
             }
             7 => {
                 let (volume, new_volume, snapshot) = ("data".to_owned(), "copy".to_owned(), String::new());
-                let copy = CopyWork { from: home, volume, to: node, new_volume, while_used: true, snapshot };
-                self.submit(VolumeWork::Copy(copy), home)?;
+                let copy =
+                    CopyWork { from: origin, volume, to: node, new_volume, while_used: true, snapshot };
+                self.submit(VolumeWork::Copy(copy), origin)?;
             }
             8 => {
                 let next = self.tasks().active().find_map(|task| self.planner().cancel(task.id, "canceled"));
@@ -110,7 +111,7 @@ impl Simulation {
             if let Some(data) = state
                 .volumes()
                 .data_node(service.id, SLOT)
-                .and_then(|home| self.machine(home).volume.as_mut())
+                .and_then(|origin| self.machine(origin).volume.as_mut())
             {
                 data.is_partial = false;
             }
@@ -123,7 +124,7 @@ impl Simulation {
         self.accept_data()?;
         self.settle()?;
         let state = &self.cluster.state;
-        let is_stuck = state.pending().any(|one| state.volumes().home(one.service, SLOT).is_some())
+        let is_stuck = state.pending().any(|one| state.volumes().pinned_node(one.service, SLOT).is_some())
             || state.volumes().stopped_slots().count() > 0;
         if is_stuck || self.tasks().active().count() > 0 { Err(Violation::NeverResumed) } else { Ok(()) }
     }

@@ -58,7 +58,7 @@ impl Leader {
 fn backups_wait_for_holders_and_prunes_but_a_restore_does_not() {
     let mut leader = Leader::in_cluster();
     let db = leader.deploy(nightly("db", "data"));
-    let home = leader.runs_on(db).unwrap();
+    let origin = leader.runs_on(db).unwrap();
     assert_eq!(leader.settle(), ["backup queued", "replicate writing"]);
     let requested = leader.0.now;
     leader.0.pass(Duration::from_secs(1));
@@ -68,8 +68,8 @@ fn backups_wait_for_holders_and_prunes_but_a_restore_does_not() {
     leader.complete(TaskStep::Opening);
     assert_eq!(leader.complete(TaskStep::Saving), ["prune deleting"]);
     let backup = VolumeWork::Backup { service: db, slot: SLOT, fresh_start: false };
-    assert_eq!(leader.submit(backup, home).unwrap(), ["backup queued", "prune deleting"]);
-    let active = leader.restore(db, home).unwrap().join(", ");
+    assert_eq!(leader.submit(backup, origin).unwrap(), ["backup queued", "prune deleting"]);
+    let active = leader.restore(db, origin).unwrap().join(", ");
     assert!(!active.contains("restore queued") && !active.contains("prune deleting"), "{active}");
 }
 

@@ -68,8 +68,8 @@ fn a_restore_names_the_volumes_that_it_leaves_behind() {
     for moves in [false, true] {
         let mut leader = Leader::new();
         let db = leader.deploy(with_volumes("db", &["data", "keys"]));
-        let home = leader.runs_on(db).unwrap();
-        leader.restore(db, if moves { leader.nodes_besides(home)[0] } else { home }).unwrap();
+        let origin = leader.runs_on(db).unwrap();
+        leader.restore(db, if moves { leader.nodes_besides(origin)[0] } else { origin }).unwrap();
         leader.complete(TaskStep::Writing);
         assert_eq!(leader.has_event("the backup lacks the volume keys"), moves);
     }
@@ -101,8 +101,8 @@ fn a_database_with_a_host_path_fails_over_only_with_its_dump() {
     let db = leader.deploy(spec);
     leader.complete(TaskStep::Opening);
     leader.complete(TaskStep::Saving);
-    let home = leader.runs_on(db).unwrap();
-    leader.0.judge(home, Liveness::Down);
+    let origin = leader.runs_on(db).unwrap();
+    leader.0.judge(origin, Liveness::Down);
     leader.0.pass(Duration::from_mins(10));
     leader.0.settle();
     assert_eq!(leader.runs_on(db), None);
@@ -158,9 +158,9 @@ fn a_drain_releases_a_database_with_a_host_path_once_its_failover_has_failed() {
     (policy.cron, policy.on_node_loss) = ("@daily".to_owned(), Some(NodeLossRestore::default()));
     let db = leader.0.create(spec);
     leader.0.settle();
-    let home = leader.runs_on(db).unwrap();
-    leader.0.judge(home, Liveness::Down);
-    leader.0.set_availability(home, Availability::Drained);
+    let origin = leader.runs_on(db).unwrap();
+    leader.0.judge(origin, Liveness::Down);
+    leader.0.set_availability(origin, Availability::Drained);
     leader.settle();
     assert_eq!(leader.runs_on(db), None);
     leader.0.pass(Duration::from_mins(10));
@@ -200,8 +200,8 @@ fn a_failover_does_not_leave_a_volume_behind_unless_it_is_disposable() {
         let db = leader.deploy(spec);
         leader.complete(TaskStep::Opening);
         leader.complete(TaskStep::Saving);
-        let home = leader.runs_on(db).unwrap();
-        leader.0.judge(home, Liveness::Down);
+        let origin = leader.runs_on(db).unwrap();
+        leader.0.judge(origin, Liveness::Down);
         leader.0.pass(Duration::from_mins(10));
         leader.settle();
         let planner = leader.planner();
@@ -220,8 +220,8 @@ fn a_bound_volume_is_rejected_before_its_replica_stops() {
     spec.container.mounts[0].options.driver_options =
         options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let db = leader.deploy(spec);
-    let home = leader.runs_on(db).unwrap();
-    assert!(leader.restore(db, home).unwrap_err().contains("is a mount of /srv/db"));
+    let origin = leader.runs_on(db).unwrap();
+    assert!(leader.restore(db, origin).unwrap_err().contains("is a mount of /srv/db"));
 }
 
 #[test]
@@ -294,14 +294,14 @@ fn a_failover_leaves_neither_a_host_path_nor_a_second_volume_of_a_dump_behind() 
             (mount.kind, mount.source) = (MountKind::Bind, "/srv/uploads".to_owned());
         }
         let service = leader.deploy(spec);
-        let home = leader.runs_on(service).unwrap();
-        leader.0.judge(home, Liveness::Down);
+        let origin = leader.runs_on(service).unwrap();
+        leader.0.judge(origin, Liveness::Down);
         let (mut backup, volumes) =
-            (snapshot().source(), leader.0.state.volumes().on_node(home).used().cloned().collect());
+            (snapshot().source(), leader.0.state.volumes().on_node(origin).used().cloned().collect());
         backup.volumes.retain(|_| !is_dump);
         let (backup, path) = (Some(backup), String::new());
-        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: Some(home) };
-        let checked = coverage::check_failover(&leader.0.state, &work, leader.nodes_besides(home)[0]);
+        let work = RestoreWork { service, slot: SLOT, backup, volumes, path, lost: Some(origin) };
+        let checked = coverage::check_failover(&leader.0.state, &work, leader.nodes_besides(origin)[0]);
         assert!(checked.unwrap_err().contains(expected));
     }
 }
@@ -312,9 +312,9 @@ fn the_restore_of_a_reader_does_not_rewind_the_writer() {
     leader.deploy(with_volumes("db", &["data"]));
     spec.container.mounts[0].read_only = true;
     let service = leader.deploy(spec);
-    let (home, volumes) = (leader.runs_on(service).unwrap(), vec!["data".to_owned(), "own".to_owned()]);
+    let (origin, volumes) = (leader.runs_on(service).unwrap(), vec!["data".to_owned(), "own".to_owned()]);
     let backup = Some(Snapshot { volumes: volumes.clone(), ..snapshot() }.source());
     let work = RestoreWork { service, slot: SLOT, backup, volumes, path: String::new(), lost: None };
-    assert!(leader.submit(VolumeWork::Restore(work), home).unwrap_err().contains("the data of db.1"));
-    assert_eq!(leader.restore(service, home).unwrap(), ["restore writing"], "with --volume data");
+    assert!(leader.submit(VolumeWork::Restore(work), origin).unwrap_err().contains("the data of db.1"));
+    assert_eq!(leader.restore(service, origin).unwrap(), ["restore writing"], "with --volume data");
 }

@@ -59,7 +59,7 @@ fn would_split_volume(state: &ClusterState, lost: &Instance) -> bool {
         return false;
     };
     let own = state.volumes().volume_names(service, lost.slot);
-    state.volumes().home(service.id, lost.slot).is_none()
+    state.volumes().pinned_node(service.id, lost.slot).is_none()
         && state.services().any(|other| {
             state.volumes().data_node(other.id, lost.slot).is_some_and(|node| Some(node) != lost.node)
                 && state.volumes().volume_names(other, lost.slot).iter().any(|name| own.contains(name))

@@ -57,7 +57,7 @@ const fn accepts_copies(instance: &Instance) -> bool {
 fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
     let (Some(node), Slot::Number(_)) = (instance.node, instance.slot) else { return };
     let key = (instance.service, instance.slot);
-    let home = step.state.volumes().home(instance.service, instance.slot);
+    let pinned = step.state.volumes().pinned_node(instance.service, instance.slot);
     let has_written_files =
         step.state.spec_of(instance).into_iter().flat_map(|spec| spec.local_volumes()).any(|mount| {
             mount.options.files.is_some()
@@ -66,18 +66,15 @@ fn pin_volumes(step: &mut ApplyContext<'_>, instance: &Instance) {
     // A short job can finish before it is reported as running.
     let has_completed = step.state.supports(Capability::DataRecords)
         && (instance.observed.exit_code == Some(0) || has_written_files || accepts_copies(instance))
-        && home.is_none();
+        && pinned.is_none();
     let runs = (instance.observed.progress.phase.is_running() || has_completed) && !instance.lost;
-    if !runs || home == Some(node) || step.state.service(instance.service).is_none() {
+    if !runs || pinned == Some(node) || step.state.service(instance.service).is_none() {
         return;
     }
     if step.state.volumes().has_volume_data(instance) {
         // A recovery can adopt an instance that was restored on another node after the state was saved.
-        let former = step
-            .state
-            .volumes
-            .set_home(key, node)
-            .filter(|_| step.state.supports(Capability::VolumeIdentity));
+        let former =
+            step.state.volumes.set_pin(key, node).filter(|_| step.state.supports(Capability::VolumeIdentity));
         if let Some((former, known)) = former.zip(step.state.volumes.backups_mut(key)) {
             let copies = &mut known.former_copies;
             copies.insert(former);

@@ -124,24 +124,24 @@ fn create(
     spec.name.clone_from(&name);
     placeholder::fill_service(&mut spec.container, owner.id, &owner.spec.name);
     let has_volumes = uses_first_replica(owner, &spec);
-    let home = if owner.spec.has_local_volumes() {
+    let data_node = if owner.spec.has_local_volumes() {
         step.state.volumes().data_node(owner.id, FIRST)
     } else {
         // The run creates the owner's first volume, which must be next to its other data.
         step.state.volumes().latest_data(owner, owner.generation, FIRST).map(|record| record.node)
     };
-    let home = home.filter(|_| has_volumes);
+    let data_node = data_node.filter(|_| has_volumes);
     // The owner's instances must not keep the run from being placed. But a run that creates the volumes also chooses
     // the node of the first replica, so it needs a node that suits the replica.
-    if home.is_some() || !has_volumes {
+    if data_node.is_some() || !has_volumes {
         let PlacementPolicy { constraints, tolerations, home, .. } = spec.placement;
         let affinities = spec.container.options().required_affinities().collect();
         spec.placement =
             PlacementPolicy { constraints, tolerations, affinities, home, ..PlacementPolicy::default() };
         spec.resources.reservation = Resources::default();
     }
-    if let Some(node) = home {
-        step.state.volumes.set_home((id, FIRST), node);
+    if let Some(node) = data_node {
+        step.state.volumes.set_pin((id, FIRST), node);
     }
     let run = new_run(step, owner, id, Arc::new(spec), step.state.time);
     step.put_service(Service { purpose: Some(purpose), ..run });
@@ -162,7 +162,7 @@ pub(in crate::apply) fn completed(step: &mut ApplyContext<'_>, run: &Service) {
             .filter(|instance| step.state.volumes().has_volume_data(instance) || owner.spec.backup.is_some())
             .and_then(|instance| instance.node);
         if let Some(node) = node {
-            step.state.volumes.set_home((owner.id, FIRST), node);
+            step.state.volumes.set_pin((owner.id, FIRST), node);
         }
     }
     let Some(steps) = owner.pending_steps().filter(|_| owner.next_step() == run.purpose) else { return };

@@ -116,7 +116,7 @@ fn replace_node(
     incarnation: u64,
 ) {
     forget_instances(step, before.id);
-    step.state.move_homes(before.id, id);
+    step.state.move_pins(before.id, id);
     step.drop_node(before.id);
     node_keys::revoke_replaced(step, before.id);
     let node = Node {
@@ -347,11 +347,11 @@ mod tests {
         assert!(cluster.apply(register(Some(old))).outcome.is_err(), "it may be alive");
         cluster.judge(old, Liveness::Down);
         assert!(cluster.apply(register(None)).outcome.is_err(), "perhaps another machine");
-        cluster.state.volumes.set_home((service, Slot::Number(1)), old);
+        cluster.state.volumes.set_pin((service, Slot::Number(1)), old);
         cluster.accept(register(Some(old)));
         cluster.settle();
         assert_eq!((cluster.state.node(old), &cluster.state.node(new).unwrap().labels), (None, &labels));
-        assert_eq!(cluster.state.volumes().home(service, Slot::Number(1)), Some(new));
+        assert_eq!(cluster.state.volumes().pinned_node(service, Slot::Number(1)), Some(new));
         let nodes: Vec<_> =
             cluster.state.instances_of(service).filter_map(|instance| instance.node).collect();
         assert_eq!(nodes.len(), 2, "one on each node");

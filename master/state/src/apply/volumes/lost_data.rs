@@ -17,7 +17,10 @@ use super::volume_backups::put;
 use crate::{
     apply::ApplyContext,
     capability::Capability,
-    state::{ClusterSettings, ClusterState, DataRecord, Recovery, Service},
+    state::{
+        ClusterSettings, ClusterState, DataRecord, Recovery, Service,
+        volumes::{DataLocation, LocationQuery},
+    },
     storage::volume_backups::{ReplicaBackups, StopCause},
 };
 
@@ -33,10 +36,11 @@ fn replicas_with_data(state: &ClusterState, node: NodeId) -> Vec<Replica> {
         slots
             .extend(state.volumes().data_by_name(&service.spec.name).map(|(number, _)| Slot::Number(number)));
         let is_there = |slot: &Slot| {
+            let stored = state.volumes().locate(service.id, *slot, LocationQuery::Stored);
             let latest = || Some(state.volumes().latest_data(service, service.generation, *slot)?.node);
-            (service.spec.has_local_volumes() && state.volumes().home(service.id, *slot) == Some(node))
+            state.volumes().active_pin(service, *slot) == Some(node)
                 || (matches!(slot, Slot::Number(1..))
-                    && state.volumes().unpinned_node(service, *slot) == Some(node))
+                    && stored.and_then(DataLocation::unpinned) == Some(node))
                 || (has_policy
                     && matches!(slot, Slot::Number(1..))
                     && state.volumes().data_node(service.id, *slot).or_else(latest) == Some(node))
@@ -58,8 +62,8 @@ fn global_services_with_data(state: &ClusterState) -> impl Iterator<Item = &Arc<
 fn sole_copies_with_backups(state: &ClusterState, node: NodeId) -> Vec<Replica> {
     let mut found = replicas_with_data(state, node);
     found.retain(|(service, slot)| {
-        let own = state.volumes().unpinned_node(service, *slot).or(state.volumes().home(service.id, *slot));
-        service.owner.is_none() && own == Some(node)
+        let stored = state.volumes().locate(service.id, *slot, LocationQuery::Stored);
+        service.owner.is_none() && stored.is_some_and(|location| location.node == node)
     });
     let is_protected = |(service, slot): &&Replica| {
         let is_other_copy = |one: &Arc<Instance>| {
@@ -115,7 +119,8 @@ pub(in crate::apply) fn on_node_removed(step: &mut ApplyContext<'_>, lost: &Node
         let has_data =
             step.state.volumes().data_records(&service, slot).iter().any(|record| record.node == lost.id);
         let mut known = step.state.volumes().backups_of(service.id, slot);
-        let is_unpinned = step.state.volumes().unpinned_node(&service, slot).is_some();
+        let stored = step.state.volumes().locate(service.id, slot, LocationQuery::Stored);
+        let is_unpinned = stored.and_then(DataLocation::unpinned).is_some();
         if is_unpinned || (has_data && !service.spec.has_local_volumes() && !known.lacks_data()) {
             known.diverge();
             put(step, service.id, slot, known);
@@ -296,7 +301,7 @@ mod tests {
             cluster.state.level = FeatureLevel::FIFTH;
             let db = cluster.create(with_backups(replicated("db", 2)));
             cluster.settle();
-            let [(_, slot)] = cluster.state.volumes().slots_at_home(cluster.node("n1"))[..] else {
+            let [(_, slot)] = cluster.state.volumes().slots_pinned_to(cluster.node("n1"))[..] else {
                 panic!("not spread")
             };
             if is_other_lost {

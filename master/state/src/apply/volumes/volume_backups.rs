@@ -14,7 +14,10 @@ use crate::{
     apply::{ApplyCommandResult, ApplyContext, jobs::job, plan, precondition},
     capability::Capability,
     command::{CommandOutcome, DesiredChange, JobStep, JobVerdict, ObjectKind, Precondition, Rejection},
-    state::Service,
+    state::{
+        Service,
+        volumes::{DataLocation, LocationQuery},
+    },
     storage::volume_backups::{BackupFailure, ReplicaBackups, StopCause, VolumeChange, VolumeCommand},
     workloads::command_runs::RunPurpose,
 };
@@ -75,11 +78,11 @@ fn follow(
             let failed_restore = Some(failure(step, known.failed_restore.as_ref(), reason));
             ReplicaBackups { failed_restore, ..known }
         }
-        VolumeChange::Release { home } => {
-            let home = home.filter(|node| step.state.node(*node).is_some());
-            step.state.settle_retained(service, slot, home);
+        VolumeChange::Release { home: target } => {
+            let target = target.filter(|node| step.state.node(*node).is_some());
+            step.state.settle_retained(service, slot, target);
             let known = ReplicaBackups { incomplete: false, unread: None, ..known };
-            let known = match home {
+            let known = match target {
                 Some(node) => settle(step, service, slot, known, node),
                 None => known,
             };
@@ -135,10 +138,11 @@ fn settle(
         if let Some(StopCause::Restore { volumes, .. }) = &known.stopped_for
             && step.state.volumes().data_node(service.id, slot) != Some(node)
         {
-            former_copies.extend(step.state.volumes().unpinned_node(service, slot));
+            let stored = step.state.volumes().locate(service.id, slot, LocationQuery::Stored);
+            former_copies.extend(stored.and_then(DataLocation::unpinned));
             step.state.settle_host_paths(service, slot, node, volumes);
         }
-        former_copies.extend(step.state.volumes.set_home((service.id, slot), node));
+        former_copies.extend(step.state.volumes.set_pin((service.id, slot), node));
         former_copies.remove(&node);
     }
     let unread = known.stopped_for.as_ref().and_then(unread);

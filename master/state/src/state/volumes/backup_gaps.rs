@@ -35,8 +35,8 @@ impl<'a> VolumeIndex<'a> {
     /// Everything that the replica has written to since its last start.
     #[must_use]
     pub fn data_in_use(self, service: &Service, slot: Slot) -> Vec<&'a DataRecord> {
-        let home = self.data_node(service.id, slot);
-        let records = self.data_records(service, slot).iter().filter(|one| Some(one.node) == home);
+        let node = self.data_node(service.id, slot);
+        let records = self.data_records(service, slot).iter().filter(|one| Some(one.node) == node);
         let latest = records.clone().map(|one| one.instance).max();
         records.filter(|one| Some(one.instance) == latest).collect()
     }

@@ -8,7 +8,7 @@ use std::{borrow::Cow, collections::BTreeSet, path::Path};
 use skein_common::{
     NodeId,
     instance::Slot,
-    service::{BackupKeep, BackupPolicy, Mount, MountKind},
+    service::{BackupKeep, BackupPolicy, Mount},
 };
 
 use super::{DataRecord, VolumeIndex};
@@ -122,11 +122,9 @@ impl VolumeIndex<'_> {
         {
             return Vec::new();
         }
-        let binds = spec.data_mounts().filter(|mount| {
-            mount.kind == MountKind::Bind
-                && !mount.source.contains("{{")
-                && !spec.omits_from_backups(&mount.target)
-        });
+        let binds = spec
+            .savable_host_paths()
+            .filter(|mount| !mount.source.contains("{{") && !spec.omits_from_backups(&mount.target));
         let all: BTreeSet<_> = binds.map(|mount| Path::new(&mount.source)).collect();
         let outermost = all.iter().filter(|path| !path.ancestors().skip(1).any(|above| all.contains(above)));
         outermost
@@ -162,21 +160,12 @@ impl VolumeIndex<'_> {
     }
 
     /// Whether backups may cover more than pinned volumes. They stay restorable after the schedule is turned off.
-    fn may_have_full_backups(self, service: &Service, slot: Slot) -> bool {
+    pub(super) fn may_have_full_backups(self, service: &Service, slot: Slot) -> bool {
         self.state.has_implicit_backups(service)
             || !self.saved_host_paths(service).is_empty()
             || (self.state.settings.config.volume_backups.schedule.is_some()
                 && (service.spec.backup.is_none() || service.spec.can_save_host_paths())
                 && self.store.backups.contains_key(&(service.id, slot)))
-    }
-
-    /// The node with the data of a replica that has backups, but that no volume pins: it has only host paths,
-    /// or the runs of a schedule write for it.
-    pub(crate) fn unpinned_node(self, service: &Service, slot: Slot) -> Option<NodeId> {
-        self.may_have_full_backups(service, slot).then_some(())?;
-        let is_unpinned = !service.spec.has_local_volumes()
-            || (service.spec.schedule.is_some() && self.home(service.id, slot).is_none());
-        Some(self.latest_data(service, service.generation, slot).filter(|_| is_unpinned)?.node)
     }
 
     /// The replicas that the implicit policy backs up, each with its node. Every backup pauses the writers, so shared

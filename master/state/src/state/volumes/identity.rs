@@ -28,7 +28,7 @@ pub struct VolumeRecord {
     pub slot: u32,
     /// The name of the service that mounted it.
     pub service: String,
-    /// The node with the current data; `None` = the data is lost.
+    /// The node with the current data; `None` = the data is lost. The stored name is unrelated to a project's home.
     pub home: Option<NodeId>,
     pub former_copies: BTreeSet<NodeId>,
     /// The service's latest backup that this data descends from.
@@ -58,7 +58,7 @@ impl VolumeRecord {
 
 impl VolumeIndex<'_> {
     /// The nodes on which removed services have left one of these volumes of a slot.
-    pub fn retained_homes(self, slot: Slot, volumes: &[String]) -> impl Iterator<Item = NodeId> {
+    pub fn retained_nodes(self, slot: Slot, volumes: &[String]) -> impl Iterator<Item = NodeId> {
         let records = self.store.retained_volumes.iter().filter(|record| volumes.contains(&record.volume));
         records.filter(move |record| record.replica_slot() == Some(slot)).filter_map(|record| record.home)
     }
@@ -70,28 +70,13 @@ impl VolumeIndex<'_> {
         node.map(|node| self.local_volumes(service, slot, node, |_| true)).unwrap_or_default()
     }
 
-    /// The node on which the slot runs, or else the one that has its volumes.
-    #[must_use]
-    pub fn data_node(self, service: ServiceId, slot: Slot) -> Option<NodeId> {
-        if let Slot::Node(node) = slot {
-            return Some(node);
-        }
-        let placed = self.state.instances_in(service, slot).filter(|one| one.is_live() && one.node.is_some());
-        let latest = placed.max_by_key(|one| (one.is_ready(), one.created_revision));
-        latest
-            .and_then(|one| one.node)
-            .or_else(|| self.unpinned_node(self.state.service(service)?, slot))
-            .or_else(|| self.home(service, slot))
-    }
-
     /// The slots of a service that have an instance, a node or a backup record.
     #[must_use]
     pub fn known_slots(self, id: ServiceId) -> BTreeSet<Slot> {
         let (first, is_own) = ((id, Slot::Number(0)), |key: &(ServiceId, Slot)| key.0 == id);
-        let homes = self.store.homes.range(first..).map(|(key, _)| *key).take_while(is_own);
+        let pins = self.store.pins.range(first..).map(|(key, _)| *key).take_while(is_own);
         let records = self.store.backups.range(first..).map(|(key, _)| *key).take_while(is_own);
-        homes
-            .chain(records)
+        pins.chain(records)
             .map(|(_, slot)| slot)
             .chain(self.state.instances_of(id).map(|one| one.slot))
             .collect()
@@ -99,16 +84,16 @@ impl VolumeIndex<'_> {
 
     fn volume_records(self, service: &Service, slot: Slot) -> Vec<VolumeRecord> {
         let known = self.backups_of(service.id, slot);
-        let home = self.data_node(service.id, slot);
+        let current = self.data_node(service.id, slot);
         let is_written =
-            matches!(known.stopped_for, Some(StopCause::Restore { node, .. }) if Some(node) == home);
+            matches!(known.stopped_for, Some(StopCause::Restore { node, .. }) if Some(node) == current);
         let mut loads = self.state.volume_tasks.active().filter(|task| task.step == TaskStep::Loading);
         let is_loaded = loads.any(|task| task.work.replica() == Some((service.id, slot)));
         let record = |volume| VolumeRecord {
             volume,
             slot: if let Slot::Number(number) = slot { number } else { 0 },
             service: service.spec.name.clone(),
-            home,
+            home: current,
             former_copies: known.former_copies.clone(),
             last: known.last,
             diverged: known.diverged,
@@ -187,7 +172,7 @@ impl ClusterState {
         found.sort_by_key(|(record, _)| record.service != service.spec.name);
         let slots: BTreeSet<_> = found.iter().filter_map(|(record, _)| record.replica_slot()).collect();
         for slot in slots {
-            if self.volumes().home(service.id, slot).is_none()
+            if self.volumes().pinned_node(service.id, slot).is_none()
                 && !self.volumes.backups.contains_key(&(service.id, slot))
             {
                 let of_slot = found.iter().filter(|(record, _)| record.replica_slot() == Some(slot));
@@ -207,18 +192,18 @@ impl ClusterState {
         let is_allowed = |id: &NodeId| {
             self.node(*id).is_some_and(|node| node.satisfies(&service.spec.placement.constraints))
         };
-        let home = found.iter().filter_map(|(record, _)| record.home).find(is_allowed);
+        let current = found.iter().filter_map(|(record, _)| record.home).find(is_allowed);
         let copies = found.iter().flat_map(|(record, _)| &record.former_copies);
-        let former_copies = copies.copied().filter(|node| Some(*node) != home).collect();
+        let former_copies = copies.copied().filter(|node| Some(*node) != current).collect();
         let mut known = ReplicaBackups { former_copies, ..ReplicaBackups::default() };
-        found.retain(|(record, _)| record.home == home || record.home.is_none());
+        found.retain(|(record, _)| record.home == current || record.home.is_none());
         let own = || found.iter().map(|(record, _)| record).filter(|one| one.service == service.spec.name);
         let is_written =
             |cause: &&StopCause| matches!(cause, StopCause::Restore { volumes, .. } if !volumes.is_empty());
         known.stopped_for = found.iter().filter_map(|(_, cause)| cause.as_ref()).find(is_written).cloned();
-        if let Some(node) = home {
+        if let Some(node) = current {
             if matches!(slot, Slot::Number(_)) {
-                self.volumes.homes.insert((service.id, slot), node);
+                self.volumes.pins.insert((service.id, slot), node);
             }
             let saved =
                 Some(self.volumes().saved_volumes(service, slot, node)).filter(|saved| !saved.is_empty());
@@ -311,7 +296,7 @@ impl ClusterState {
         );
         self.volumes.released_volumes =
             self.volumes.released_volumes.clone().into_iter().filter(|((on, _), _)| *on != node).collect();
-        for key in self.volumes().slots_at_home(node) {
+        for key in self.volumes().slots_pinned_to(node) {
             if let Some(known) = self.volumes.backups.get_mut(&key) {
                 Arc::make_mut(known).last = None;
             }

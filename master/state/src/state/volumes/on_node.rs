@@ -22,7 +22,7 @@ impl<'a> VolumeIndex<'a> {
             .map(|service| (service.id, Slot::Node(node)))
             .filter(|(service, slot)| self.state.instances_in(*service, *slot).next().is_some());
         let mut users: BTreeMap<String, Vec<_>> = BTreeMap::new();
-        for (id, slot) in self.slots_at_home(node).into_iter().chain(of_node) {
+        for (id, slot) in self.slots_pinned_to(node).into_iter().chain(of_node) {
             let Some(service) = self.state.service(id) else { continue };
             for volume in self.local_volumes(service, slot, node, |_| true) {
                 users.entry(volume).or_default().push((id, slot));

@@ -93,7 +93,7 @@ impl<'a> VolumeIndex<'a> {
             one.owner.is_none() && one.spec.local_volumes().any(|mount| mount.source == volume)
         });
         let pins = users.flat_map(move |one| {
-            self.store.homes.range((one.id, Slot::Number(0))..).take_while(move |((id, _), _)| *id == one.id)
+            self.store.pins.range((one.id, Slot::Number(0))..).take_while(move |((id, _), _)| *id == one.id)
         });
         let first = VolumeRecord { volume: volume.to_owned(), ..VolumeRecord::default() };
         let retained = self.store.retained_volumes.range(first..).take_while(move |one| one.volume == volume);
@@ -144,8 +144,7 @@ impl<'a> VolumeIndex<'a> {
             }
             // The agent of another node refuses the mount. The engine's syntax for creating a path has no escapes.
             let create = is_at_home
-                && !(mount.kind == MountKind::Volume
-                    && self.expects_path(current.stack(), node, &mount.source))
+                && !(mount.storage().is_volume() && self.expects_path(current.stack(), node, &mount.source))
                 && !(home.path.contains(':') || mount.target.contains(':'));
             (mount.kind, mount.source) = (MountKind::Bind, home.path.clone());
             mount.options = MountOptions { create, home: Some(home), ..MountOptions::default() };

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use skein_common::{
     NodeId, Revision, Timestamp,
     instance::{Instance, Slot},
-    service::{Generation, Mount, MountKind, ServiceSpec},
+    service::{Generation, KeepsNode, Mount, ServiceSpec},
 };
 
 use super::VolumeIndex;
@@ -73,11 +73,15 @@ pub struct NodeData {
     pub need: DataNeed,
 }
 
-/// Agents report a copy of project files once a container has written to it.
+/// Whether the mount gets a record under the name of its source.
 fn holds_data(instance: &Instance, mount: &Mount) -> bool {
-    let is_written =
-        || instance.observed.volumes.iter().any(|one| Path::new(&one.target) == Path::new(&mount.target));
-    mount.is_node_local() && (mount.options.files.is_none() || mount.home_volume().is_some() || is_written())
+    match mount.storage().keeps_node() {
+        KeepsNode::OnceMounted => true,
+        KeepsNode::OnceWritten => {
+            instance.observed.volumes.iter().any(|one| Path::new(&one.target) == Path::new(&mount.target))
+        }
+        KeepsNode::OnceReported | KeepsNode::Never => false,
+    }
 }
 
 impl<'a> VolumeIndex<'a> {
@@ -98,10 +102,10 @@ impl<'a> VolumeIndex<'a> {
                 add(record.kind, record.source, self.data_owner(service, instance.slot), DataNeed::InUse);
             }
         }
-        let homes = self.slots_at_home(node).into_iter().map(|(id, slot)| (id, slot, DataNeed::Stopped));
+        let pins = self.slots_pinned_to(node).into_iter().map(|(id, slot)| (id, slot, DataNeed::Stopped));
         let stale =
             self.former_copies_on(node).into_iter().map(|(id, slot, _)| (id, slot, DataNeed::LeftBehind));
-        for (id, slot, need) in homes.chain(stale) {
+        for (id, slot, need) in pins.chain(stale) {
             let Some(service) = self.state.service(id) else { continue };
             for volume in self.local_volumes(service, slot, node, |_| true) {
                 add(DataKind::Volume, volume, self.data_owner(service, slot), need);
@@ -171,12 +175,8 @@ impl<'a> VolumeIndex<'a> {
             return Vec::new();
         };
         let reported = &instance.observed.volumes;
-        let mounts =
-            names.spec.container.mounts.iter().filter(|mount| holds_data(instance, mount)).map(|mount| {
-                let kind =
-                    if mount.kind == MountKind::Volume { DataKind::Volume } else { DataKind::BindMount };
-                (kind, names.fill(&mount.source), &mount.target)
-            });
+        let mounts = names.spec.container.mounts.iter().filter(|mount| holds_data(instance, mount));
+        let mounts = mounts.map(|mount| (DataKind::of(mount), names.fill(&mount.source), &mount.target));
         let anonymous = reported.iter().filter(|volume| volume.anonymous);
         let anonymous =
             anonymous.map(|volume| (DataKind::AnonymousVolume, volume.name.clone(), &volume.target));

@@ -36,25 +36,31 @@ pub struct SlotVolumes {
 }
 
 impl<'a> VolumeIndex<'a> {
-    /// The node with the local volumes of the slot.
+    /// The node with the local volumes of the slot. The pin remains if the service stops mounting them.
     #[must_use]
-    pub fn home(self, service: ServiceId, slot: Slot) -> Option<NodeId> {
-        self.store.homes.get(&(service, slot)).copied()
+    pub fn pinned_node(self, service: ServiceId, slot: Slot) -> Option<NodeId> {
+        self.store.pins.get(&(service, slot)).copied()
+    }
+
+    /// The pinned node, while the service mounts a local volume.
+    #[must_use]
+    pub fn active_pin(self, service: &Service, slot: Slot) -> Option<NodeId> {
+        self.pinned_node(service.id, slot).filter(|_| service.spec.has_local_volumes())
     }
 
     /// Every slot that is pinned, with its node.
-    pub(crate) fn homes(self) -> impl Iterator<Item = ((ServiceId, Slot), NodeId)> {
-        self.store.homes.iter().map(|(replica, node)| (*replica, *node))
+    pub(crate) fn pins(self) -> impl Iterator<Item = ((ServiceId, Slot), NodeId)> {
+        self.store.pins.iter().map(|(replica, node)| (*replica, *node))
     }
 
-    pub(crate) fn slots_at_home(self, node: NodeId) -> Vec<(ServiceId, Slot)> {
-        self.store.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key).collect()
+    pub(crate) fn slots_pinned_to(self, node: NodeId) -> Vec<(ServiceId, Slot)> {
+        self.store.pins.iter().filter(|(_, pinned)| **pinned == node).map(|(key, _)| *key).collect()
     }
 
     /// All slots whose data is on this node only, ordered by name.
     #[must_use]
     pub fn pinned_to(self, node: NodeId) -> Vec<SlotVolumes> {
-        let tied = self.store.homes.iter().filter(|(_, home)| **home == node).map(|(key, _)| *key);
+        let tied = self.slots_pinned_to(node).into_iter();
         let of_slot = |(service, slot)| {
             let service = self.state.service(service).filter(|service| service.spec.has_local_volumes())?;
             let wanted = self.state.instances_in(service.id, slot).filter(|instance| instance.is_live());
@@ -79,7 +85,9 @@ impl<'a> VolumeIndex<'a> {
             return Vec::new();
         }
         let named = policy.map(|policy| policy.volumes.as_slice()).unwrap_or_default();
-        self.local_volumes(service, slot, node, |mount| named.is_empty() || named.contains(&mount.source))
+        self.local_volumes(service, slot, node, |mount| {
+            mount.storage().is_saved() && (named.is_empty() || named.contains(&mount.source))
+        })
     }
 
     /// The nodes with a stale copy of the slot's volumes.

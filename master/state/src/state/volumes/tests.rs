@@ -37,3 +37,28 @@ fn a_shared_volume_keeps_the_backup_of_a_removed_user() {
     assert_eq!(volumes.users("data"), [tool]);
     assert_eq!(volumes.last_retained_backup("data"), Some(EPOCH));
 }
+
+#[test]
+fn a_location_has_the_first_reason_that_applies() {
+    let mut cluster = Cluster::new(1);
+    cluster.state.level = FeatureLevel::NEWEST;
+    let mut spec = replicated("db", 1);
+    let (source, target, options) = ("/srv/db".to_owned(), "/data".to_owned(), MountOptions::default());
+    spec.container.mounts.push(Mount { kind: MountKind::Bind, source, target, read_only: false, options });
+    let (db, slot) = (cluster.create(spec), Slot::Number(1));
+    let locate = |state: &ClusterState| {
+        [LocationQuery::Current, LocationQuery::Stored, LocationQuery::LastUsed]
+            .map(|query| state.volumes().locate(db, slot, query))
+    };
+    assert_eq!(locate(&cluster.state), [None; 3]);
+
+    cluster.settle();
+    let (node, other) = (cluster.node("n1"), NodeId::from_random(999));
+    let [running, recorded] =
+        [LocationReason::Instance, LocationReason::Record].map(|reason| Some(DataLocation { node, reason }));
+    assert_eq!(locate(&cluster.state), [running, None, recorded]);
+
+    cluster.state.volumes.set_pin((db, slot), other);
+    let pinned = Some(DataLocation { node: other, reason: LocationReason::Pin });
+    assert_eq!(locate(&cluster.state), [running, pinned, pinned]);
+}

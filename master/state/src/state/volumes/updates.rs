@@ -14,8 +14,8 @@ use crate::{
 
 impl VolumeStore {
     /// Pins the slot to a node, and returns its previous one.
-    pub(crate) fn set_home(&mut self, replica: (ServiceId, Slot), node: NodeId) -> Option<NodeId> {
-        self.homes.insert(replica, node)
+    pub(crate) fn set_pin(&mut self, replica: (ServiceId, Slot), node: NodeId) -> Option<NodeId> {
+        self.pins.insert(replica, node)
     }
 
     /// A record without content is not stored.
@@ -34,7 +34,7 @@ impl VolumeStore {
 
     /// Pins the slot to `to`, and leaves a stale copy on `from`.
     pub(crate) fn relocate(&mut self, replica: (ServiceId, Slot), from: NodeId, to: NodeId) {
-        self.homes.insert(replica, to);
+        self.pins.insert(replica, to);
         let stale = &mut Arc::make_mut(self.backups.entry(replica).or_default()).former_copies;
         stale.insert(from);
         stale.remove(&to);
@@ -96,15 +96,15 @@ impl VolumeStore {
         }
     }
 
-    fn forget_homes(&mut self, gone: impl Fn(ServiceId, NodeId) -> bool) {
+    fn forget_pins(&mut self, gone: impl Fn(ServiceId, NodeId) -> bool) {
         let lost: Vec<_> = self
-            .homes
+            .pins
             .iter()
-            .filter(|((owner, _), home)| gone(*owner, **home))
+            .filter(|((owner, _), pinned)| gone(*owner, **pinned))
             .map(|(key, _)| *key)
             .collect();
         for key in lost {
-            self.homes.remove(&key);
+            self.pins.remove(&key);
         }
     }
 
@@ -121,25 +121,25 @@ impl ClusterState {
     pub(in crate::state) fn detach_volumes(&mut self, service: &Service) {
         self.retain_volumes(service);
         self.forget_expired_data();
-        self.volumes.forget_homes(|owner, _| owner == service.id);
+        self.volumes.forget_pins(|owner, _| owner == service.id);
         self.volumes.forget_backups(|owner, _| owner == service.id);
     }
 
     /// Follows the deletion of a node. Its local volumes are lost. If it rejoins with them, they are stale.
     pub(in crate::state) fn forget_volumes_on(&mut self, node: NodeId) {
-        for slot in self.volumes().slots_at_home(node) {
+        for slot in self.volumes().slots_pinned_to(node) {
             self.volumes.note_former_copy(slot, node);
         }
         self.lose_volumes(node, None);
-        self.volumes.forget_homes(|_, home| home == node);
+        self.volumes.forget_pins(|_, pinned| pinned == node);
         self.volumes.forget_backups(|_, slot| slot == Slot::Node(node));
     }
 
     /// Assigns the local volumes of one node to another.
-    pub(crate) fn move_homes(&mut self, from: NodeId, to: NodeId) {
+    pub(crate) fn move_pins(&mut self, from: NodeId, to: NodeId) {
         self.lose_volumes(from, Some(to));
-        let moved = self.volumes().slots_at_home(from);
-        self.volumes.homes.extend(moved.into_iter().map(|key| (key, to)));
+        let moved = self.volumes().slots_pinned_to(from);
+        self.volumes.pins.extend(moved.into_iter().map(|key| (key, to)));
         let copies = self.volumes.backups.iter().filter(|(_, known)| known.former_copies.contains(&from));
         let copies: Vec<_> = copies.map(|(key, _)| *key).collect();
         for known in copies {

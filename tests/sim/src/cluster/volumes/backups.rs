@@ -283,8 +283,8 @@ impl SimCluster {
                         format!("{writer} uses {volume} during its restore"),
                     );
                 }
-                let home = self.raft.state.volumes().data_node(restore.service, restore.slot);
-                let from = self.nodes.iter().position(|node| Some(node.id) == home);
+                let data_node = self.raft.state.volumes().data_node(restore.service, restore.slot);
+                let from = self.nodes.iter().position(|node| Some(node.id) == data_node);
                 from.into_iter().for_each(|from| _ = self.nodes[from].stale.insert(volume.clone()));
                 self.nodes[node].stale.remove(volume);
                 self.bindings.record_restore(from, node, volume);

@@ -7,7 +7,6 @@ mod tree;
 
 use std::{collections::BTreeSet, path::PathBuf, slice, time::Duration};
 
-use skein_common::service::MountKind;
 use skein_compose::{Stack, StackService, WatchRule, input::paths::normalize};
 use tokio::time::{Instant, sleep};
 
@@ -74,9 +73,10 @@ pub struct ProjectWatcher(Vec<ActiveRule>);
 
 /// A sync skips these paths, because it could write to the very files that it reads.
 fn mounted_paths(stack: &Stack, service: &StackService) -> Vec<PathBuf> {
-    let paths = service.spec.container.mounts.iter().filter_map(|mount| match mount.kind {
-        MountKind::Bind => Some(PathBuf::from(&mount.source)),
-        _ => stack.paths.iter().find(|path| path.name == mount.source).map(|path| normalize(&path.local)),
+    let mounts = service.spec.container.mounts.iter();
+    let paths = mounts.filter_map(|mount| match mount.storage().is_host_path() {
+        true => Some(PathBuf::from(&mount.source)),
+        false => stack.paths.iter().find(|path| path.name == mount.source).map(|path| normalize(&path.local)),
     });
     paths.collect()
 }
