@@ -16,7 +16,6 @@ use bollard::{
     },
     query_parameters::CreateContainerOptions,
 };
-use skein_common::service::MountKind;
 use tokio::{fs, task};
 
 pub(super) use self::ledger::RunLedger;
@@ -162,7 +161,7 @@ impl DockerRuntime {
 
 /// A container from before version 0.6 mounts a project's files without a link. It fits until their version changes.
 async fn bypass_links(config: &mut ContainerConfig, present: &HostConfig) {
-    for mount in config.container.mounts.iter_mut().filter(|mount| mount.kind == MountKind::Files) {
+    for mount in config.container.mounts.iter_mut().filter(|mount| mount.storage().is_plain_files()) {
         if let Ok(version) = fs::read_link(&mount.source).await
             && mounts(present).contains(&format!("{}:{}", version.display(), mount.target))
         {
