@@ -302,8 +302,8 @@ async fn perform(
         Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id }) => {
             RepositoryOperation::DeleteCopy { backup: backup_id }
         }
-        Task::ListVolumes(v1::ListNodeVolumes { name, adopted }) => {
-            let volumes = volumes::list(node, &name, &adopted).await?;
+        Task::ListVolumes(v1::ListNodeVolumes { name, adopted, omit_sizes }) => {
+            let volumes = volumes::list(node, &name, &adopted, omit_sizes).await?;
             return Ok(v1::VolumeTaskResult { volumes, ..Default::default() });
         }
         Task::RemoveVolume(v1::RemoveNodeVolume { name, adopted }) => {

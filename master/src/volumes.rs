@@ -143,7 +143,12 @@ impl LeaderVolumes {
 
     /// Also lists what moves to or from a project's home have left behind.
     pub async fn all_of_node(&self, node: NodeId) -> Result<Vec<v1::NodeVolume>, VolumeError> {
-        let request = v1::ListNodeVolumes { adopted: self.adopted(node), ..Default::default() };
+        self.list_on(node, false).await
+    }
+
+    /// Like [`Self::all_of_node`], but can skip the sizes, for which the agent walks every volume.
+    pub async fn list_on(&self, node: NodeId, omit_sizes: bool) -> Result<Vec<v1::NodeVolume>, VolumeError> {
+        let request = v1::ListNodeVolumes { adopted: self.adopted(node), omit_sizes, ..Default::default() };
         Ok(self.query(node, Task::ListVolumes(request)).await?.volumes)
     }
 

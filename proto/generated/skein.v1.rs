@@ -6761,6 +6761,9 @@ pub struct ListNodeVolumes {
     /// Volumes that count as Skein volumes because services have used them.
     #[prost(string, repeated, tag = "2")]
     pub adopted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Skip measuring the volumes. Ignored before version 0.7.
+    #[prost(bool, tag = "3")]
+    pub omit_sizes: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -16170,8 +16173,9 @@ pub mod update_alert_config_request {
         /// Adds a receiver with a route for all alerts, or replaces the one with the same name and keeps its routes.
         #[prost(message, tag = "3")]
         SetReceiver(super::AlertReceiver),
-        /// Deletes the receiver with this name and its routes, or fails with NOT_FOUND. Secrets are kept. For the root
-        /// route's receiver, it fails with FAILED_PRECONDITION if others remain and none has a route for all alerts.
+        /// Deletes the receiver with this name and its routes, or fails with NOT_FOUND. Secrets are kept. If the root
+        /// route uses it and other receivers remain, one that already gets all alerts replaces it there. If there is none,
+        /// the call fails with FAILED_PRECONDITION.
         #[prost(string, tag = "4")]
         DeleteReceiver(::prost::alloc::string::String),
     }
@@ -24639,7 +24643,11 @@ pub struct ForgetVolumeBackupsResponse {}
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct ListVolumesRequest {}
+pub struct ListVolumesRequest {
+    /// Skip measuring the volumes, which can take five seconds. Ignored before version 0.7.
+    #[prost(bool, tag = "1")]
+    pub omit_sizes: bool,
+}
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]

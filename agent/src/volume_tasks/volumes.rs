@@ -27,6 +27,7 @@ pub(super) async fn list(
     node: &VolumeTaskContext,
     name: &str,
     adopted: &[String],
+    omit_sizes: bool,
 ) -> Result<Vec<v1::NodeVolume>, String> {
     let owner = node.owner()?;
     let mut volumes = list_all(node).await?;
@@ -53,7 +54,7 @@ pub(super) async fn list(
     }
     volumes.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let measured = task::spawn_blocking(move || {
-        let deadline = Instant::now() + SIZES_WITHIN;
+        let deadline = Instant::now() + if omit_sizes { Duration::ZERO } else { SIZES_WITHIN };
         volumes.into_iter().map(|volume| describe(volume, &homes, deadline)).collect()
     });
     measured.await.map_err(|panicked| panicked.to_string())

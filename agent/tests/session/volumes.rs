@@ -240,6 +240,11 @@ async fn volume_copy_is_atomic() {
     for (name, count) in [("new", 1), ("data", 1), ("missing", 0)] {
         assert_eq!(site.run(only(name)).await.unwrap().volumes.len(), count, "{name}");
     }
+    for omit_sizes in [false, true] {
+        let request = v1::ListNodeVolumes { name: "data".to_owned(), omit_sizes, ..Default::default() };
+        let listed = site.run(Task::ListVolumes(request)).await.unwrap();
+        assert_eq!(listed.volumes[0].size_bytes.is_none(), omit_sizes);
+    }
 
     let delete = Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id: saved.id.clone() });
     site.run(delete).await.unwrap();

@@ -118,7 +118,7 @@ fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
     results.extend(match &facts.conditions {
         Some(report) => conditions(&up, report),
         None => {
-            vec![Failed.of("cluster", "no leader reported the nodes' conditions", "skein cluster status")]
+            vec![Skipped.of("network", "the nodes' conditions could not be read", "retry later")]
         }
     });
     results

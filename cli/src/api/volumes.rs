@@ -12,7 +12,7 @@ impl ApiClient {
     /// Returns the volumes on all nodes, and the nodes that did not respond.
     pub async fn volumes(&self) -> Result<v1::ListVolumesResponse, Failure> {
         // It may take longer than other reads, because the masters ask every node.
-        call!(self, RetrySafety::Resumable, volumes.list_volumes(v1::ListVolumesRequest {}))
+        call!(self, RetrySafety::Resumable, volumes.list_volumes(v1::ListVolumesRequest::default()))
     }
 
     /// Returns nothing if the node does not respond.

@@ -34,7 +34,13 @@ pub async fn diagnose(app: &App, status: &GetStatusResponse) -> Vec<CheckResult>
 async fn facts(app: &App) -> Result<ClusterFacts, Failure> {
     // A list of nodes omits their data.
     let listed = app.api.nodes().await?;
-    let calls = stream::iter(&listed).map(|one| app.api.node(&one.id));
+    let calls = stream::iter(&listed).map(|one| async move {
+        match app.api.node(&one.id).await {
+            // It has just been removed.
+            Err(Failure::Refused(why)) if why.code == Code::NotFound => Ok(one.clone()),
+            result => result,
+        }
+    });
     let nodes: Vec<_> = calls.buffered(CONCURRENT_CALLS).try_collect().await?;
     let alerts = match app.api.alert_config().await {
         Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => None,

@@ -81,7 +81,7 @@ impl VolumeService for Api {
     ) -> RpcResult<v1::ListVolumesResponse> {
         let leader = on_leader!(self, VolumeServiceClient::list_volumes(&request));
         let state = self.linearizable_state().await?;
-        Ok(Response::new(list::list(&leader, &state).await))
+        Ok(Response::new(list::list(&leader, &state, request.into_inner().omit_sizes).await))
     }
 
     async fn remove_volume(

@@ -323,7 +323,7 @@ async fn replica_is_backed_up_and_restored_on_another_node() {
         s3: None,
     };
     assert_eq!((node, task.repository), (home.clone(), Some(expected)));
-    let listed = volumes.list_volumes(v1::ListVolumesRequest {}).await.unwrap().into_inner();
+    let listed = volumes.list_volumes(v1::ListVolumesRequest::default()).await.unwrap().into_inner();
     let listed: Vec<_> = listed.volumes.iter().map(|one| (&one.node, one.last_backup_at.is_some())).collect();
     let other = if home == "n1" { "n2" } else { "n1" }.to_owned();
     assert!(listed.contains(&(&home, true)) && listed.contains(&(&other, false)), "{listed:?}");

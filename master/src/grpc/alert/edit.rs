@@ -15,6 +15,7 @@ use skein_master_state::{
 use skein_proto::v1::{self, update_alert_config_request::Change};
 
 use crate::{
+    current_call,
     grpc::{
         Api,
         request::{
@@ -35,6 +36,7 @@ pub(super) async fn update(
     let body = ("update_alert_config", &edit, expected);
     let write = checks.write(request.request_id, request.validate_only, &body).map_err(with_request_paths)?;
     let edit = edit.ok_or_else(Violations::default)?;
+    current_call::record(|details| details.action = audit_action(&edit));
     let mut turn = 0;
     loop {
         api.store.linearize().await?;
@@ -81,6 +83,15 @@ fn with_request_paths(mut found: Violations) -> Violations {
             one.field.replace("config.rules[0]", "set_rule").replace("config.receivers[0]", "set_receiver");
     }
     found
+}
+
+fn audit_action(edit: &AlertEdit) -> String {
+    match edit {
+        AlertEdit::SetRule(rule) => format!("set rule {}", rule.name),
+        AlertEdit::DeleteRule(name) => format!("delete rule {name}"),
+        AlertEdit::SetReceiver(receiver) => format!("set receiver {}", receiver.name),
+        AlertEdit::DeleteReceiver(name) => format!("delete receiver {name}"),
+    }
 }
 
 fn rejection(error: AlertEditError) -> Rejection {

@@ -40,7 +40,7 @@ pub(super) async fn findings(api: &Api, consistency: i32) -> Result<Vec<v1::Find
 
 async fn collect_facts(api: &Api, state: Arc<ClusterState>, deadline: Instant) -> ClusterFacts {
     let (volumes, conditions) = tokio::join!(
-        timeout_at(deadline, api.list_volumes(Request::new(v1::ListVolumesRequest {}))),
+        timeout_at(deadline, api.list_volumes(Request::new(v1::ListVolumesRequest { omit_sizes: true }))),
         timeout_at(deadline, api.list_node_conditions(Request::new(v1::ListNodeConditionsRequest {}))),
     );
     let alerts: &AlertConfig = state.alerts().config();

@@ -18,8 +18,13 @@ use skein_proto::{convert::timestamp_to_wire, v1};
 use crate::{current_call, leadership::LeaderServices, volumes::VolumeError};
 
 /// `state` has what the caller may see.
-pub(super) async fn list(leader: &LeaderServices, state: &ClusterState) -> v1::ListVolumesResponse {
-    let asked = state.nodes().map(|node| async move { (node.id, leader.volumes.all_of_node(node.id).await) });
+pub(super) async fn list(
+    leader: &LeaderServices,
+    state: &ClusterState,
+    omit_sizes: bool,
+) -> v1::ListVolumesResponse {
+    let asked =
+        state.nodes().map(|node| async move { (node.id, leader.volumes.list_on(node.id, omit_sizes).await) });
     let (reports, planner) = (join_all(asked).await, leader.volumes.planner());
     let (mut response, split) = (v1::ListVolumesResponse::default(), split_volumes(state));
     for (node, found) in reports {
