@@ -9,7 +9,7 @@ use std::{
     fs::File,
     io,
     net::{IpAddr, Ipv4Addr, UdpSocket},
-    os::unix::fs::OpenOptionsExt as _,
+    os::unix::{fs::OpenOptionsExt as _, net::UnixStream},
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -306,7 +306,7 @@ fn check_installation() -> io::Result<()> {
         "routed networks need an agent that runs as root"
     } else if !command::is_installed("nft") {
         "nft is missing; install the package nftables"
-    } else if !Path::new(driver::SOCKET).exists() {
+    } else if UnixStream::connect(driver::SOCKET).is_err() {
         "the network driver is not available; run systemctl restart skein-network.socket, or without the \
          package, start skein-agent network-driver"
     } else {

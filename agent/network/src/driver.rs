@@ -101,6 +101,7 @@ fn listen(path: &Path) -> io::Result<net::UnixListener> {
     }
     let listener = net::UnixListener::bind(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    eprintln!("the network driver is listening on {}", path.display());
     Ok(listener)
 }
 

@@ -98,7 +98,8 @@ export function instanceState(instance: Instance): State {
 
 export function nodeState(node: Node, conditions: NodeCondition[]): State {
   const state = stateOf(nodeName(node), `node:${nodeName(node)}`);
-  const condition = conditions.find(({ nodeId }) => nodeId === node.id);
+  // Running without root is permanent, and would hide every other state.
+  const condition = conditions.find(({ nodeId, type }) => nodeId === node.id && type !== 'Unprivileged');
   if (node.liveness === Liveness.DOWN) return state('bad', 'Down', node.livenessReason);
   if (node.liveness !== Liveness.READY) return state('warn', 'Unresponsive', node.livenessReason);
   if (condition) return state(condition.breaksTraffic ? 'bad' : 'warn', words(condition.type), condition.message);

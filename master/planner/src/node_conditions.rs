@@ -101,11 +101,6 @@ pub fn conditions(
                 "on the node, bind other DNS servers to specific addresses; see ss -lnup 'sport = :53'";
             add(node, "NameServerDown", true, message, remedy);
         }
-        if latest.is_unprivileged {
-            let message = "its agent lacks root, so containers resolve only the service names of their own stack and \
-                node, and no aliases";
-            add(node, "Unprivileged", false, message.to_owned(), "if you need more, run the agent as root");
-        }
         for port in &latest.taken_ports {
             let message =
                 format!("the published port {port} is in use by another process, or reserved for it");
@@ -132,6 +127,11 @@ pub fn conditions(
             let message = "a second machine with a copy of its data directory was rejected".to_owned();
             let remedy = "on the copy, run skein leave --force, then skein join";
             add(node, "Duplicate", false, message, remedy);
+        }
+        if latest.is_unprivileged {
+            let message = "its agent lacks root, so containers resolve only the service names of their own stack and \
+                node, and no aliases";
+            add(node, "Unprivileged", false, message.to_owned(), "if you need more, run the agent as root");
         }
     }
     conditions.extend(between_nodes(state, reachability, checks));

@@ -17,6 +17,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+use skein_common::cluster::NetworkMode;
 use skein_output::check::CheckStatus;
 use skein_proto::v1::Liveness;
 
@@ -243,7 +244,9 @@ async fn check_machine(
         Err(docker) => return Err(Failure::Failed(format!("{}\nnext: {}", docker.message, docker.remedy))),
     };
     for result in results.into_iter().chain(checks::privileges()) {
-        if result.status == CheckStatus::Warning {
+        // A cluster that this command creates has no routed network.
+        let applies = result.check != "network" || args.join.is_some();
+        if applies && result.status == CheckStatus::Warning {
             terminal.print_stderr(&result.to_string());
         }
     }
@@ -311,6 +314,9 @@ pub async fn up(
     contexts.log_in(Some(CONTEXT), ClusterContext { masters: vec![local], ..ClusterContext::default() });
     contexts::save(&path, &contexts)?;
     terminal.print_line(&format!("a cluster is running on this machine; its API is at {address}"))?;
+    if checks::is_root() && api.network_mode().await.is_ok_and(|mode| mode == NetworkMode::HostPorts) {
+        terminal.note("it uses host ports: list the ports on which services call each other under expose");
+    }
     terminal.note(&format!("to call it: grpcurl -plaintext unix://{} list", socket.display()));
     terminal.note(
         "next: run skein compose up -d in your project, or skein stack deploy -c compose.yaml NAME; skein down \
