@@ -1,10 +1,9 @@
 //! Gives a project its home: finds out whether this checkout is on a node, and settles the paths that are not copied.
 //!
-//! See `plan` for the decisions, and `docs/reference/projects.md` for the rules.
+//! See `home::plan` in `master/compose` for the decisions, and `docs/reference/projects.md` for the rules.
 
 mod import;
 mod notices;
-mod plan;
 
 use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path};
 
@@ -12,17 +11,19 @@ use skein_common::{
     placement::ProjectHome,
     service::{HomePath, Mount, MountKind, ServiceSpec},
 };
-use skein_compose::{ProjectPath, Stack};
+use skein_compose::{
+    ProjectPath, Stack,
+    stack::home::plan::{HomeFacts, PathLocation, PathUse, ProjectLocation, ResolvedPath},
+};
 use skein_output::{
     instance::{has_terminated, is_wanted},
     service::is_run,
     text::printable,
 };
 use skein_project_files::{PathRole, PhysicalPath, file_identity, role_of_path, tracked_digest};
-use skein_proto::v1::{LocalFile, LocateProjectRequest, LocateProjectResponse, Service};
+use skein_proto::v1::{self, LocalFile, LocateProjectRequest, Service};
 
 pub use self::notices::{tie_notice, warn_of_snapshots};
-use self::plan::{HomeFacts, PathUse};
 use super::{local_node, renamed_directory};
 use crate::{app::App, failure::Failure, images::spec_of};
 
@@ -167,7 +168,7 @@ fn is_in_scratch_space(directory: &Path) -> bool {
     directory.ancestors().any(|one| one.metadata().is_ok_and(|found| found.mode() & SCRATCH == SCRATCH))
 }
 
-async fn locate(app: &App, stack: &Stack, temporary: bool) -> Result<LocateProjectResponse, Failure> {
+async fn locate(app: &App, stack: &Stack, temporary: bool) -> Result<ProjectLocation, Failure> {
     let nearest = |path: &Path| {
         let physical = PhysicalPath::of(path).path;
         let mut above = physical.to_str().into_iter().flat_map(|path| Path::new(path).ancestors());
@@ -189,7 +190,21 @@ async fn locate(app: &App, stack: &Stack, temporary: bool) -> Result<LocateProje
             .collect(),
         temporary,
     };
-    app.api.locate_project(request).await
+    let response = app.api.locate_project(request).await?;
+    Ok(ProjectLocation {
+        home: response.home.map(Into::into),
+        checkout: response.checkout.map(Into::into),
+        obstacle: response.obstacle,
+        may_add_paths: response.may_add_paths,
+        paths: response.paths.into_iter().map(|(name, wire)| (name, path_location(wire))).collect(),
+        services_elsewhere: response.services_elsewhere,
+    })
+}
+
+fn path_location(wire: v1::PathLocation) -> PathLocation {
+    let v1::PathLocation { mount, node, is_local, in_volume, volume_directory, visible } = wire;
+    let home = mount.and_then(|mount| mount.options?.home).map(Into::into);
+    PathLocation { home, node, is_local, in_volume, volume_directory, visible }
 }
 
 /// A path that does not travel, with the state of its tracked files.
@@ -214,17 +229,13 @@ impl SettledHome {
     async fn find(app: &App, stack: &Stack, known: &[Service], moves: bool) -> Result<Self, Failure> {
         let deployed: Vec<_> =
             known.iter().filter(|one| !is_run(one) && !one.deleting).filter_map(spec_of).collect();
-        let mounts = deployed.iter().flat_map(|spec| &spec.container.mounts);
-        let copies = mounts.filter(|mount| mount.options.files.is_some() && mount.options.home.is_none());
-        let local = stack.paths.iter().map(|path| &path.local).chain(&stack.home.writable);
         // An export can be anywhere.
         let temporary = !moves && (is_temporary(app, stack) || stack.is_export());
-        let mut facts = HomeFacts {
-            cluster: locate(app, stack, temporary).await?,
-            physical: local.map(|path| (path.clone(), PhysicalPath::of(path))).collect(),
-            copied: (!deployed.is_empty()).then(|| copies.map(|mount| mount.source.clone()).collect()),
-            moves,
-        };
+        let mut facts = HomeFacts::new(locate(app, stack, temporary).await?, &deployed, moves);
+        for local in stack.paths.iter().map(|path| &path.local).chain(&stack.home.writable) {
+            let PhysicalPath { path, links } = PhysicalPath::of(local);
+            facts.physical.insert(local.clone(), ResolvedPath { path, links });
+        }
         // A machine that only shares its kernel with a node, such as a system container, has no agent to blame.
         if facts.cluster.checkout.is_none()
             && !facts.cluster.obstacle.is_empty()
@@ -241,8 +252,7 @@ impl SettledHome {
 
     /// Whether this checkout is the home's own directory after `mv`, and each path still leads to its data.
     fn has_moved_here(&self, app: &App, stack: &Stack) -> bool {
-        let LocateProjectResponse { home: Some(home), checkout: Some(checkout), paths, .. } =
-            &self.facts.cluster
+        let ProjectLocation { home: Some(home), checkout: Some(checkout), paths, .. } = &self.facts.cluster
         else {
             return false;
         };
@@ -286,15 +296,14 @@ impl SettledHome {
     }
 
     fn apply(&self, stack: &mut Stack) -> Result<(), Failure> {
-        let Some(project) = self.here.clone().or_else(|| self.facts.cluster.home.clone().map(Into::into))
-        else {
+        let Some(project) = self.here.clone().or_else(|| self.facts.cluster.home.clone()) else {
             return Ok(());
         };
         stack.set_home(&project);
         let in_place =
             self.facts.cluster.paths.iter().filter(|(_, one)| self.here.is_some() && !one.in_volume);
-        let files = in_place
-            .filter(|(_, one)| plan::home_of(one).is_some_and(|home| Path::new(&home.path).is_file()));
+        let files =
+            in_place.filter(|(_, one)| one.home.as_ref().is_some_and(|home| Path::new(&home.path).is_file()));
         stack.home.single_files = files.map(|(name, _)| name.clone()).collect();
         stack.home.single_files.sort();
         for (path, how) in &self.uses {

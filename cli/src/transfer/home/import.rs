@@ -100,7 +100,7 @@ impl SettledHome {
                     (format!("only root can copy the data of {key}"), "run this with sudo -E".to_owned())
                 }
                 PathUse::InPlace { .. }
-                    if path.holds_data && location.mount.is_some() && is_missing(&path.local) =>
+                    if path.holds_data && location.home.is_some() && is_missing(&path.local) =>
                 {
                     (
                         format!("{key} is missing"),

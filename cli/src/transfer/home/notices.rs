@@ -1,6 +1,6 @@
 //! Tells the user where a project's data is, and what keeps a service at its home.
 
-use skein_common::{placement::ProjectHome, service::ServiceSpec};
+use skein_common::service::ServiceSpec;
 use skein_compose::{ProjectPath, Stack};
 use skein_output::{
     instance::{has_terminated, is_wanted},
@@ -56,12 +56,11 @@ impl SettledHome {
                 "the project's files and data are in {home}, so keep that directory (x-skein.send_files: true copies a new path instead)"
             )));
         } else if let Some(home) =
-            cluster.home.clone().filter(|_| self.here.is_none() && !self.uses.is_empty())
+            cluster.home.as_ref().filter(|_| self.here.is_none() && !self.uses.is_empty())
         {
             app.terminal.note(&printable(&format!(
-                "the project's home remains {}, so keep that directory; this checkout supplies only snapshots (--move-home \
-                 on a node moves the home)",
-                ProjectHome::from(home)
+                "the project's home remains {home}, so keep that directory; this checkout supplies only snapshots (--move-home \
+                 on a node moves the home)"
             )));
         } else if self.here.is_none()
             && self.deployed.is_empty()

@@ -1,6 +1,8 @@
 //! What a project's files declare about its home, and how its specs get one.
 //!
-//! The CLI decides which paths are mounted in place, because only it sees the checkout.
+//! See `plan` for which paths are mounted in place. The CLI collects its facts, because only it sees the checkout.
+
+pub mod plan;
 
 use std::{
     collections::BTreeSet,

@@ -7,17 +7,60 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use skein_common::{placement::ProjectHome, service::HomePath};
-use skein_compose::{ProjectPath, Stack};
-use skein_project_files::PhysicalPath;
-use skein_proto::v1::{self, PathLocation};
+use skein_common::{
+    placement::ProjectHome,
+    service::{HomePath, ServiceSpec},
+};
 
-/// What the cluster and this computer know about a project.
+use crate::stack::{Stack, project_paths::ProjectPath};
+
+/// What the cluster knows about a project and the checkout that deploys it.
 #[derive(Debug, Default)]
-pub(super) struct HomeFacts {
-    pub cluster: v1::LocateProjectResponse,
-    /// For each of the stack's paths and of its declared writable ones.
-    pub physical: BTreeMap<PathBuf, PhysicalPath>,
+pub struct ProjectLocation {
+    pub home: Option<ProjectHome>,
+    /// `None` = the checkout is not on a node.
+    pub checkout: Option<ProjectHome>,
+    /// Why a checkout on a node cannot become a home, or empty.
+    pub obstacle: String,
+    /// The user may mount paths in place that the stack does not have yet.
+    pub may_add_paths: bool,
+    /// By the names of the paths.
+    pub paths: BTreeMap<String, PathLocation>,
+    /// The services that must also or only run on other nodes than the checkout's.
+    pub services_elsewhere: Vec<String>,
+}
+
+/// Where the cluster has a path of a project.
+#[derive(Debug, Clone, Default)]
+pub struct PathLocation {
+    /// `None` = the path is new or copied.
+    pub home: Option<HomePath>,
+    /// The name of the node with its data, or empty.
+    pub node: String,
+    /// That is the checkout's node.
+    pub is_local: bool,
+    /// The data is in a volume, because it was copied or has moved.
+    pub in_volume: bool,
+    /// The directory of that volume, or empty.
+    pub volume_directory: String,
+    /// The agent of the checkout's node sees the same file as the user.
+    pub visible: bool,
+}
+
+/// A path of the checkout, without symbolic links.
+#[derive(Debug)]
+pub struct ResolvedPath {
+    pub path: PathBuf,
+    /// The links that were followed.
+    pub links: Vec<PathBuf>,
+}
+
+/// What the cluster and the user's computer know about a project.
+#[derive(Debug, Default)]
+pub struct HomeFacts {
+    pub cluster: ProjectLocation,
+    /// For the stack's paths and its declared writable ones. A path without an entry contains no link.
+    pub physical: BTreeMap<PathBuf, ResolvedPath>,
     /// The names of the paths that deployed services mount without a home; `None` = no service is deployed.
     pub copied: Option<BTreeSet<String>>,
     /// `--move-home`.
@@ -25,7 +68,7 @@ pub(super) struct HomeFacts {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum PathUse {
+pub enum PathUse {
     /// This checkout's path is mounted.
     InPlace {
         travels: bool,
@@ -41,18 +84,22 @@ fn overlap(one: &Path, other: &Path) -> bool {
     one.starts_with(other) || other.starts_with(one)
 }
 
-pub(super) fn home_of(location: &PathLocation) -> Option<HomePath> {
-    Some(location.mount.as_ref()?.options.as_ref()?.home.clone()?.into())
-}
-
 impl HomeFacts {
+    /// `deployed` has the stack's services, without runs and without those that are being deleted.
+    pub fn new(cluster: ProjectLocation, deployed: &[ServiceSpec], moves: bool) -> Self {
+        let mounts = deployed.iter().flat_map(|spec| &spec.container.mounts);
+        let copies = mounts.filter(|mount| mount.options.files.is_some() && mount.options.home.is_none());
+        let copied = (!deployed.is_empty()).then(|| copies.map(|mount| mount.source.clone()).collect());
+        Self { cluster, physical: BTreeMap::new(), copied, moves }
+    }
+
     pub fn location(&self, path: &ProjectPath) -> PathLocation {
         self.cluster.paths.get(&path.name).cloned().unwrap_or_default()
     }
 
     /// Where the stack has the path at its current home.
     pub fn known(&self, path: &ProjectPath) -> Option<HomePath> {
-        home_of(self.cluster.paths.get(&path.name)?)
+        self.cluster.paths.get(&path.name)?.home.clone()
     }
 
     pub fn physical<'a>(&'a self, local: &'a Path) -> &'a Path {
@@ -61,19 +108,16 @@ impl HomeFacts {
 
     /// The paths at the current home that hold data.
     fn known_data(&self) -> impl Iterator<Item = HomePath> {
-        self.cluster.paths.values().filter(|one| !one.node.is_empty()).filter_map(home_of)
+        self.cluster.paths.values().filter(|one| !one.node.is_empty()).filter_map(|one| one.home.clone())
     }
 
     /// This checkout, if it is the home or becomes it. A stack that was copied stays so, because its directory is stale.
     pub fn home_here(&self, stack: &Stack) -> Option<ProjectHome> {
-        let v1::LocateProjectResponse { home, checkout, obstacle, paths, .. } = &self.cluster;
+        let ProjectLocation { home, checkout, obstacle, paths, .. } = &self.cluster;
         let is_new = home.is_none()
             && self.copied.as_ref().is_none_or(|copied| copied.is_empty() && !stack.paths.is_empty())
             && paths.values().all(|path| !path.in_volume);
-        checkout
-            .clone()
-            .filter(|_| home == checkout || (obstacle.is_empty() && (is_new || self.moves)))
-            .map(Into::into)
+        checkout.clone().filter(|_| home == checkout || (obstacle.is_empty() && (is_new || self.moves)))
     }
 
     /// The use of each path that is not settled yet, as those of an export are.
@@ -95,8 +139,10 @@ impl HomeFacts {
 
     fn use_of(&self, stack: &Stack, path: &ProjectPath, is_here: bool) -> PathUse {
         let (location, known, own) = (self.location(path), self.known(path), self.physical(&path.local));
+        // The home has the only copy of such a path, so a copy of this checkout must never replace it.
         let is_bound = known.as_ref().is_some_and(|known| !known.travels);
         let unchanged = if is_bound { PathUse::Keep } else { PathUse::Copy };
+        // A snapshot can stand in for the path on other nodes only if no service keeps data in it or around it.
         let travels = stack.home.writable.iter().all(|other| !overlap(self.physical(other), own));
         let is_disposable = travels && path.holds_data;
         let mut users = stack.services.iter().map(|one| &one.spec);
@@ -111,6 +157,7 @@ impl HomeFacts {
         {
             unchanged
         } else if location.in_volume && !is_disposable {
+            // The volume is newer than the checkout's directory, which it overwrites only at the user's request.
             if self.moves { PathUse::Import } else { unchanged }
         } else {
             PathUse::InPlace { travels }
@@ -157,23 +204,36 @@ impl HomeFacts {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use PathUse::{Copy, Import, InPlace, Keep};
 
     use super::*;
-    use crate::transfer::path_checks::tests::read;
+    use crate::{
+        ComposeInput, ComposeSource,
+        project::{ProjectOptions, read},
+    };
 
     const STAYS: PathUse = InPlace { travels: false };
     const TRAVELS: PathUse = InPlace { travels: true };
 
     /// The paths are `./conf`, `./data` and `./data/media`.
     fn project(extension: &str) -> (Stack, HomeFacts) {
-        let stack = read(format!(
+        let text = format!(
             "services: {{ db: {{ image: a, volumes: ['./data:/d'], x-skein: {{ {extension} }} }}, \
              web: {{ image: a, volumes: ['./conf:/c:ro', './data/media:/m:ro'] }} }}"
-        ));
+        );
+        let input = ComposeInput {
+            files: &[ComposeSource { name: "compose.yaml".to_owned(), text }],
+            folder: Path::new("/srv/shop"),
+            stack: None,
+            environment: &BTreeMap::new(),
+            read_file: &|_| Err(io::ErrorKind::NotFound.into()),
+        };
+        let stack = read(&input, &ProjectOptions::default()).unwrap();
         let location = PathLocation { visible: true, ..PathLocation::default() };
-        let cluster = v1::LocateProjectResponse {
-            checkout: Some(v1::ProjectHome { directory: "/srv/shop".to_owned(), ..Default::default() }),
+        let cluster = ProjectLocation {
+            checkout: Some(ProjectHome { directory: "/srv/shop".to_owned(), ..Default::default() }),
             may_add_paths: true,
             paths: stack.paths.iter().map(|path| (path.name.clone(), location.clone())).collect(),
             ..Default::default()
@@ -186,11 +246,10 @@ mod tests {
     }
 
     fn deployed(facts: &mut HomeFacts) -> &mut HomeFacts {
-        let project = facts.cluster.checkout.clone();
-        facts.cluster.home.clone_from(&project);
-        let home = Some(v1::HomePath { project, path: "/srv/shop/data".to_owned(), ..Default::default() });
-        let options = Some(v1::MountOptions { home, ..Default::default() });
-        data(facts).mount = Some(v1::Mount { options, ..Default::default() });
+        let project = facts.cluster.checkout.clone().unwrap();
+        facts.cluster.home = Some(project.clone());
+        data(facts).home =
+            Some(HomePath { project, path: "/srv/shop/data".to_owned(), ..Default::default() });
         data(facts).node = "n1".to_owned();
         facts
     }
@@ -229,7 +288,7 @@ mod tests {
         {
             let (stack, mut facts) = project("");
             let path = &stack.paths[position];
-            let link = PhysicalPath { path: target.into(), links: vec![path.local.clone()] };
+            let link = ResolvedPath { path: target.into(), links: vec![path.local.clone()] };
             deployed(&mut facts).physical.insert(path.local.clone(), link);
             assert_eq!(facts.doubt(&stack, path, STAYS).is_some(), is_doubted, "{} {target}", path.key);
         }
