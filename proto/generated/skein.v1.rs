@@ -23936,6 +23936,41 @@ pub struct DeployStackRequest {
     /// The sources of mounts that are single files at the project's home. Removing such a mount causes only a warning.
     #[prost(string, repeated, tag = "40")]
     pub single_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What else happens to the listed services that exist. Masters before 0.7 ignore it.
+    #[prost(message, optional, tag = "41")]
+    pub renewal: ::core::option::Option<RenewalOptions>,
+}
+/// The steps that `skein compose up` adds to a deployment. They are committed with it, or not at all.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RenewalOptions {
+    /// Removes a service whose mode changes, and creates it again. It keeps its named volumes, but not its anonymous ones.
+    /// The call fails with FAILED_PRECONDITION and the type IMMUTABLE if the service is running, IN_USE if one of its runs
+    /// is, and BUSY if a container is starting, stopping or unreachable. Requires version 0.7 on all masters.
+    #[prost(bool, tag = "1")]
+    pub change_modes: bool,
+    /// Starts the services and jobs that have exited again, even if their specs are unchanged. Ignored during a recovery.
+    #[prost(bool, tag = "2")]
+    pub rerun_exited: bool,
+    /// Restarts a running service if the deployment replaces or restarts one of its running restart_dependencies.
+    #[prost(bool, tag = "3")]
+    pub restart_dependents: bool,
+    /// For restart_dependents. The master adds the dependencies that have `restart: true` in uploaded files.
+    #[prost(message, repeated, tag = "4")]
+    pub restart_dependencies: ::prost::alloc::vec::Vec<RestartDependency>,
+}
+/// A dependency with which a service restarts. It has no effect unless the deployment lists both services.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestartDependency {
+    /// The name of the dependent service.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// The name of the service that it depends on.
+    #[prost(string, tag = "2")]
+    pub dependency: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]

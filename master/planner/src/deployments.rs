@@ -9,6 +9,7 @@
 
 mod crash_loops;
 mod progress;
+pub mod restarts;
 pub mod rollback;
 
 use std::{collections::BTreeMap, sync::Arc};

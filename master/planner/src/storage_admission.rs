@@ -83,6 +83,7 @@ pub struct AdmittedStorage {
 /// A command, with the state before it and the state that it would leave.
 #[derive(Debug, Clone, Copy)]
 pub struct StorageAdmission<'a> {
+    /// The result of [`ClusterState::without_recreated`].
     pub before: &'a ClusterState,
     pub after: &'a ClusterState,
     pub command: &'a CommandKind,

@@ -184,6 +184,10 @@ capabilities! {
         /// A command can carry its caller's token, which is checked when the command is applied.
         TokensInCommands,
     }
+    SEVENTH {
+        /// A deployment can change modes, rerun services and restart dependents.
+        DeploymentRenewal,
+    }
 }
 
 impl Capability {

@@ -5,6 +5,7 @@ mod docker_habits;
 mod instance_names;
 mod preparation;
 mod readiness;
+mod renewal;
 mod restarts;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Output, time::Duration};

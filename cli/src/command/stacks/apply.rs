@@ -12,7 +12,7 @@ mod preparation;
 mod reverted;
 pub mod transaction;
 
-use std::{collections::HashMap, path::PathBuf};
+use std::{collections::HashMap, mem::discriminant, path::PathBuf};
 
 use clap_complete::ArgValueCompleter;
 use skein_common::service::ServiceSpec;
@@ -95,7 +95,7 @@ pub async fn deploy(
     home.keep_unchanged(&mut stack);
     Box::pin(home.report(app, &stack)).await?;
     Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
-    let Some(started) = Box::pin(start(app, &stack, &known, options)).await? else { return Ok(()) };
+    let Some(started) = Box::pin(start(app, &stack, &known, options, None)).await? else { return Ok(()) };
     wait(app, &stack, &started, options).await
 }
 
@@ -105,6 +105,7 @@ pub(super) async fn start(
     stack: &Stack,
     known: &[Service],
     options: &DeploymentOptions,
+    renewal: Option<v1::RenewalOptions>,
 ) -> Result<Option<Deployment>, Failure> {
     if !options.dry_run {
         https::agree_to_terms(app, stack, options.acme_agree).await?;
@@ -113,7 +114,9 @@ pub(super) async fn start(
     if controls_stops {
         capabilities::require_stop_controls(app, &stack.name).await?;
     }
+    let renews = renewal.is_some();
     let mut request = v1::DeployStackRequest {
+        renewal,
         prune: options.prune,
         stopped: options.stopped.clone(),
         stop_timeout: options.stop_timeout.map(duration_to_wire),
@@ -130,18 +133,39 @@ pub(super) async fn start(
     }
     let response = match Box::pin(transaction::submit(app, stack, request)).await? {
         Submission::Accepted(response) => response,
-        Submission::Unsupported(why) if controls_stops => return Err(Failure::Failed(why)),
+        Submission::Unsupported(why) if controls_stops || renews => return Err(Failure::Failed(why)),
         Submission::Unsupported(why) => {
             return Box::pin(per_service::deploy(app, stack, known, options, &why)).await.map(|()| None);
         }
     };
-    let started = response.deployment.unwrap_or_default();
-    print_changes(app, &started, &response.services, known, options.dry_run)?;
+    let mut started = response.deployment.unwrap_or_default();
+    let (recreated, known): (Vec<_>, Vec<_>) = known.iter().cloned().partition(|old| {
+        renews && response.services.iter().any(|new| name(new) == name(old) && is_recreation(old, new))
+    });
+    for old in recreated {
+        let service = name(&old).to_owned();
+        if options.dry_run {
+            app.report(&format!("{service} would be recreated\n"))?;
+            started.services.retain(|deployed| deployed.name != service);
+        } else {
+            app.print_done(
+                &Service { deleting: true, stopped: false, ..old },
+                &format!("{service} being removed"),
+            )?;
+        }
+    }
+    print_changes(app, &started, &response.services, &known, options.dry_run)?;
     if options.dry_run {
         return Ok(None);
     }
-    Box::pin(report_new_data(app, stack, known)).await;
+    Box::pin(report_new_data(app, stack, &known)).await;
     Ok(Some(started))
+}
+
+/// A new ID would not show this, because an expired job also gets one.
+fn is_recreation(old: &Service, new: &Service) -> bool {
+    let mode = |service: &Service| service.spec.as_ref()?.mode.as_ref().map(discriminant);
+    mode(old) != mode(new)
 }
 
 /// Reports new services whose data has one copy, or whose earlier data has backups.

@@ -55,6 +55,14 @@ impl Stack {
             .collect()
     }
 
+    /// For each `restart: true` under `depends_on`, the names of the service and of its dependency.
+    pub fn restart_dependencies(&self) -> impl Iterator<Item = (String, String)> {
+        self.services.iter().flat_map(move |service| {
+            let keys = service.restarts_with.iter();
+            keys.map(move |key| (service.spec.name.clone(), service_name(&self.name, key)))
+        })
+    }
+
     /// Converts the cluster's error about a field of a deployment, such as `services[2].container.image`, into a
     /// diagnostic at the position that set the field.
     pub fn locate(&self, field: &str, message: String) -> Diagnostic {

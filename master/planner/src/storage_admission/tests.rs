@@ -1,6 +1,7 @@
 //! Deployments against nodes that already have volumes, and against services that already have data.
 
 mod homes;
+mod mode_changes;
 mod projects;
 
 use std::sync::Arc;
@@ -71,12 +72,9 @@ impl SurveyedCluster {
             .apply(Revision(after.revision().0 + 1), &Command::by(Actor::User, command.clone()))
             .outcome
             .map_err(|error| error.to_string())?;
-        let admission = StorageAdmission {
-            before: &self.cluster.state,
-            after: &after,
-            command: &command,
-            intent: &self.intent,
-        };
+        let before = self.cluster.state.without_recreated(&command).unwrap();
+        let admission =
+            StorageAdmission { before: &before, after: &after, command: &command, intent: &self.intent };
         let mut survey = StorageSurvey::new();
         for node in self.reachable.iter().filter(|node| admission.nodes().contains(&self.cluster.node(node)))
         {

@@ -48,6 +48,7 @@ impl Api {
         let Some((before, after)) = write.rehearse(&self.store, command.clone()).await? else {
             return Ok(Vec::new());
         };
+        let before = Box::new(before.without_recreated(command)?);
         let admission = StorageAdmission { before: &before, after: &after, command, intent };
         let admitted = admission.decide(&self.survey(admission).await?)?;
         let adopted = (!admitted.adopted.is_empty()).then_some(DataCommand::Adopt(admitted.adopted));

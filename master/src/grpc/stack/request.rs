@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use prost::Message as _;
+use serde::Serialize;
 use skein_common::{
     ConfigId, FieldViolation, Violations,
     access::Digest,
@@ -13,6 +14,7 @@ use skein_common::{
 };
 use skein_compose::{Diagnostic, Severity, Stack, StackFile, stack::stored_file};
 use skein_master_consensus::store::ProposeError;
+use skein_master_planner::deployments::restarts::RestartRules;
 use skein_master_state::{
     Capability, ClusterState, Rejection,
     access::AccessCommand,
@@ -56,13 +58,7 @@ impl Api {
             )));
         }
         let (mut found, stack) = (Violations::default(), request.stack);
-        let mut services = Vec::new();
-        for (position, mut wire) in request.services.into_iter().enumerate() {
-            wire.labels.entry(STACK_LABEL.to_owned()).or_insert_with(|| stack.clone());
-            let mut own = RequestValidator::default();
-            services.extend(own.spec(Some(wire)));
-            add_under(&mut found, "services", position, own.into_violations());
-        }
+        let services = decode_services(request.services, &stack, &mut found);
         let in_stack = |wire| {
             let mut spec = ConfigSpec::from(wire);
             spec.labels.insert(STACK_LABEL.to_owned(), stack.clone());
@@ -78,7 +74,7 @@ impl Api {
             monitor: optional_duration("monitor", request.monitor, &mut found),
             ..DeploymentInfo::default()
         };
-        let keep = request.keep.into_iter().collect();
+        let renewal = request.renewal.unwrap_or_default();
         let mut deploy = DeployStack {
             stack,
             services,
@@ -86,7 +82,8 @@ impl Api {
             prune: request.prune,
             stopped: request.stopped.into_iter().collect(),
             stop_timeout: optional_duration("stop_timeout", request.stop_timeout, &mut found),
-            keep,
+            changes_modes: renewal.change_modes,
+            keep: request.keep.into_iter().collect(),
             info,
             ..DeployStack::default()
         };
@@ -110,14 +107,16 @@ impl Api {
             let DeployStack { stack, prune, keep, stopped, stop_timeout, info, .. } = &deploy;
             let options =
                 (prune, keep, stopped, stop_timeout, &info.message, info.rollback_on_failure, info.monitor);
-            checks.write(request_id, validate_only, &("deploy_upload", stack, files, options))?
+            let body = ("deploy_upload", stack, files, options);
+            write_options(checks, request_id, validate_only, &body, &renewal)?
         } else {
-            checks.write(request_id, validate_only, &("deploy_stack", &deploy, hashed))?
+            write_options(checks, request_id, validate_only, &("deploy_stack", &deploy, hashed), &renewal)?
         };
         deploy.id_seed = rand::random();
         let mut warnings = self.seal_secrets(state, &mut deploy, secrets)?;
         let requested = deploy.services.clone();
         warnings.extend(adapt_to_stack(state, &mut deploy, MAX_DEPLOYMENT_BYTES - bytes));
+        restart_rules(renewal).apply(state, &mut deploy, self.store.now());
         Ok(DecodedDeployment { deploy, write, requested, warnings })
     }
 
@@ -177,7 +176,48 @@ impl Api {
         request.external_volumes.extend_from_slice(&stack.external_volumes);
         request.keep.extend(stack.kept_names());
         request.compose_file = stack.export();
+        if let Some(renewal) = &mut request.renewal {
+            let wire = |(service, dependency)| v1::RestartDependency { service, dependency };
+            renewal.restart_dependencies.extend(stack.restart_dependencies().map(wire));
+        }
         Ok(stack)
+    }
+}
+
+fn decode_services(
+    specs: Vec<v1::ServiceSpec>,
+    stack: &str,
+    found: &mut Violations,
+) -> Vec<Arc<ServiceSpec>> {
+    let mut services = Vec::new();
+    for (position, mut wire) in specs.into_iter().enumerate() {
+        wire.labels.entry(STACK_LABEL.to_owned()).or_insert_with(|| stack.to_owned());
+        let mut own = RequestValidator::default();
+        services.extend(own.spec(Some(wire)));
+        add_under(found, "services", position, own.into_violations());
+    }
+    services
+}
+
+/// A request without a renewal keeps the fingerprint that 0.6 computes, because its retry may reach such a master.
+fn write_options(
+    checks: RequestValidator,
+    request_id: String,
+    validate_only: bool,
+    body: &impl Serialize,
+    renewal: &v1::RenewalOptions,
+) -> Result<WriteOptions, Violations> {
+    if *renewal == v1::RenewalOptions::default() {
+        return checks.write(request_id, validate_only, body);
+    }
+    checks.write(request_id, validate_only, &(body, renewal.encode_to_vec()))
+}
+
+fn restart_rules(renewal: v1::RenewalOptions) -> RestartRules {
+    let pairs = if renewal.restart_dependents { renewal.restart_dependencies } else { Vec::new() };
+    RestartRules {
+        reruns_exited: renewal.rerun_exited,
+        dependencies: pairs.into_iter().map(|pair| (pair.service, pair.dependency)).collect(),
     }
 }
 

@@ -21,9 +21,15 @@ pub fn parts(state: &ClusterState, deploy: &DeployStack) -> Vec<CommandKind> {
     let adopted = state.services_of_stack(&deploy.stack).filter(|_| is_first).filter_map(|service| {
         state.spec(service.id, service.last_good_generation().filter(|_| service.has_failed(state))?)
     });
+    // A service that is created again inherits no privileges. Its removal only requires access to the stack.
+    let is_recreated = |spec: &Arc<ServiceSpec>| {
+        state.recreated_for(deploy, spec).is_some() && deploy.services.contains(spec)
+    };
     let apply = |spec: &Arc<ServiceSpec>| match state.service_by_name(&spec.name) {
-        Some(service) => CommandKind::UpdateService { id: service.id, expected: None, spec: spec.clone() },
-        None => CommandKind::CreateService { id: ServiceId::from_random(1), spec: spec.clone() },
+        Some(service) if !is_recreated(spec) => {
+            CommandKind::UpdateService { id: service.id, expected: None, spec: spec.clone() }
+        }
+        _ => CommandKind::CreateService { id: ServiceId::from_random(1), spec: spec.clone() },
     };
     configs.chain(secrets).chain(deploy.services.iter().chain(restored).chain(adopted).map(apply)).collect()
 }

@@ -327,7 +327,13 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
 }
 
 fn level_of_deployment(deploy: &crate::workloads::deployments::DeployStack) -> FeatureLevel {
-    let own = if deploy.controls_stops() { FeatureLevel::FIFTH } else { FeatureLevel::FOURTH };
+    let own = if deploy.changes_modes {
+        FeatureLevel::SEVENTH
+    } else if deploy.controls_stops() {
+        FeatureLevel::FIFTH
+    } else {
+        FeatureLevel::FOURTH
+    };
     deploy.services.iter().map(|spec| level_of_spec(spec)).fold(own, Ord::max)
 }
 

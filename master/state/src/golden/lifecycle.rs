@@ -52,3 +52,12 @@ fn commands_load() {
     assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
     assert!(commands.iter().all(|command| required_level(command) == FeatureLevel::FIFTH));
 }
+
+#[test]
+fn mode_changes_load() {
+    let deploy = DeployStack { changes_modes: true, ..DeployStack::default() };
+    let commands = vec![Command::by(Actor::User, CommandKind::DeployStack(Arc::new(deploy)))];
+    let bytes = golden("mode_change_commands", 1, &skein_msgpack::to_vec(&commands).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), commands);
+    assert_eq!(required_level(&commands[0]), FeatureLevel::SEVENTH);
+}

@@ -1,6 +1,6 @@
 //! Queries about stacks, their deployments, and handovers between their services.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, mem::discriminant, sync::Arc};
 
 use skein_common::{
     Revision, ServiceId,
@@ -96,6 +96,19 @@ impl ClusterState {
         }
         let listed: BTreeSet<_> = deploy.services.iter().map(|spec| &spec.name).chain(&deploy.keep).collect();
         self.services_of_stack(&deploy.stack).filter(|one| !listed.contains(&one.spec.name)).collect()
+    }
+
+    /// The service that a deployment removes, in order to create it again with the mode of this spec.
+    pub(crate) fn recreated_for(&self, deploy: &DeployStack, spec: &ServiceSpec) -> Option<&Arc<Service>> {
+        self.service_by_name(&spec.name).filter(|service| {
+            let mut live =
+                self.instances_of(service.id).filter(|one| one.is_live() && !self.is_out_of_reach(one));
+            deploy.changes_modes
+                && discriminant(&service.spec.mode) != discriminant(&spec.mode)
+                && service.spec.stack() == deploy.stack
+                && service.owner.is_none()
+                && !live.any(|one| one.observed.progress.phase.is_running())
+        })
     }
 
     /// Whether both mount one local volume, or write to overlapping host paths.

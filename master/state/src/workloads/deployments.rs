@@ -42,6 +42,9 @@ pub struct DeployStack {
     /// Replaces the grace period of the containers that the deployment stops.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_timeout: Option<Duration>,
+    /// A listed service that has another mode and is not running is removed, and created again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub changes_modes: bool,
     /// The IDs of new objects are derived from it.
     pub id_seed: u64,
     /// The command is rejected if a user has changed the stack since this revision.

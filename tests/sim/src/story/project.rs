@@ -40,6 +40,8 @@ pub struct Checkout {
     /// The first checkout is on a node. The second one then acts like a client that knows nothing of homes.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_on_node: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub seed_is_job: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,13 +128,16 @@ impl Checkout {
             mount(self.media, "media", "/media:ro")
         );
         let media = mount(self.media, "media", "/media");
-        let worker =
-            format!("restart: always, depends_on: [db], deploy: {{ replicas: {} }}{media}", self.workers);
+        let worker = format!(
+            "restart: always, depends_on: {{ db: {{ restart: true }} }}, deploy: {{ replicas: {} }}{media}",
+            self.workers
+        );
+        let mode = if self.seed_is_job { ", deploy: { mode: replicated-job }" } else { "" };
         let services = [
             ("db", if self.database.is_some() { "plain:1" } else { VOLUME_IMAGE }, db),
             // The reader makes a job of a service whose completion is awaited.
             ("setup", "plain:1", format!("command: [{SEED_COMMAND}], depends_on: [db]")),
-            ("seed", "plain:1", format!("command: [{SEED_COMMAND}], depends_on: [db]")),
+            ("seed", "plain:1", format!("command: [{SEED_COMMAND}], depends_on: [db]{mode}")),
             ("app", if self.crashes { CRASHING_IMAGE } else { "plain:1" }, app),
             ("tools", "plain:1", format!("restart: always, profiles: [tools]{media}")),
             ("worker", "plain:1", worker),
@@ -171,6 +176,7 @@ impl fmt::Display for Checkout {
         for (place, name) in [(self.database, rows), (self.media, "media")] {
             place.map_or(Ok(()), |place| write!(f, ", mounts {}", place.source(name)))?;
         }
+        f.write_str(if self.seed_is_job { ", seeds with a job" } else { "" })?;
         write!(f, ", {} workers{}", self.workers, if self.crashes { ", crashes" } else { "" })
     }
 }
@@ -194,6 +200,7 @@ pub(super) fn drawn(rng: &mut SimRng) -> Vec<Step> {
         let command = ComposeCommand::drawn(rng);
         if matches!(command, ComposeCommand::Up { .. } | ComposeCommand::Run(_)) && rng.percent(70) {
             files.version += 1;
+            files.seed_is_job = files.version % 4 == 3;
         }
         let (is_second, is_renamed, crashes) = (rng.percent(12), rng.percent(10), rng.percent(10));
         commands.push((Checkout { is_second, is_renamed, crashes, ..files }, command));

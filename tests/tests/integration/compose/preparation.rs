@@ -37,7 +37,7 @@ impl Shop {
     }
 
     /// The first of `names` is the Compose file.
-    fn upload(&self, names: &[&str]) -> Result<ReadComposeRequest> {
+    pub(super) fn upload(&self, names: &[&str]) -> Result<ReadComposeRequest> {
         let mut upload = ReadComposeRequest {
             stack: "shop".to_owned(),
             compose_files: vec![names[0].to_owned()],

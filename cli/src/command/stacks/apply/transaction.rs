@@ -76,13 +76,19 @@ fn version<'a>(
     Some((&service.id, service.spec.as_ref(), service.stopped))
 }
 
-/// Like [`submit`], but prints no warnings.
-///
-/// # Errors
-/// As [`submit`].
-pub async fn send(app: &App, stack: &Stack, options: v1::DeployStackRequest) -> Result<Submission, Failure> {
+/// Whether one call can carry the whole stack.
+pub fn is_within_limit(stack: &Stack, options: v1::DeployStackRequest) -> bool {
+    fits(&request_for(stack, options))
+}
+
+fn fits(request: &v1::DeployStackRequest) -> bool {
+    // The margin is for the request ID.
+    request.encoded_len() + 256 <= MAX_DEPLOYMENT_BYTES
+}
+
+fn request_for(stack: &Stack, options: v1::DeployStackRequest) -> v1::DeployStackRequest {
     let wire = |files: &[StackFile]| files.iter().map(|file| (&file.spec).into()).collect();
-    let mut request = v1::DeployStackRequest {
+    v1::DeployStackRequest {
         stack: stack.name.clone(),
         services: stack.services.iter().map(|service| (&service.spec).into()).collect(),
         configs: wire(&stack.configs),
@@ -93,9 +99,15 @@ pub async fn send(app: &App, stack: &Stack, options: v1::DeployStackRequest) -> 
         compose_file: stack.export(),
         include_services: true,
         ..options
-    };
-    // The margin is for the request ID.
-    let fits = |request: &v1::DeployStackRequest| request.encoded_len() + 256 <= MAX_DEPLOYMENT_BYTES;
+    }
+}
+
+/// Like [`submit`], but prints no warnings.
+///
+/// # Errors
+/// As [`submit`].
+pub async fn send(app: &App, stack: &Stack, options: v1::DeployStackRequest) -> Result<Submission, Failure> {
+    let mut request = request_for(stack, options);
     if !fits(&request) && !request.validate_only {
         // Configs are immutable, and have no effect until a service uses them.
         files::create_configs(app, &files::missing(app, stack).await?.configs).await?;

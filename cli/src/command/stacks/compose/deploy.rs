@@ -2,6 +2,8 @@
 //!
 //! Invariant: a dry run builds, sends and removes nothing.
 
+mod legacy;
+
 use std::{
     collections::BTreeSet,
     mem::discriminant,
@@ -15,19 +17,19 @@ use skein_compose::{
     RESTARTED, Stack, StackService,
     stack::image_pins::{ResolveWhen, pinned_name},
 };
+use skein_master_state::Capability;
 use skein_output::service::{is_run, name, state};
-use skein_proto::v1::{DeployStackRequest, Deployment, JobPhase, JobRun, RunState, Service};
+use skein_proto::v1::{
+    DeployStackRequest, Deployment, JobPhase, JobRun, RenewalOptions, RestartDependency, RunState, Service,
+};
 
 use super::{activity::is_active, pull};
 use crate::{
     app::App,
     command::{
-        stacks::{
-            apply::{
-                self, DeploymentOptions,
-                transaction::{self, Submission},
-            },
-            stack,
+        stacks::apply::{
+            self, DeploymentOptions,
+            transaction::{self, Submission},
         },
         workloads::service::parse_scale,
     },
@@ -35,7 +37,7 @@ use crate::{
     images::{self, spec_of},
     progress::WaitArgs,
     project::Project,
-    restart::{dependents, has_exited, now},
+    restart::{dependents, now},
     transfer::{self, BuildWhen, HomeOptions},
 };
 
@@ -108,6 +110,11 @@ impl DeployArgs {
 
     pub fn is_named(&self, key: &String) -> bool {
         self.names.is_empty() || self.names.contains(key)
+    }
+
+    /// Whether the service gets new containers even if nothing has changed.
+    fn is_forced(&self, key: &String) -> bool {
+        if self.is_named(key) { self.force_recreate } else { self.always_recreate_deps }
     }
 
     /// Reads the selected services, with the replica counts of `--scale`.
@@ -262,8 +269,8 @@ pub async fn to_stop(
     args: &DeployArgs,
 ) -> Result<Vec<String>, Failure> {
     let mut trial = stack.clone();
-    let obsolete = renew(&mut trial, known, args, false);
-    omit(&mut trial, &obsolete);
+    apply_flags(&mut trial, known, args);
+    omit(&mut trial, &with_other_mode(stack, known));
     let mut kept: Vec<_> = known.iter().filter(|one| is_active(one)).map(name).collect();
     kept.retain(|name| trial.services.iter().any(|one| one.spec.name == *name));
     let request = DeployStackRequest {
@@ -288,24 +295,12 @@ pub async fn to_stop(
         .collect())
 }
 
-/// Restarts the running services that have `restart: true` for a dependency whose containers are replaced.
-pub async fn restart_dependents(
-    app: &App,
-    stack: &mut Stack,
-    known: &[Service],
-    args: &DeployArgs,
-) -> Result<(), Failure> {
-    let is_running = |one: &StackService| find(known, &one.spec.name).is_some_and(is_active);
-    if stack.services.iter().all(|one| one.restarts_with.is_empty() || !is_running(one)) {
-        return Ok(());
-    }
-    let renewed = to_stop(app, stack, known, args).await?;
-    let replaced = stack.services.iter().filter(|one| is_running(one) && renewed.contains(&one.spec.name));
+/// The running services that have `restart: true` for one of the `renewed` ones, which [`to_stop`] has returned.
+pub fn restarted_with(stack: &Stack, known: &[Service], renewed: &[String]) -> Vec<String> {
+    let running = || stack.services.iter().filter(|one| find(known, &one.spec.name).is_some_and(is_active));
+    let replaced = running().filter(|one| renewed.contains(&one.spec.name));
     let keys = dependents(stack, &Vec::from_iter(replaced.map(|one| one.key.clone())));
-    for service in stack.services.iter_mut().filter(|one| is_running(one) && keys.contains(&one.key)) {
-        service.spec.container.mark_restart(&now());
-    }
-    Ok(())
+    running().filter(|one| keys.contains(&one.key)).map(|one| one.spec.name.clone()).collect()
 }
 
 fn omit(stack: &mut Stack, services: &[Service]) {
@@ -318,29 +313,50 @@ fn omit(stack: &mut Stack, services: &[Service]) {
 pub async fn submit(
     app: &App,
     stack: &mut Stack,
-    mut known: Vec<Service>,
+    known: Vec<Service>,
     args: &DeployArgs,
     options: &DeploymentOptions,
     starts: bool,
 ) -> Result<Option<Deployment>, Failure> {
-    // A restored state has the completions of its backup.
-    let reruns = starts && !app.api.status().await?.recovery_open;
-    let obsolete = renew(stack, &known, args, reruns);
-    check_no_command(&obsolete, &known)?;
-    if options.dry_run {
-        obsolete.iter().try_for_each(|one| app.report(&format!("{} would be recreated\n", name(one))))?;
-        omit(stack, &obsolete);
-    } else {
-        stack::remove_services(app, &obsolete, &options.wait).await?;
-    }
     if stack.services.is_empty() && !options.prune {
         return Ok(None);
     }
-    known.retain(|service| !obsolete.contains(service));
-    Box::pin(apply::start(app, stack, &known, options)).await
+    apply_flags(stack, &known, args);
+    check_no_command(&with_other_mode(stack, &known), &known)?;
+    let wire = |(service, dependency)| RestartDependency { service, dependency };
+    let renewal = RenewalOptions {
+        change_modes: true,
+        rerun_exited: starts,
+        restart_dependents: starts && !args.is_for_run,
+        restart_dependencies: stack.restart_dependencies().map(wire).collect(),
+    };
+    if Capability::DeploymentRenewal.is_enabled_at(app.api.status().await?.level)
+        && transaction::is_within_limit(
+            stack,
+            DeployStackRequest { renewal: Some(renewal.clone()), ..Default::default() },
+        )
+    {
+        match Box::pin(apply::start(app, stack, &known, options, Some(renewal.clone()))).await {
+            // A service that changes its mode still has a container to stop, which one command cannot wait for.
+            Err(Failure::Refused(why)) if why.is_busy => {}
+            result => return result,
+        }
+    }
+    Box::pin(legacy::submit(app, stack, known, args, options, &renewal)).await
 }
 
-/// The removal of a service would also end its runs.
+/// The idle services that must be removed to change their mode.
+fn with_other_mode(stack: &Stack, known: &[Service]) -> Vec<Service> {
+    let obsolete = |StackService { spec, .. }: &StackService| {
+        let deployed = find(known, &spec.name)?;
+        let is_idle = deployed.status.as_ref()?.running == 0;
+        (is_idle && discriminant(&spec_of(deployed)?.mode) != discriminant(&spec.mode))
+            .then(|| deployed.clone())
+    };
+    stack.services.iter().filter_map(obsolete).collect()
+}
+
+/// The removal of a service would also end its runs. The masters check this only for the removals in a deployment.
 fn check_no_command(obsolete: &[Service], known: &[Service]) -> Result<(), Failure> {
     let mut running = known
         .iter()
@@ -367,11 +383,10 @@ fn blocks(dependency: &Service, condition: DependencyCondition) -> bool {
     }
 }
 
-/// Marks the services whose containers are replaced; with `reruns`, those that have exited start again. Returns the
-/// idle ones that must be removed to change their mode.
-fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) -> Vec<Service> {
+/// Writes the flags that replace containers or skip dependencies into the specs.
+fn apply_flags(stack: &mut Stack, known: &[Service], args: &DeployArgs) {
     let started: BTreeSet<_> = stack.services.iter().map(|service| service.spec.name.clone()).collect();
-    let (now, mut obsolete) = (now(), Vec::new());
+    let now = now();
     let epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
     for service in &mut stack.services {
         let (is_named, spec) = (args.is_named(&service.key), &mut service.spec);
@@ -380,24 +395,17 @@ fn renew(stack: &mut Stack, known: &[Service], args: &DeployArgs, reruns: bool) 
                 || find(known, &one.service)
                     .is_some_and(|other| !(args.no_deps && blocks(other, one.condition)))
         });
-        let Some(deployed) = find(known, &spec.name) else { continue };
-        let is_forced = if is_named { args.force_recreate } else { args.always_recreate_deps };
-        if is_forced {
+        if find(known, &spec.name).is_none() {
+            continue;
+        }
+        if args.is_forced(&service.key) {
             spec.container.labels.insert(RESTARTED.to_owned(), now.clone());
-        } else if reruns && has_exited(deployed) {
-            spec.container.mark_restart(&now);
         }
         if args.renew_anon_volumes && is_named {
             let project = u64::try_from(epoch).ok().map(|volume_epoch| ProjectMembership { volume_epoch });
             spec.container.change_options(|options| options.project = project);
         }
-        let is_idle = deployed.status.as_ref().is_some_and(|status| status.running == 0);
-        if is_idle && spec_of(deployed).is_some_and(|old| discriminant(&old.mode) != discriminant(&spec.mode))
-        {
-            obsolete.push(deployed.clone());
-        }
     }
-    obsolete
 }
 
 #[cfg(test)]

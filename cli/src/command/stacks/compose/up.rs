@@ -317,7 +317,6 @@ async fn start(
         kept.to_start.iter_mut().chain([&mut *stack]).for_each(|part| disable_restarts(part, &known));
     }
     let stopped = if starts {
-        Box::pin(deploy::restart_dependents(app, stack, &known, &args.deploy)).await?;
         let mut paused = pause::find(app, &known).await?;
         paused.retain(|one| {
             stack.services.iter().any(|own| own.spec.name == one.service_name)
@@ -325,7 +324,10 @@ async fn start(
         });
         if !paused.is_empty() {
             let replaced = Box::pin(deploy::to_stop(app, stack, &known, &args.deploy)).await?;
-            paused.retain(|one| !replaced.contains(&one.service_name));
+            let restarted = deploy::restarted_with(stack, &known, &replaced);
+            paused.retain(|one| {
+                !replaced.contains(&one.service_name) && !restarted.contains(&one.service_name)
+            });
             pause::reject_start(project, &paused)?;
         }
         kept.waiting.clone()

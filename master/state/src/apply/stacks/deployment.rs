@@ -4,6 +4,7 @@
 //! Ports, routes and dependencies are checked against the final specs, so their order does not matter.
 
 pub(in crate::apply) mod files;
+mod mode_changes;
 mod rollback_order;
 
 use std::sync::Arc;
@@ -36,7 +37,11 @@ pub(in crate::apply) fn deploy(step: &mut ApplyContext<'_>, deploy: &DeployStack
     }
     let mut copy = step.state.clone();
     let mut trial = ApplyContext { state: &mut copy, actor: step.actor, changes: Vec::new() };
-    let number = apply(&mut trial, step.state, deploy)?;
+    let remaining = mode_changes::remove_services(&mut trial, deploy)?;
+    let before = trial.state.clone();
+    let number = apply(&mut trial, &before, &remaining)?;
+    // Last, so that nobody stops or removes a service for a deployment that is invalid anyway.
+    mode_changes::check_unused(step.state, deploy)?;
     step.changes.append(&mut trial.changes);
     *step.state = copy;
     Ok(CommandOutcome::Deployment(number))

@@ -16,10 +16,14 @@ use skein_common::{
 };
 use skein_compose::{
     Stack,
-    stack::{free_ports, preparation::DeploymentFacts},
+    stack::{
+        free_ports,
+        home::plan::{HomeFacts, PathLocation, PathUse, ProjectLocation},
+        preparation::DeploymentFacts,
+    },
 };
 use skein_master_planner::{
-    deployments::rollback,
+    deployments::{restarts::RestartRules, rollback},
     storage_admission::{StorageAdmission, StorageIntent, StorageReport, StorageSurvey},
 };
 use skein_master_state::{
@@ -122,22 +126,61 @@ impl SimCluster {
             .and_then(|mut stack| stack.prepare(&facts, &mut Vec::new()).map(|()| stack));
         let mut stack =
             prepared.map_err(|errors| self.fail(format!("{files} is invalid: {errors:?}"))).ok()?;
-        if let Some(project) = self.project_home(&stack).filter(|_| files.is_on_node && !files.is_second) {
-            self.count_event(if self.project.moves_home { "HomeMoved" } else { "ComposeAtHome" });
-            stack.set_home(&project);
-            for path in stack.paths.clone() {
-                let volumes = self.raft.state.volumes();
-                if volumes.home_mount(PROJECT, "", &path.name).is_some() || !self.is_copied(&path.name) {
-                    let home = HomePath {
-                        project: project.clone(),
-                        path: format!("{}/{}", project.directory, path.name),
-                        ..HomePath::default()
-                    };
-                    stack.set_home_path(&path.name, &home);
-                }
-            }
+        if files.is_on_node && !files.is_second && self.raft.state.supports(Capability::ProjectHomes) {
+            self.settle_home(&mut stack);
         }
         Some(stack)
+    }
+
+    fn settle_home(&mut self, stack: &mut Stack) {
+        let facts = self.home_facts(stack);
+        let Some(project) = facts.home_here(stack).or_else(|| facts.cluster.home.clone()) else { return };
+        self.count_event(if facts.moves { "HomeMoved" } else { "ComposeAtHome" });
+        stack.set_home(&project);
+        let unsettled = stack.clone();
+        for (path, how) in facts.uses(&unsettled) {
+            let here = |travels| HomePath {
+                project: project.clone(),
+                path: format!("{}/{}", project.directory, path.name),
+                travels,
+                ..HomePath::default()
+            };
+            let home = match how {
+                PathUse::InPlace { travels } => Some(here(travels)),
+                // A simulated disk stores a path under the name of its volume, so there is nothing to copy.
+                PathUse::Import => Some(here(false)),
+                PathUse::Keep => facts.known(path),
+                PathUse::Copy => None,
+            };
+            if let Some(home) = home {
+                stack.set_home_path(&path.name, &home);
+            }
+        }
+    }
+
+    /// What `LocateProject` would report. Each service has only one mount, so no volume draws it away from its path.
+    fn home_facts(&self, stack: &Stack) -> HomeFacts {
+        let (state, volumes) = (&self.raft.state, self.raft.state.volumes());
+        let locate = |name: &str| {
+            let mount = volumes.home_mount(PROJECT, "", name);
+            PathLocation {
+                home: mount.and_then(|mount| mount.options.home.as_deref().cloned()),
+                in_volume: mount
+                    .map_or_else(|| self.is_copied(name), |mount| volumes.moved_to(mount).is_some()),
+                visible: true,
+                ..PathLocation::default()
+            }
+        };
+        let cluster = ProjectLocation {
+            home: volumes.project_home(PROJECT).cloned(),
+            checkout: self.checkout_on_node(stack),
+            may_add_paths: true,
+            paths: stack.paths.iter().map(|path| (path.name.clone(), locate(&path.name))).collect(),
+            ..ProjectLocation::default()
+        };
+        let deployed: Vec<_> =
+            state.services_of_stack(PROJECT).map(|one| ServiceSpec::clone(&one.spec)).collect();
+        HomeFacts::new(cluster, &deployed, self.project.moves_home)
     }
 
     fn is_copied(&self, volume: &str) -> bool {
@@ -145,8 +188,8 @@ impl SimCluster {
             || self.nodes.iter().any(|node| node.engine.disk.contains_key(volume))
     }
 
-    /// A new project gets its home on the first machine. One that moves follows its remaining data.
-    fn project_home(&self, stack: &Stack) -> Option<ProjectHome> {
+    /// The user works at the home, or else on the first machine. To move the home, the user follows the remaining data.
+    fn checkout_on_node(&self, stack: &Stack) -> Option<ProjectHome> {
         let state = &self.raft.state;
         let home_on = |node: &Node| ProjectHome {
             stack: PROJECT.to_owned(),
@@ -161,10 +204,7 @@ impl SimCluster {
             return nodes.find(|node| node.takes_instances()).map(|node| home_on(node));
         }
         state.volumes().project_home(PROJECT).cloned().or_else(|| {
-            let is_new = state.supports(Capability::ProjectHomes)
-                && self.project.sources.is_empty()
-                && !state.is_project(PROJECT);
-            let node = state.node(self.nodes.first()?.id).filter(|node| is_new && node.takes_instances())?;
+            let node = state.node(self.nodes.first()?.id).filter(|node| node.takes_instances())?;
             Some(home_on(node))
         })
     }
@@ -179,25 +219,27 @@ impl SimCluster {
         Some(format!("Docker Compose has left {} on {}", mount.source, self.nodes[node].name))
     }
 
-    /// Like `up`, this repeats the services that have exited.
+    /// Like `up`, this requests reruns, restarts of dependents and mode changes.
     fn deployment_of(&mut self, mut stack: Stack) -> CommandKind {
         let state = &self.raft.state;
         let listed: BTreeSet<_> = stack.services.iter().map(|one| one.spec.name.clone()).collect();
         for spec in stack.services.iter_mut().map(|one| &mut one.spec) {
             let is_known = |name: &str| listed.contains(name) || state.service_by_name(name).is_some();
             spec.depends_on.retain(|one| is_known(&one.service));
-            if state.service_by_name(&spec.name).is_some_and(|one| state.has_exited(one)) {
-                spec.container.mark_restart(&self.now.to_string());
-            }
         }
-        CommandKind::DeployStack(Arc::new(DeployStack {
+        let restarts =
+            RestartRules { reruns_exited: true, dependencies: stack.restart_dependencies().collect() };
+        let mut deploy = DeployStack {
+            changes_modes: state.supports(Capability::DeploymentRenewal),
             stack: PROJECT.to_owned(),
             keep: stack.kept_names().into_iter().collect(),
             services: stack.services.into_iter().map(|one| Arc::new(one.spec)).collect(),
             id_seed: self.dice.bits(),
             info: DeploymentInfo { monitor: Some(Duration::ZERO), ..DeploymentInfo::default() },
             ..DeployStack::default()
-        }))
+        };
+        restarts.apply(state, &mut deploy, state.time());
+        CommandKind::DeployStack(Arc::new(deploy))
     }
 
     fn control_project(&mut self, action: StackAction, part: Option<Part>) -> Result<(), String> {
@@ -245,6 +287,8 @@ impl SimCluster {
         let rehearsal = Command { at: self.master_time(master), ..Command::by(Actor::User, command.clone()) };
         let outcome = after.apply(Revision(before.revision().0 + 1), &rehearsal).outcome;
         outcome.map_err(|rejection| rejection.to_string())?;
+        let services = before.services().count();
+        let before = before.without_recreated(&command).map_err(|rejection| rejection.to_string())?;
         let intent = &StorageIntent { accepts_change, ..StorageIntent::default() };
         let admission = StorageAdmission { before: &before, after: &after, command: &command, intent };
         let admitted =
@@ -256,6 +300,9 @@ impl SimCluster {
             CommandKind::DeployStack(deploy) => self.check_sources(deploy, &confirmed.unwrap_or_default()),
             CommandKind::ControlStack(control) => self.record_doomed_volumes(&control.action),
             _ => {}
+        }
+        if before.services().count() < services {
+            self.count_event("ModeChanged");
         }
         if !admitted.adopted.is_empty() {
             self.count_event("DataAdopted");
@@ -315,7 +362,11 @@ impl SimCluster {
                 .filter_map(|one| state.volumes().node_with_paths(&one.spec))
                 .any(|node| state.node(node).is_none());
             let is_second = known.is_second && !is_lost;
-            let files = Checkout { version: known.version + 3, crashes: false, is_second, ..known };
+            // A change of mode could be refused.
+            let seed = state.service_by_name(&skein_compose::service_name(PROJECT, "seed"));
+            let seed_is_job = seed.is_some_and(|seed| seed.spec.mode.is_job());
+            let files =
+                Checkout { version: known.version + 3, crashes: false, is_second, seed_is_job, ..known };
             self.project.moves_home = is_lost;
             let line = self.compose(files, ComposeCommand::Up { with_tools, accepts_change: true });
             self.project.moves_home = false;

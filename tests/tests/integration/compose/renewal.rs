@@ -1,0 +1,60 @@
+//! Tests that the masters change modes, rerun services and restart dependents as a part of one deployment.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use skein_proto::v1::{
+    DeployStackRequest, DeployedChange, RenewalOptions, stack_service_client::StackServiceClient,
+};
+
+use super::Shop;
+
+impl Shop {
+    /// The sorted names of the services that an upload of the file updates.
+    async fn updated_by_upload(&self, request: DeployStackRequest) -> Result<Vec<String>> {
+        let request = DeployStackRequest { compose: Some(self.upload(&["compose.yaml"])?), ..request };
+        let mut stacks = StackServiceClient::new(self.cluster.client.master(0));
+        let deployment =
+            stacks.deploy_stack(request).await?.into_inner().deployment.context("no deployment")?;
+        let updated = deployment.services.into_iter().filter(|one| one.change() == DeployedChange::Updated);
+        let mut names: Vec<_> = updated.map(|one| one.name).collect();
+        names.sort();
+        Ok(names)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rejected_deployment_does_not_remove_a_service_whose_mode_changes() -> Result<()> {
+    const GLOBAL: &str = "{ image: 'a:1', deploy: { mode: global } }";
+    let shop = Shop::up("db: { image: 'a:1' }, web: { image: 'a:1' }").await?;
+    shop.succeeds("compose stop web").await?;
+    let before = shop.cluster.client.service("shop_web").await?.id;
+    shop.write(&format!("db: {GLOBAL}, web: {GLOBAL}"))?;
+    shop.fails("compose up -d", "shop_db: spec.mode cannot be changed").await?;
+    assert_eq!(shop.succeeds("compose --dry-run up -d web").await?, "shop_web would be recreated\n");
+    assert_eq!(shop.cluster.client.service("shop_web").await?.id, before);
+
+    assert_eq!(shop.succeeds("compose up -d web").await?, "shop_web being removed\nshop_web created\n");
+    shop.cluster.containers_running(2).await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upload_reruns_services_and_restarts_dependents_only_on_request() -> Result<()> {
+    const DEPENDENTS: &str = "web: { image: 'a:1', depends_on: { db: { restart: true } } }, \
+        edge: { image: 'a:1', depends_on: { web: { restart: true } } }, worker: { image: 'a:1', depends_on: [db] }";
+    let shop = Shop::up(&format!("db: {{ image: 'a:1' }}, {DEPENDENTS}")).await?;
+    shop.write(&format!("db: {{ image: 'a:1', command: new }}, seed: {{ image: 'a:1' }}, {DEPENDENTS}"))?;
+    shop.cluster.engine("n1")?.set_faults(|faults| faults.exit_after = Some((Duration::from_secs(1), 0)));
+    shop.succeeds("compose up seed").await?;
+
+    let plain = DeployStackRequest { validate_only: true, ..Default::default() };
+    assert_eq!(shop.updated_by_upload(plain).await?, ["shop_db"]);
+    let renewal = Some(RenewalOptions { rerun_exited: true, restart_dependents: true, ..Default::default() });
+    let request = DeployStackRequest { renewal, request_id: "release".to_owned(), ..Default::default() };
+    for attempt in ["first attempt", "retry"] {
+        let updated = shop.updated_by_upload(request.clone()).await?;
+        assert_eq!(updated, ["shop_db", "shop_edge", "shop_seed", "shop_web"], "{attempt}");
+    }
+    shop.cluster.stop().await
+}
