@@ -1,7 +1,7 @@
 //! The kinds of storage that a mount can have, and what Skein does with each.
 //!
 //! Invariant: [`Storage`] is derived, and never stored or sent. Every match on it lists all variants, so the compiler
-//! shows each decision that a new one needs. The state machine uses these answers, so changing one for an existing
+//! shows each question that a new one raises. The state machine uses these answers, so changing one for an existing
 //! mount requires a feature level.
 //!
 //! See `docs/design/data.md` for the rationale.
@@ -54,7 +54,8 @@ pub enum Storage {
     Snapshot,
     /// A read-only project path that is copied to each node that needs it.
     ReadOnlyCopy,
-    /// A writable project file outside a volume, as version 0.4 deployed it.
+    /// A writable project file outside a volume, as version 0.4 deployed it. Current mounts also pass through this
+    /// form: in the Compose reader until their paths are resolved, and in the agent once it has bound a single file.
     LooseFile,
     /// A writable host path.
     HostData,

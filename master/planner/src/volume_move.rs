@@ -69,13 +69,13 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
         let must_stop = has_project_data(&service.spec) || !own.is_empty();
         user = user.or(running.next().map(AsRef::as_ref).filter(|_| must_stop));
         check_service(state, service, from, request)?;
-        let (anonymous, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from).partition(|data| {
+        let (movable, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from).partition(|data| {
             data.kind.storage().is_some_and(Storage::can_move)
                 && !own.is_empty()
                 && moves_anonymous(state, to)
         });
         check_left_data(state, service, &left, request)?;
-        volumes.extend(anonymous.into_iter().map(|data| data.source));
+        volumes.extend(movable.into_iter().map(|data| data.source));
         for (replica, _) in own {
             // A finished run can have mounts that its owner no longer has.
             volumes.extend(
@@ -154,7 +154,8 @@ fn check_home_paths(state: &ClusterState, service: &Service, to: NodeId) -> Resu
     let (spec, volumes) = (&service.spec, state.volumes());
     let moved = || spec.container.mounts.iter().filter_map(Mount::home_volume);
     let left = volumes.home_mounts().find(|(name, mount, home)| {
-        !(mount.storage().can_move() || home.travels)
+        !mount.storage().can_move()
+            && !home.travels
             && home.project.stack == spec.stack()
             && volumes.node_of(&home.project) != Some(to)
             && (*name == spec.name || moved().any(|own| sources_overlap(&own.path, &home.path)))

@@ -295,15 +295,17 @@ fn adoptions(
     }
     let unknown =
         found.iter().filter(|one| one.evidence != CopyEvidence::Tracked || !one.of.mount.storage().pins());
-    let adopt = |KnownCopies { of, .. }: &KnownCopies<'_>| FoundData {
-        service: data_owner(state, service).spec.name.clone(),
-        slot: *slot,
-        node,
-        kind: DataKind::of(of.mount),
-        source: of.source.clone(),
-        target: of.mount.target.clone(),
+    let adopt = |KnownCopies { of, .. }: &KnownCopies<'_>| {
+        Some(FoundData {
+            service: data_owner(state, service).spec.name.clone(),
+            slot: *slot,
+            node,
+            kind: DataKind::of(of.mount)?,
+            source: of.source.clone(),
+            target: of.mount.target.clone(),
+        })
     };
-    Ok(unknown.map(adopt).collect())
+    Ok(unknown.filter_map(adopt).collect())
 }
 
 pub(super) fn names(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> String {

@@ -21,13 +21,27 @@ pub enum DataKind {
 }
 
 impl DataKind {
-    /// The kind of the record for one of a service's `data_mounts`.
+    /// The kind of the record for a mount's data; `None` = it never gets one.
     #[must_use]
-    pub fn of(mount: &Mount) -> Self {
-        if mount.storage().is_volume() { Self::Volume } else { Self::BindMount }
+    pub fn of(mount: &Mount) -> Option<Self> {
+        match mount.storage() {
+            Storage::NamedVolume | Storage::WritableCopy | Storage::HomeData => Some(Self::Volume),
+            Storage::AnonymousVolume => Some(Self::AnonymousVolume),
+            Storage::HostData | Storage::LooseFile => Some(Self::BindMount),
+            Storage::DeviceVolume
+            | Storage::NetworkVolume
+            | Storage::HomeView
+            | Storage::Snapshot
+            | Storage::ReadOnlyCopy
+            | Storage::HostView
+            | Storage::SystemPath
+            | Storage::Memory
+            | Storage::Unprotected => None,
+        }
     }
 
-    /// The storage whose rules apply to a record, which can outlive its mount. `None` = no container mounts it.
+    /// The closest storage for a record, which can outlive its mount. A loose file looks like host data here, although
+    /// backups omit it. `None` = no container mounts it.
     #[must_use]
     pub const fn storage(self) -> Option<Storage> {
         match self {

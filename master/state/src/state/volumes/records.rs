@@ -176,7 +176,8 @@ impl<'a> VolumeIndex<'a> {
         };
         let reported = &instance.observed.volumes;
         let mounts = names.spec.container.mounts.iter().filter(|mount| holds_data(instance, mount));
-        let mounts = mounts.map(|mount| (DataKind::of(mount), names.fill(&mount.source), &mount.target));
+        let mounts =
+            mounts.filter_map(|mount| Some((DataKind::of(mount)?, names.fill(&mount.source), &mount.target)));
         let anonymous = reported.iter().filter(|volume| volume.anonymous);
         let anonymous =
             anonymous.map(|volume| (DataKind::AnonymousVolume, volume.name.clone(), &volume.target));

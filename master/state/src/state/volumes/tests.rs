@@ -1,6 +1,6 @@
 //! Tests the queries that combine several stored collections.
 
-use skein_common::service::{MountKind, MountOptions};
+use skein_common::service::{MountKind, MountOptions, ProjectMembership, STACK_LABEL};
 
 use super::*;
 use crate::{
@@ -42,10 +42,12 @@ fn a_shared_volume_keeps_the_backup_of_a_removed_user() {
 fn a_location_has_the_first_reason_that_applies() {
     let mut cluster = Cluster::new(1);
     cluster.state.level = FeatureLevel::NEWEST;
-    let mut spec = replicated("db", 1);
+    let mut spec = replicated("shop_db", 1);
+    spec.labels.insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    spec.container.change_options(|options| options.project = Some(ProjectMembership::default()));
     let (source, target, options) = ("/srv/db".to_owned(), "/data".to_owned(), MountOptions::default());
     spec.container.mounts.push(Mount { kind: MountKind::Bind, source, target, read_only: false, options });
-    let (db, slot) = (cluster.create(spec), Slot::Number(1));
+    let (db, slot) = (cluster.create(spec.clone()), Slot::Number(1));
     let locate = |state: &ClusterState| {
         [LocationQuery::Current, LocationQuery::Stored, LocationQuery::LastUsed]
             .map(|query| state.volumes().locate(db, slot, query))
@@ -61,4 +63,9 @@ fn a_location_has_the_first_reason_that_applies() {
     cluster.state.volumes.set_pin((db, slot), other);
     let pinned = Some(DataLocation { node: other, reason: LocationReason::Pin });
     assert_eq!(locate(&cluster.state), [running, pinned, pinned]);
+
+    spec.backup = Some(Box::default());
+    cluster.update(db, spec);
+    let unpinned = Some(DataLocation { node, reason: LocationReason::UnpinnedRecord });
+    assert_eq!(locate(&cluster.state), [running, unpinned, pinned]);
 }
