@@ -11,9 +11,10 @@ work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
 umask 022
 
-mkdir -p "$work/$name/man1" "$2"
+mkdir -p "$work/$name"/{man1,proto/skein/v1} "$2"
 install -m 755 "$1/skein" "$work/$name/"
 install -m 644 "$root"/LICENSE-* "$root/docs/reference/compose.schema.json" "$work/$name/"
+install -m 644 "$root"/proto/skein/v1/*.proto "$work/$name/proto/skein/v1/"
 "$1/skein" manual "$work/$name/man1"
 "$root/packaging/licenses.sh" texts skein-cli >"$work/$name/libraries.txt"
 if tar --version | grep GNU >/dev/null; then owner=(--owner=0 --group=0); else owner=(--uid 0 --gid 0); fi

@@ -100,6 +100,7 @@ fill() {
     "$binaries/skein" completions zsh >"$prefix/share/zsh/site-functions/_skein"
     "$binaries/skein" completions fish >"$prefix/share/fish/vendor_completions.d/skein.fish"
     install -m 644 "$root/docs/reference/compose.schema.json" "$prefix/share/skein/"
+    install -D -m 644 -t "$prefix/share/skein/proto/skein/v1" "$root"/proto/skein/v1/*.proto
     "$here/licenses.sh" texts "${crates[@]}" | gzip -9n >"$prefix/share/doc/skein/libraries.gz"
     cp -r "$root"/{README.md,CHANGELOG.md,SECURITY.md,docs,examples} "$prefix/share/doc/skein/"
     # Regardless of the umask of the checkout.

@@ -33,7 +33,7 @@ if [ "${1:-}" = --uninstall ]; then
         systemctl disable --now skein-network.socket $units 2>/dev/null || true
     fi
     (cd "$here" && find bin lib share -type f) | while read -r file; do rm -f "$root$prefix/$file"; done
-    rm -rf "$root$prefix/share/doc/skein"
+    rm -rf "$root$prefix/share/doc/skein" "$root$prefix/share/skein/proto"
     rm -f "$root/etc/needrestart/conf.d/skein.conf"
     rmdir "$root$prefix/share/skein/providers" "$root$prefix/share/skein" 2>/dev/null || true
     if has_systemd; then systemctl daemon-reload; fi

@@ -50,6 +50,7 @@ said="$(systemd-analyze verify skein-{master,agent,network,tunnel}.service skein
 [ -z "$said" ] || fail "systemd-analyze: $said"
 man --where skein-service-ps skein-master-run skein-agent-run skein-volumes >/dev/null || fail "manual pages are missing"
 bash -c '. /usr/share/bash-completion/completions/skein && complete -p skein' >/dev/null || fail "bash completion"
+[ -s /usr/share/skein/proto/skein/v1/service.proto ] || fail "the .proto files are missing"
 
 step "start a cluster with the settings of the package"
 systemctl enable --quiet --now skein-master skein-agent

@@ -29,6 +29,7 @@ if grep -w proptest "${list[@]}"; then exit 1; fi
 
 tar -xzf "$("$packaging/build-cli.sh" tree/bin cli)" -C cli
 cli/skein-cli-*/skein --version
+for protos in tree/share/skein/proto cli/skein-cli-*/proto; do diff -r "$packaging/../proto/skein" "$protos/skein"; done
 
 [[ "$(MAX_GLIBC=2.17 "$packaging/build.sh" all tree/bin rejected 2>&1)" = *"error: "*"require glibc $glibc"* ]]
 cc -static -x c -o tree/bin/skein-agent - <<<'int main(void) { return 0; }'
