@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 	"google.golang.org/grpc/status"
@@ -51,7 +52,11 @@ func connect(masters string) (*grpc.ClientConn, error) {
 	}
 	all := manual.NewBuilderWithScheme("skein")
 	all.InitialState(resolver.State{Addresses: addresses})
-	options := []grpc.DialOption{grpc.WithResolvers(all), grpc.WithDefaultServiceConfig(serviceConfig)}
+	// A master that loses power does not close its connections. Only an unacknowledged ping reveals it.
+	pings := keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second, PermitWithoutStream: true}
+	options := []grpc.DialOption{
+		grpc.WithResolvers(all), grpc.WithDefaultServiceConfig(serviceConfig), grpc.WithKeepaliveParams(pings),
+	}
 	if ca := os.Getenv("SKEIN_CA"); ca != "" {
 		tls, err := credentials.NewClientTLSFromFile(ca, masterName)
 		if err != nil {

@@ -24,6 +24,8 @@ from skein.v1 import service_pb2_grpc
 
 SERVICE_CONFIG = pathlib.Path(__file__).with_name("service-config.json").read_text()
 MASTER_NAME = "api.skein"
+# In seconds. Long enough for keepalive to close a dead connection, and for the retry on another master.
+CALL_TIMEOUT = 30
 
 
 def connect(masters):
@@ -34,6 +36,13 @@ def connect(masters):
         # which masters of the first release reject.
         ("grpc.default_authority", MASTER_NAME),
         ("grpc.ssl_target_name_override", MASTER_NAME),
+        # A master that loses power does not close its connections. Only an unacknowledged ping reveals it.
+        ("grpc.keepalive_time_ms", 10_000),
+        ("grpc.keepalive_timeout_ms", 5_000),
+        ("grpc.keepalive_permit_without_calls", 1),
+        # By default, gRPC waits a minute for the acknowledgment, and throttles the pings of an idle watch.
+        ("grpc.http2.ping_timeout_ms", 5_000),
+        ("grpc.http2.max_pings_without_data", 0),
     ]
     if ca := os.environ.get("SKEIN_CA"):
         credentials = grpc.composite_channel_credentials(
@@ -55,7 +64,7 @@ def once(write, request):
     request.request_id = str(uuid.uuid4())
     for attempt in range(3):
         try:
-            return write(request, timeout=10).service
+            return write(request, timeout=CALL_TIMEOUT).service
         except grpc.RpcError as error:
             if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or attempt == 2:
                 raise
@@ -65,7 +74,7 @@ def change_image(services, name, image):
     """Return the changed service, and whether it had another image before."""
     container = api.ContainerSpec(image=image)
     try:
-        known = services.GetService(api.GetServiceRequest(service=name), timeout=10).service
+        known = services.GetService(api.GetServiceRequest(service=name), timeout=CALL_TIMEOUT).service
     except grpc.RpcError as error:
         if error.code() is not grpc.StatusCode.NOT_FOUND:
             raise
