@@ -39,8 +39,8 @@
 #   tests/setup.sh compose     Docker Compose from conda-forge, which a test compares with skein compose
 #   tests/setup.sh traefik     Traefik from conda-forge, which a test runs with its Docker provider
 #   tests/setup.sh faketime    the library that fakes the clock of a test's processes, unpacked there too
-#   tests/setup.sh clients     gRPC for Python and Go, and buf, for the examples of the API: from PyPI and from Debian's
-#                               packages, unpacked there too; and grpcurl from conda-forge
+#   tests/setup.sh clients     gRPC for Python, Node.js and Go, and buf, for the examples of the API: from PyPI, npm and
+#                               Debian's packages, unpacked there too; and grpcurl, through micromamba or else Go
 #   tests/setup.sh rivals       HAProxy, nginx, wrk and h2load, installed when root, otherwise only reported; their
 #                               services are not started
 #
@@ -701,8 +701,16 @@ ensure_grpcurl() {
     local folder
     folder="$(target_folder)/tools/grpcurl"
     [ ! -x "$folder/bin/grpcurl" ] || return 0
-    have micromamba || die "please install micromamba, or put grpcurl at $folder/bin/grpcurl"
-    install_from_conda "$folder" grpcurl
+    if have micromamba; then
+        install_from_conda "$folder" grpcurl
+    else
+        # Debian has no package, and its Go 1.19 is too old for the current release.
+        ensure_go_client
+        say "compiling grpcurl into $folder"
+        GOROOT="${folder%/*}/go/goroot" GOPATH="$folder" GOBIN="$folder/bin" CGO_ENABLED=0 \
+            "${folder%/*}/go/goroot/bin/go" install -modcacherw github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9 \
+            || die "cannot compile grpcurl: install micromamba, or put grpcurl at $folder/bin/grpcurl"
+    fi
 }
 
 # Debian 12 has only version 1.
@@ -763,6 +771,17 @@ ensure_python_client() {
     fi
     rm -f "$output"
 }
+
+ensure_node_client() {
+    local folder
+    folder="$(target_folder)/tools/grpc-js"
+    ensure_command npm npm
+    [ ! -e "$folder/package-lock.json" ] || return 0
+    say "installing gRPC for Node.js into $folder"
+    npm install --prefix "$folder" --loglevel error --ignore-scripts --no-audit @grpc/grpc-js@1 @grpc/proto-loader@0.8 >/dev/null
+}
+
+ensure_clients() { ensure_python_client; ensure_node_client; ensure_go_client; ensure_grpcurl; }
 
 # Debian has the compiler and the sources of gRPC; Go's own registry is not needed. The cache makes the test quick.
 ensure_go_client() {
@@ -830,7 +849,7 @@ case "${1:-all}" in
     all)
         ensure_packages; ensure_daemon; ensure_images; ensure_postgres; ensure_registry; ensure_busybox; ensure_nginx
         ensure_alertmanager; ensure_prometheus; ensure_faketime; ensure_node; ensure_chromium
-        ensure_python_client; ensure_go_client; ensure_stand_ins; ensure_nextest; ensure_machines; ensure_sshd ;;
+        ensure_clients; ensure_stand_ins; ensure_nextest; ensure_machines; ensure_sshd ;;
     docker) ensure_packages; ensure_daemon ;;
     images) ensure_images ;;
     postgres) ensure_postgres ;;
@@ -846,7 +865,7 @@ case "${1:-all}" in
     alertmanager) ensure_alertmanager ;;
     prometheus) ensure_prometheus ;;
     faketime) ensure_faketime ;;
-    clients) ensure_python_client; ensure_go_client; ensure_grpcurl ;;
+    clients) ensure_clients ;;
     machines) ensure_machines ;;
     servers) ensure_servers ;;
     databases) ensure_databases ;;

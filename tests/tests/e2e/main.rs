@@ -12,6 +12,7 @@ mod autoscale;
 mod backup_holders;
 mod chat;
 mod ci_example;
+mod clients;
 mod cluster;
 mod commands;
 mod configs;
@@ -151,6 +152,8 @@ fn slow_setup_tests() -> Vec<MachineTest> {
 
 fn example_tests() -> Vec<MachineTest> {
     tests![
+        clients::the_examples_keep_calling_and_watching_through_a_silent_leader,
+        manual::grpcurl::three_masters_serve_every_call_of_the_page,
         examples::jobs_complete_before_their_dependents_start,
         examples::a_scheduled_job_can_be_listed_triggered_and_suspended,
         examples::probes_control_readiness_and_restarts,

@@ -6,6 +6,7 @@
 pub mod addresses;
 pub mod api;
 pub mod backup;
+pub mod grpcurl;
 pub mod lost_masters;
 pub mod migration;
 pub mod nodes;
