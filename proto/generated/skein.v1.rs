@@ -21205,6 +21205,507 @@ pub mod network_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A request with several steps.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Operation {
+    /// Unique in the cluster. Empty in a preview.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Currently always restore-node.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// Name of the node.
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    /// It has succeeded if every step has succeeded or was skipped.
+    #[prost(enumeration = "OperationState", tag = "4")]
+    pub state: i32,
+    /// Why it was canceled.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+    /// Each step is listed after those that it waits for.
+    #[prost(message, repeated, tag = "6")]
+    pub steps: ::prost::alloc::vec::Vec<OperationStep>,
+    /// When it was requested.
+    #[prost(message, optional, tag = "7")]
+    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Unset until all steps have finished.
+    #[prost(message, optional, tag = "8")]
+    pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// The restore of one replica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OperationStep {
+    /// Name of the replica, such as db.1.
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    /// The positions, from 0, of the steps that must finish first. Their failure does not prevent this step.
+    #[prost(uint32, repeated, tag = "2")]
+    pub after: ::prost::alloc::vec::Vec<u32>,
+    /// A finished step never changes its state.
+    #[prost(enumeration = "OperationState", tag = "3")]
+    pub state: i32,
+    /// Why the step did not succeed, or why a waiting step has no backup.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+    /// Empty if the replica has no backup. The step then fails, unless other steps restore all of its data.
+    #[prost(string, tag = "5")]
+    pub backup_id: ::prost::alloc::string::String,
+    /// When that backup was taken. Later writes are lost.
+    #[prost(message, optional, tag = "6")]
+    pub backup_created_at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Name of the node that receives the data. Empty until the step starts.
+    #[prost(string, tag = "7")]
+    pub node: ::prost::alloc::string::String,
+    /// ID of its task in ListVolumeTasks. Empty until the step starts.
+    #[prost(string, tag = "8")]
+    pub task_id: ::prost::alloc::string::String,
+    /// Set while the agent reports progress.
+    #[prost(message, optional, tag = "9")]
+    pub progress: ::core::option::Option<VolumeProgress>,
+    /// Where replaced data was kept, and which files or attributes were not restored.
+    #[prost(string, repeated, tag = "10")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestoreNodeRequest {
+    /// Name or ID of the lost node. Required.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Name or ID of the node that receives all data. Default: `node` if it is up, and otherwise the scheduler's choice.
+    #[prost(string, tag = "2")]
+    pub to_node: ::prost::alloc::string::String,
+    /// Restore the latest backups as of this time. Default: the latest backups.
+    #[prost(message, optional, tag = "3")]
+    pub at: ::core::option::Option<::prost_types::Timestamp>,
+    /// Restore the backups of the cluster with this ID. Default: this cluster.
+    #[prost(string, tag = "4")]
+    pub from_cluster: ::prost::alloc::string::String,
+    /// Idempotency key. A retry returns the same operation for as long as that is listed.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Return a preview with the steps and their backups, and change nothing. It does not check where the replicas fit.
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RestoreNodeResponse {
+    /// The operation, or its preview.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+    /// One message for each other replica that has new volumes although backups of earlier ones exist.
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetOperationRequest {
+    /// ID, or unique ID prefix, of the operation. Required.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetOperationResponse {
+    /// The operation.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+}
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListOperationsRequest {}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListOperationsResponse {
+    /// Latest first.
+    #[prost(message, repeated, tag = "1")]
+    pub operations: ::prost::alloc::vec::Vec<Operation>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CancelOperationRequest {
+    /// ID, or unique ID prefix, of the operation. Required.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CancelOperationResponse {
+    /// The operation after the call.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+}
+/// The state of an operation or of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum OperationState {
+    /// Not used.
+    Unspecified = 0,
+    /// The step has not started, or the operation is a preview.
+    Waiting = 1,
+    /// It is in progress.
+    Running = 2,
+    /// It has finished. Restored replicas may still be starting.
+    Succeeded = 3,
+    /// The step was no longer necessary.
+    Skipped = 4,
+    /// The step, or at least one step of the operation, has failed.
+    Failed = 5,
+    /// The step, or at least one step of the operation, was canceled.
+    Canceled = 6,
+}
+impl OperationState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "OPERATION_STATE_UNSPECIFIED",
+            Self::Waiting => "OPERATION_STATE_WAITING",
+            Self::Running => "OPERATION_STATE_RUNNING",
+            Self::Succeeded => "OPERATION_STATE_SUCCEEDED",
+            Self::Skipped => "OPERATION_STATE_SKIPPED",
+            Self::Failed => "OPERATION_STATE_FAILED",
+            Self::Canceled => "OPERATION_STATE_CANCELED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OPERATION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "OPERATION_STATE_WAITING" => Some(Self::Waiting),
+            "OPERATION_STATE_RUNNING" => Some(Self::Running),
+            "OPERATION_STATE_SUCCEEDED" => Some(Self::Succeeded),
+            "OPERATION_STATE_SKIPPED" => Some(Self::Skipped),
+            "OPERATION_STATE_FAILED" => Some(Self::Failed),
+            "OPERATION_STATE_CANCELED" => Some(Self::Canceled),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod operation_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Starts and follows operations: requests with several steps, which the masters finish even if the caller disconnects
+    /// or the leader changes. Requires version 0.7 on all masters.
+    #[derive(Debug, Clone)]
+    pub struct OperationServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> OperationServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> OperationServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            OperationServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Restores the replicas of a lost node from their backups, dependencies first. The operation is canceled if the node
+        /// returns. For a new node with the name of a lost one, it restores the replicas that still lack their data. While the
+        /// operation is running, the same request returns it, and one with other options fails with FAILED_PRECONDITION.
+        pub async fn restore_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/RestoreNode", request.into_request()).await
+        }
+        /// Returns an operation with its progress. Poll it until `finished_at` is set.
+        pub async fn get_operation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOperationResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/GetOperation", request.into_request()).await
+        }
+        /// Lists the running operations, and the last 20 that have finished.
+        pub async fn list_operations(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOperationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOperationsResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/ListOperations", request.into_request()).await
+        }
+        /// Cancels the unfinished steps, except that a replica which has already moved still loads its dump. Does not wait for
+        /// them, and has no effect if the operation has finished.
+        pub async fn cancel_operation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelOperationResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/CancelOperation", request.into_request()).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod operation_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with OperationServiceServer.
+    #[async_trait]
+    pub trait OperationService: std::marker::Send + std::marker::Sync + 'static {
+        /// Restores the replicas of a lost node from their backups, dependencies first. The operation is canceled if the node
+        /// returns. For a new node with the name of a lost one, it restores the replicas that still lack their data. While the
+        /// operation is running, the same request returns it, and one with other options fails with FAILED_PRECONDITION.
+        async fn restore_node(
+            &self,
+            request: tonic::Request<super::RestoreNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreNodeResponse>,
+            tonic::Status,
+        >;
+        /// Returns an operation with its progress. Poll it until `finished_at` is set.
+        async fn get_operation(
+            &self,
+            request: tonic::Request<super::GetOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOperationResponse>,
+            tonic::Status,
+        >;
+        /// Lists the running operations, and the last 20 that have finished.
+        async fn list_operations(
+            &self,
+            request: tonic::Request<super::ListOperationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOperationsResponse>,
+            tonic::Status,
+        >;
+        /// Cancels the unfinished steps, except that a replica which has already moved still loads its dump. Does not wait for
+        /// them, and has no effect if the operation has finished.
+        async fn cancel_operation(
+            &self,
+            request: tonic::Request<super::CancelOperationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelOperationResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Starts and follows operations: requests with several steps, which the masters finish even if the caller disconnects
+    /// or the leader changes. Requires version 0.7 on all masters.
+    #[derive(Debug)]
+    pub struct OperationServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> OperationServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for OperationServiceServer<T>
+    where
+        T: OperationService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            let server = crate::unary::Server {
+                accept_compression: self.accept_compression_encodings,
+                send_compression: self.send_compression_encodings,
+                max_decoding_size: self.max_decoding_message_size,
+                max_encoding_size: self.max_encoding_message_size,
+            };
+            match req.uri().path() {
+                "/skein.v1.OperationService/RestoreNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restore_node(it, req)))
+                }
+                "/skein.v1.OperationService/GetOperation" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_operation(it, req)))
+                }
+                "/skein.v1.OperationService/ListOperations" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::list_operations(it, req)))
+                }
+                "/skein.v1.OperationService/CancelOperation" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::cancel_operation(it, req)))
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for OperationServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "skein.v1.OperationService";
+    impl<T> tonic::server::NamedService for OperationServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Owner {
     /// What the name refers to.
@@ -23945,12 +24446,14 @@ pub struct DeployStackRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RenewalOptions {
-    /// Removes a service whose mode changes, and creates it again. It keeps its named volumes, but not its anonymous ones.
-    /// The call fails with FAILED_PRECONDITION and the type IMMUTABLE if the service is running, IN_USE if one of its runs
-    /// is, and BUSY if a container is starting, stopping or unreachable. Requires version 0.7 on all masters.
+    /// Removes a service whose mode changes, and creates it again. It keeps its named volumes; its anonymous ones are
+    /// deleted later, as after any removal. The call fails with FAILED_PRECONDITION and the type IMMUTABLE if the service is
+    /// running, IN_USE if one of its runs is, and BUSY during a recovery or if a container is starting, stopping or
+    /// unreachable. Requires version 0.7 on all masters.
     #[prost(bool, tag = "1")]
     pub change_modes: bool,
-    /// Starts the services and jobs that have exited again, even if their specs are unchanged. Ignored during a recovery.
+    /// Starts the services and jobs that have exited again, even if their specs are unchanged, or they were still running
+    /// when plan_etag was computed. Set request_id, or a retry can run a job again. Ignored during a recovery.
     #[prost(bool, tag = "2")]
     pub rerun_exited: bool,
     /// Restarts a running service if the deployment replaces or restarts one of its running restart_dependencies.

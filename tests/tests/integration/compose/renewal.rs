@@ -7,7 +7,7 @@ use skein_proto::v1::{
     DeployStackRequest, DeployedChange, RenewalOptions, stack_service_client::StackServiceClient,
 };
 
-use super::Shop;
+use super::{Shop, wait_for};
 
 impl Shop {
     /// The sorted names of the services that an upload of the file updates.
@@ -55,6 +55,29 @@ async fn an_upload_reruns_services_and_restarts_dependents_only_on_request() -> 
     for attempt in ["first attempt", "retry"] {
         let updated = shop.updated_by_upload(request.clone()).await?;
         assert_eq!(updated, ["shop_db", "shop_edge", "shop_seed", "shop_web"], "{attempt}");
+    }
+    shop.cluster.stop().await
+}
+
+/// The CLI takes the same steps with masters before 0.7.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_cli_takes_all_steps_itself_if_a_mode_change_must_wait_for_a_container() -> Result<()> {
+    const WEB: &str = "web: { image: 'a:1', depends_on: { db: { restart: true } } }";
+    let shop = Shop::up(&format!("db: {{ image: 'a:1' }}, {WEB}")).await?;
+    let (engine, others) = (shop.cluster.engine("n1")?, format!("seed: {{ image: 'a:1' }}, {WEB}"));
+    shop.write(&format!("db: {{ image: 'a:1' }}, probe: {{ image: 'missing:1' }}, {others}"))?;
+    engine.set_faults(|faults| faults.exit_after = Some((Duration::from_secs(1), 0)));
+    shop.succeeds("compose up seed").await?;
+    engine.remove_image("missing:1");
+    engine.set_faults(|faults| (faults.exit_after, faults.pull) = (None, Some("no such host".to_owned())));
+    shop.succeeds("apply -f compose.yaml --name shop --detach --resolve-image never").await?;
+    wait_for(&shop, "{{.Service}}={{.State}}", "probe=created").await?;
+
+    let probe = "probe: { image: 'a:1', deploy: { mode: global } }";
+    shop.write(&format!("db: {{ image: 'a:1', command: new }}, {probe}, {others}"))?;
+    let printed = shop.succeeds("compose up -d").await?;
+    for change in ["probe being removed", "probe created", "seed updated", "web updated"] {
+        assert!(printed.contains(change), "{printed}");
     }
     shop.cluster.stop().await
 }

@@ -337,7 +337,7 @@ pub async fn submit(
         )
     {
         match Box::pin(apply::start(app, stack, &known, options, Some(renewal.clone()))).await {
-            // A service that changes its mode still has a container to stop, which one command cannot wait for.
+            // A change of mode must wait for a container to stop or a recovery to finish, which one command cannot do.
             Err(Failure::Refused(why)) if why.is_busy => {}
             result => return result,
         }

@@ -1,11 +1,12 @@
 //! Deployments that create a service with data again, in another mode.
 
-use skein_common::service::ServiceMode;
+use skein_common::service::{RestartCondition, ServiceMode};
 use skein_master_state::{invariant, workloads::lifecycle::StackCommand};
 
 use super::*;
 
-fn as_job(spec: ServiceSpec) -> ServiceSpec {
+fn as_job(mut spec: ServiceSpec) -> ServiceSpec {
+    spec.restart.condition = RestartCondition::OnFailure;
     ServiceSpec { mode: ServiceMode::Job { completions: 1, parallelism: 1 }, ..spec }
 }
 

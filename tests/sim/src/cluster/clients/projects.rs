@@ -63,6 +63,10 @@ impl SimCluster {
     pub(in crate::cluster) fn compose(&mut self, files: Checkout, command: ComposeCommand) -> Option<String> {
         let with_tools =
             matches!(command, ComposeCommand::Up { with_tools: true, .. } | ComposeCommand::Run(Part::Tools));
+        let files = Checkout {
+            seed_is_job: self.fixed_seed_mode().map_or(files.seed_is_job, |mode| mode.is_job()),
+            ..files
+        };
         let stack = self.read_project(files, with_tools)?;
         let rerun = StartOptions { rerun: true, ..StartOptions::default() };
         let result = match command {
@@ -101,6 +105,15 @@ impl SimCluster {
         let refusal = result.err().map(|why| format!(", which is refused: {why}"));
         self.count_event(if refusal.is_some() { "ComposeRefused" } else { "ComposeAccepted" });
         Some(format!("compose {command:?} with {files}{}", refusal.unwrap_or_default()))
+    }
+
+    /// The seed's mode, if the masters cannot change it now. The CLI's fallback for that case is not simulated.
+    fn fixed_seed_mode(&self) -> Option<ServiceMode> {
+        let state = &self.raft.state;
+        let seed = state.service_by_name(&skein_compose::service_name(PROJECT, "seed"))?;
+        let is_busy =
+            state.recovery().is_some() || state.instances_of(seed.id).any(|one| one.occupies().is_some());
+        (is_busy || !state.supports(Capability::DeploymentRenewal)).then_some(seed.spec.mode)
     }
 
     fn read_project(&mut self, files: Checkout, with_tools: bool) -> Option<Stack> {
@@ -362,11 +375,7 @@ impl SimCluster {
                 .filter_map(|one| state.volumes().node_with_paths(&one.spec))
                 .any(|node| state.node(node).is_none());
             let is_second = known.is_second && !is_lost;
-            // A change of mode could be refused.
-            let seed = state.service_by_name(&skein_compose::service_name(PROJECT, "seed"));
-            let seed_is_job = seed.is_some_and(|seed| seed.spec.mode.is_job());
-            let files =
-                Checkout { version: known.version + 3, crashes: false, is_second, seed_is_job, ..known };
+            let files = Checkout { version: known.version + 3, crashes: false, is_second, ..known };
             self.project.moves_home = is_lost;
             let line = self.compose(files, ComposeCommand::Up { with_tools, accepts_change: true });
             self.project.moves_home = false;
