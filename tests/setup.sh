@@ -781,7 +781,7 @@ ensure_node_client() {
     npm install --prefix "$folder" --loglevel error --ignore-scripts --no-audit @grpc/grpc-js@1 @grpc/proto-loader@0.8 >/dev/null
 }
 
-ensure_clients() { ensure_python_client; ensure_node_client; ensure_go_client; ensure_grpcurl; }
+ensure_clients() { ensure_python_client; ensure_node_client; ensure_go_client; }
 
 # Debian has the compiler and the sources of gRPC; Go's own registry is not needed. The cache makes the test quick.
 ensure_go_client() {
@@ -849,7 +849,8 @@ case "${1:-all}" in
     all)
         ensure_packages; ensure_daemon; ensure_images; ensure_postgres; ensure_registry; ensure_busybox; ensure_nginx
         ensure_alertmanager; ensure_prometheus; ensure_faketime; ensure_node; ensure_chromium
-        ensure_clients; ensure_stand_ins; ensure_nextest; ensure_machines; ensure_sshd ;;
+        ensure_clients; ensure_stand_ins; ensure_nextest; ensure_machines; ensure_sshd
+        (ensure_grpcurl) || say "grpcurl is missing, so the tests that use it will fail" ;;
     docker) ensure_packages; ensure_daemon ;;
     images) ensure_images ;;
     postgres) ensure_postgres ;;
@@ -865,7 +866,7 @@ case "${1:-all}" in
     alertmanager) ensure_alertmanager ;;
     prometheus) ensure_prometheus ;;
     faketime) ensure_faketime ;;
-    clients) ensure_clients ;;
+    clients) ensure_clients; ensure_grpcurl ;;
     machines) ensure_machines ;;
     servers) ensure_servers ;;
     databases) ensure_databases ;;

@@ -78,7 +78,7 @@ func once(write func(ctx context.Context, requestID string) (*api.Service, error
 		return nil, err
 	}
 	for attempt := 1; ; attempt++ {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 		service, err := write(ctx, fmt.Sprintf("%x", random))
 		cancel()
 		switch status.Code(err) {

@@ -167,7 +167,12 @@ impl Masters {
     }
 }
 
-/// Opens TLS connections. With tonic's feature `tls-ring`, you can use `Endpoint::tls_config` instead.
+/// Opens TLS connections. With tonic's feature `tls-ring`, you can delete this type, and use an `https://` endpoint:
+///
+/// ```text
+/// let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)).domain_name("api.skein");
+/// endpoint.tls_config(tls)?.connect_lazy()
+/// ```
 #[derive(Clone)]
 struct MasterConnector(TlsConnector);
 

@@ -12,25 +12,13 @@ use skein_tests::{
 const START: &str = "Start the masters and agents";
 const CHECKS: &str = include_str!("grpcurl.sh");
 
-/// Only records the requested machines. The tests in `pools.rs` boot them.
-const PROVIDER: &str = r#"#!/bin/sh
-case $SKEIN_ACTION in
-create) echo "$SKEIN_NODE" >>/mnt/created ;;
-list) echo '{"nodes": []}' ;;
-esac
-"#;
-
 pub async fn three_masters_serve_every_call_of_the_page() -> Result<()> {
     let machines = MachineSet::new()?;
     fs::copy(tools::unpacked("grpcurl/bin/grpcurl", "clients")?, machines.shared().join("grpcurl"))?;
-    fs::write(machines.shared().join("my-cloud"), PROVIDER)?;
     let servers =
         [("n1", 1), ("n2", 2), ("n3", 3)].map(|(name, number)| machines.add_without_skein(name, number));
     let servers = try_join_all(servers).await?;
-    let install = format!(
-        "ln -sf {BINARIES}/skein{{,-master,-agent,-volumes}} {SHARED}/grpcurl /usr/bin/
-        install -D -t /etc/skein/providers {SHARED}/my-cloud"
-    );
+    let install = format!("ln -sf {BINARIES}/skein{{,-master,-agent,-volumes}} {SHARED}/grpcurl /usr/bin/");
     try_join_all(servers.iter().map(|server| server.run(&install))).await?;
     try_join_all(servers.iter().map(|server| server.load_images("sample"))).await?;
     let first = &servers[0];
@@ -42,6 +30,7 @@ pub async fn three_masters_serve_every_call_of_the_page() -> Result<()> {
     page.follow(START, first).await?;
     first.run(&format!("mv cluster.key {SHARED}")).await?;
     let daemons = page.next(START)?;
+    let provider = page.next("A node pool")?.replace("/var/log", SHARED);
     for (number, server) in (1..).zip(&servers) {
         server.run(&format!("cp -p {SHARED}/cluster.key .")).await?;
         let own = daemons
@@ -49,6 +38,7 @@ pub async fn three_masters_serve_every_call_of_the_page() -> Result<()> {
             .replace("--name n1", &format!("--name n{number}"))
             .replace("address 10.0.0.1", &format!("address {}", server.address()));
         own.run(server).await?;
+        provider.run(server).await?;
     }
 
     page.export(&machines.shared().join("page"))?;

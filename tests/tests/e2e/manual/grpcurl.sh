@@ -8,7 +8,7 @@ if [ -e session ]; then . ./session; fi
 
 # show HEADING NUMBER: runs a block in its own shell, because this one ignores `set -e` inside a condition.
 show() { bash -e -o pipefail "/mnt/page/$1/$2" && touch "/mnt/page/$1/$2.done"; }
-# is FILTER COMMAND...: whether the filter accepts the list of the command's JSON messages.
+# is FILTER COMMAND...: collects the command's JSON output in an array, and succeeds if the jq filter returns true.
 is() { "${@:2}" | tee /dev/stderr | jq --exit-status --slurp "$1"; }
 prints() { "${@:2}" | tee /dev/stderr | grep -E "$1"; }
 eventually() {
@@ -65,7 +65,7 @@ check_files() {
 check_alert_and_pool() {
     show 'An alert' 1
     show 'A node pool' 1
-    eventually grep burst- /mnt/created
+    eventually grep burst- /mnt/my-cloud.log
     eventually is 'any(.[0].alerts[]; .labels.alertname == "ManyReplicas" and .firedAt and .receivers == ["ops"])' \
         show 'An alert' 2
 }
