@@ -2,6 +2,8 @@
 //!
 //! Invariant: a reason is stored and sent as the name of its variant. Scripts match on these names, and masters of
 //! different versions must store the same events, so a released variant is never renamed.
+//!
+//! See `golden/events.rs` in `master/state` for the released names, which each release must extend.
 
 use std::fmt;
 

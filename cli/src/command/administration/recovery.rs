@@ -2,6 +2,7 @@
 //!
 //! See `skein-master restore` for the restore itself. The masters decide what happens to each instance.
 
+use skein_common::event::EventReason;
 use skein_output::{OutputFormat, text};
 use skein_proto::v1::{RecoveryAction, RecoveryFinding, Severity};
 
@@ -94,7 +95,7 @@ async fn finish(app: &App, discard: bool) -> Result<(), Failure> {
     if was_open {
         // After a rebuild, this event says that volume backups wait for a confirmation.
         let events = app.api.events("cluster", 20).await.unwrap_or_default();
-        let finished = events.iter().rfind(|one| one.reason == "RecoveryFinished");
+        let finished = events.iter().rfind(|one| one.reason == EventReason::RecoveryFinished.as_str());
         if let Some(event) = finished.filter(|one| one.severity() == Severity::Warning) {
             app.terminal.print_stderr(&format!("warning: {}", event.message));
         }
