@@ -107,6 +107,8 @@ id!(/// A service.
     ServiceId);
 id!(/// A config; its content never changes.
     ConfigId);
+id!(/// A request with several steps, such as the restore of a node.
+    OperationId);
 id!(/// A pool of nodes.
     PoolId);
 id!(/// A backup, restore, copy, prune or verification of volumes.

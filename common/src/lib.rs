@@ -38,7 +38,8 @@ pub mod time;
 
 pub use error::{FieldViolation, Violations};
 pub use id::{
-    ClusterId, ConfigId, InstanceId, NodeId, PoolId, ServiceId, SessionId, SilenceId, VolumeTaskId,
+    ClusterId, ConfigId, InstanceId, NodeId, OperationId, PoolId, ServiceId, SessionId, SilenceId,
+    VolumeTaskId,
 };
 pub use resources::Resources;
 pub use revision::Revision;

@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use skein_proto::v1::{self, PortSpec, service_service_client::ServiceServiceClient};
+use skein_proto::v1::{self, PortSpec, operation_service_client::OperationServiceClient};
 
 use crate::{
     client::{reason, spec::service, writer::BackgroundWriter},
@@ -202,10 +202,12 @@ impl UpgradeRun {
 
     /// Makes a call that requires the latest feature level.
     async fn use_new_feature(&self, master: usize) -> Result<(), tonic::Status> {
-        let mut spec = service("latest-level").replicas(0).build();
-        spec.restart.get_or_insert_default().only_servers = true;
-        let request = v1::CreateServiceRequest { spec: Some(spec), ..Default::default() };
-        ServiceServiceClient::new(self.cluster.client.master(master)).create_service(request).await.map(drop)
+        let request = v1::RestoreNodeRequest { node: "missing".to_owned(), ..Default::default() };
+        match OperationServiceClient::new(self.cluster.client.master(master)).restore_node(request).await {
+            // No node is lost here. The masters look for it only once the level allows the call.
+            Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
+            response => response.map(drop),
+        }
     }
 
     /// Checks that an upgraded master rejects a new feature, and reports what the upgrade is waiting for.

@@ -10,6 +10,8 @@ mod backup;
 pub mod catalog;
 pub mod coverage;
 pub mod holders;
+pub mod node_restore;
+mod operations;
 mod orphans;
 pub mod removal;
 mod replication;
@@ -76,13 +78,14 @@ pub struct Transition {
 /// How a call to an agent ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StepResult {
-    Done { snapshots: Vec<Snapshot>, warnings: Vec<String> },
+    Done { snapshots: Vec<Snapshot>, warnings: Vec<String>, moved_aside: Vec<String> },
     Failed { reason: String, unchanged: bool },
     Replicated(BackupHolders),
 }
 
 impl VolumePlanner {
-    /// The next transition of an existing task, or the start of one that others depend on. `id` names a new task.
+    /// The next transition of an existing task or operation, or the start of a task that others depend on. `id` names
+    /// a new task.
     #[must_use]
     pub fn next(&self, id: VolumeTaskId) -> Option<Transition> {
         let mut active: Vec<_> = self.tasks.active().collect();
@@ -90,6 +93,7 @@ impl VolumePlanner {
         self.adopt_orphan(id)
             .or_else(|| self.submit(id, VolumeWork::Replicate, self.due_replication()?).ok())
             .or_else(|| active.into_iter().find_map(|task| self.advance(task)))
+            .or_else(|| self.advance_operations(id))
     }
 
     /// Queues a task.
@@ -108,19 +112,19 @@ impl VolumePlanner {
     #[must_use]
     pub fn report(&self, id: VolumeTaskId, version: u32, result: StepResult) -> Option<Transition> {
         let task = self.tasks.get(id).filter(|task| task.version == version && task.is_active())?;
-        let (snapshots, mut warnings) = match (result, &task.work, task.step) {
+        let (snapshots, mut warnings, moved_aside) = match (result, &task.work, task.step) {
             (_, VolumeWork::Copy(_), TaskStep::Deleting) => return Some(self.finish_copy(task)),
             (StepResult::Replicated(holders), ..) => {
                 return Some(self.enter(task, TaskStep::Succeeded, vec![VolumeEffect::Replicated(holders)]));
             }
-            (StepResult::Done { snapshots, warnings }, ..) => (snapshots, warnings),
+            (StepResult::Done { snapshots, warnings, moved_aside }, ..) => (snapshots, warnings, moved_aside),
             (StepResult::Failed { reason, unchanged }, ..) => {
                 // An earlier attempt may have changed the data.
                 return Some(self.abort(task, TaskStep::Failed, &reason, unchanged && task.attempts <= 1));
             }
         };
-        if let Some(reason) = self.obstacle(task) {
-            return Some(self.fail(task, &reason));
+        if let Some(end) = self.interrupt(task) {
+            return Some(end);
         }
         let mut next = match (&task.work, task.step) {
             (VolumeWork::Backup { service, slot, fresh_start }, _) => {
@@ -159,6 +163,7 @@ impl VolumePlanner {
             let message = format!("{} of {}: {}", task.work.name(), task.target, warnings.join("; "));
             next.update.effects.push(VolumeEffect::Skipped { service, message: shortened(&message) });
         }
+        next.add_step_notes(id, &moved_aside, &warnings);
         Some(next)
     }
 
@@ -178,8 +183,8 @@ impl VolumePlanner {
     }
 
     fn advance(&self, task: &VolumeTask) -> Option<Transition> {
-        if let Some(reason) = self.obstacle(task) {
-            return Some(self.fail(task, &reason));
+        if let Some(end) = self.interrupt(task) {
+            return Some(end);
         }
         if task.deadline <= self.now {
             let limit = self.limit(task, task.step).as_secs();
@@ -212,6 +217,14 @@ impl VolumePlanner {
                 let next = self.put(VolumeTask { attempts: task.attempts + 1, ..task.clone() }, Vec::new());
                 Some(Transition { calls_agent: true, ..next })
             }
+        }
+    }
+
+    /// Ends a task that is no longer wanted, or cannot continue.
+    fn interrupt(&self, task: &VolumeTask) -> Option<Transition> {
+        match self.cancellation_of(task) {
+            Some(reason) => self.cancel(task.id, &reason),
+            None => Some(self.fail(task, &self.obstacle(task)?)),
         }
     }
 
@@ -355,6 +368,7 @@ impl VolumePlanner {
 
     fn put(&self, task: VolumeTask, effects: Vec<VolumeEffect>) -> Transition {
         let mut next = self.record(effects);
+        next.update.effects.extend(self.conclude_step(&task));
         next.update.task = Some(Arc::new(VolumeTask { version: task.version + 1, ..task }));
         next
     }

@@ -10,6 +10,7 @@ mod copy;
 mod forget;
 mod list;
 mod locate;
+mod operations;
 mod replica;
 mod restore;
 mod tasks;

@@ -12,10 +12,11 @@ use skein_proto::v1::{
     event_service_server::EventServiceServer, image_service_server::ImageServiceServer,
     instance_service_server::InstanceServiceServer, join_service_server::JoinServiceServer,
     metrics_service_server::MetricsServiceServer, network_service_server::NetworkServiceServer,
-    node_service_server::NodeServiceServer, owner_service_server::OwnerServiceServer,
-    pool_service_server::PoolServiceServer, secret_service_server::SecretServiceServer,
-    service_service_server::ServiceServiceServer, stack_service_server::StackServiceServer,
-    usage_service_server::UsageServiceServer, volume_service_server::VolumeServiceServer,
+    node_service_server::NodeServiceServer, operation_service_server::OperationServiceServer,
+    owner_service_server::OwnerServiceServer, pool_service_server::PoolServiceServer,
+    secret_service_server::SecretServiceServer, service_service_server::ServiceServiceServer,
+    stack_service_server::StackServiceServer, usage_service_server::UsageServiceServer,
+    volume_service_server::VolumeServiceServer,
 };
 use tonic::{codec::CompressionEncoding, server::NamedService};
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -70,6 +71,7 @@ pub(super) fn api_routes(api: &Arc<Api>, bytes: usize, health: HealthServer<impl
         OwnerServiceServer up to bytes;
         BackupServiceServer up to bytes;
         VolumeServiceServer up to bytes;
+        OperationServiceServer up to bytes;
         ClusterKeyServiceServer up to bytes;
     }
     let agents = AgentServiceServer::from_arc(api.clone())
@@ -109,6 +111,7 @@ pub(super) const SERVICES: &[&str] = &[
     <StackServiceServer<Api> as NamedService>::NAME,
     <BackupServiceServer<Api> as NamedService>::NAME,
     <VolumeServiceServer<Api> as NamedService>::NAME,
+    <OperationServiceServer<Api> as NamedService>::NAME,
     <ClusterKeyServiceServer<Api> as NamedService>::NAME,
     <AgentServiceServer<Api> as NamedService>::NAME,
 ];

@@ -66,6 +66,8 @@ pub enum VolumeError {
     OtherCluster { name: String, cluster: String },
     #[error("no volume task has a unique ID that starts with {0}; run skein volume tasks to list them")]
     NoTask(String),
+    #[error("no operation has a unique ID that starts with {0}; run skein operation ls to list them")]
+    NoOperation(String),
     /// The planner has rejected or ended a task.
     #[error("{0}")]
     Rejected(String),
@@ -85,7 +87,7 @@ pub(super) fn parts(error: &VolumeError) -> ErrorParts {
         VolumeError::NotSurveyed { .. } => (Code::Unavailable, "NODES_NOT_REPORTED"),
         VolumeError::Lost { .. } => (Code::Unavailable, "VOLUME_TASK_LOST"),
         VolumeError::Failed { .. } => (Code::FailedPrecondition, "VOLUME_TASK_FAILED"),
-        VolumeError::NoTask(_) => (Code::NotFound, "NOT_FOUND"),
+        VolumeError::NoTask(_) | VolumeError::NoOperation(_) => (Code::NotFound, "NOT_FOUND"),
         VolumeError::NoBackup { .. } | VolumeError::OtherCluster { .. } => (Code::NotFound, "NO_BACKUP"),
         VolumeError::Stopping => (Code::Unavailable, "STOPPING"),
         VolumeError::OldAgent { .. }

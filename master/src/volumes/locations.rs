@@ -6,13 +6,13 @@ use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use skein_common::NodeId;
-use skein_master_planner::volume_move;
+use skein_master_planner::{volume_move, volume_tasks::coverage::unclaimed_host_paths};
 use skein_master_state::{
     AgentCapability, ClusterState, CommandKind,
     state::volumes::HostPath,
     storage::{
         data_locations::{DataCommand, VolumeMove},
-        volume_tasks::{CopyWork, VolumeEffect, VolumeWork},
+        volume_tasks::{CopyWork, RestoreWork, VolumeEffect, VolumeWork},
     },
 };
 use skein_proto::v1::{self, volume_task::Task};
@@ -77,6 +77,28 @@ impl LeaderVolumes {
         let queries = stream::iter(request.node_ids).map(|id| timeout(SURVEY_TIMEOUT, query(id)));
         let responses: Vec<_> = queries.buffer_unordered(CONCURRENT_SURVEYS).collect().await;
         v1::SurveyStorageResponse { nodes: responses.into_iter().flatten().flatten().collect() }
+    }
+
+    /// Rejects a node that has files in a host path that the restore would claim.
+    pub async fn check_vacant(&self, restore: &RestoreWork, node: NodeId) -> Result<(), VolumeError> {
+        let state = self.store.snapshot();
+        let paths = unclaimed_host_paths(&state, restore, node);
+        if paths.is_empty() {
+            return Ok(());
+        }
+        let queries =
+            paths.into_iter().map(|source| v1::StorageQuery { source, ..Default::default() }).collect();
+        let survey =
+            self.survey(v1::SurveyStorageRequest { queries, node_ids: vec![node.to_string()] }).await;
+        let node = state.node_name(node);
+        let report = survey.nodes.first().ok_or_else(|| VolumeError::NotSurveyed { node: node.clone() })?;
+        report.found.iter().find(|one| one.has_data).map_or(Ok(()), |taken| {
+            Err(VolumeError::Rejected(format!(
+                "{node} already has files in {}: move them away, or choose another node with --to NODE; if all nodes \
+                 share that path, list it in x-skein.data.shared",
+                taken.source
+            )))
+        })
     }
 
     /// Copies the volumes, and then switches their replicas in one command.

@@ -89,6 +89,11 @@ impl LeaderVolumes {
             }
             return Ok(done);
         }
+        if let VolumeWork::Restore(restore) = &task.work
+            && restore.backup.is_some()
+        {
+            return self.check_vacant(restore, task.node).await.map(|()| v1::VolumeTaskResult::default());
+        }
         // A restore needs only read access, and an agent of version 0.2 can open a repository only by listing it.
         let opens = self.is_current(task.node) && !matches!(task.work, VolumeWork::Restore(_));
         if opens {
@@ -123,9 +128,18 @@ pub(super) fn result(
         Ok(done) => {
             let transferred = done.backups.first().filter(|_| task.step != TaskStep::Opening);
             let warnings = transferred.map(|backup| backup.warnings.clone()).unwrap_or_default();
-            StepResult::Done { snapshots: done.backups.iter().map(snapshot).collect(), warnings }
+            StepResult::Done {
+                snapshots: done.backups.iter().map(snapshot).collect(),
+                warnings,
+                moved_aside: done.moved_aside.clone(),
+            }
         }
-        Err(VolumeError::Lost { .. } | VolumeError::Unreachable { .. } | VolumeError::Stopping) => {
+        Err(
+            VolumeError::Lost { .. }
+            | VolumeError::NotSurveyed { .. }
+            | VolumeError::Unreachable { .. }
+            | VolumeError::Stopping,
+        ) => {
             return None;
         }
         Err(error) => {
@@ -233,6 +247,7 @@ fn back_up(
 
 fn prune(planner: &VolumePlanner, service: &Service) -> Option<v1::PruneVolumeBackups> {
     let keep = planner.state.backup_policy(service)?.keep;
+    let steps = planner.tasks.active_operations().flat_map(|operation| &operation.steps);
     Some(v1::PruneVolumeBackups {
         service: service.spec.name.clone(),
         forget: false,
@@ -246,6 +261,7 @@ fn prune(planner: &VolumePlanner, service: &Service) -> Option<v1::PruneVolumeBa
             .tasks
             .active()
             .filter_map(|task| Some(task.work.source()?.id.clone()))
+            .chain(steps.filter_map(|step| Some(step.backup()?.id.clone())))
             .collect(),
     })
 }

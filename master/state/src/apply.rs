@@ -223,6 +223,7 @@ impl ApplyContext<'_> {
         }
         let node = Arc::new(node);
         self.state.put_node(node.clone());
+        volume_tasks::on_node_changed(self, &node);
         self.changes.push(StateChange::Node { node, deleted: false });
     }
 

@@ -185,6 +185,8 @@ capabilities! {
         TokensInCommands,
     }
     SEVENTH {
+        /// The masters store and finish operations with several steps.
+        Operations,
         /// A deployment can change modes, rerun services and restart dependents.
         DeploymentRenewal,
     }

@@ -2,5 +2,6 @@
 
 pub mod backup_holders;
 pub mod data_locations;
+pub mod operations;
 pub mod volume_backups;
 pub mod volume_tasks;

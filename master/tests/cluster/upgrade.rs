@@ -102,7 +102,7 @@ async fn users_and_secrets_require_all_masters_to_be_upgraded() {
     let deployment = v1::DeployStackRequest { stack: "shop".to_owned(), ..Default::default() };
     let refused = StackServiceClient::new(root(folder, 1)).deploy_stack(deployment).await.unwrap_err();
     assert!(is_final(&refused) && refused.message().contains("to run 0.4"), "{refused}");
-    assert_eq!((mixed.level, mixed.supported_level), (1, 6));
+    assert_eq!((mixed.level, mixed.supported_level), (1, 7));
     assert_eq!(mixed.upgrade_waits_for, "m3 runs an earlier version: upgrade it");
 
     let earlier = masters.remove(LAST);
@@ -113,7 +113,7 @@ async fn users_and_secrets_require_all_masters_to_be_upgraded() {
     eventually(async || set_secret(root(folder, 1)).await.ok()).await;
     eventually(async || set_user(root(folder, 3)).await.ok()).await;
     let upgraded = status().await;
-    assert_eq!((upgraded.level, upgraded.upgrade_waits_for), (6, String::new()));
+    assert_eq!((upgraded.level, upgraded.upgrade_waits_for), (7, String::new()));
     for master in masters {
         master.halt().await;
     }

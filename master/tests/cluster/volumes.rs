@@ -1,6 +1,7 @@
 //! Backups and copies of volumes: scripted agents save and restore, while the leader stops, moves and starts replicas.
 
 mod names;
+mod operations;
 mod tasks;
 
 use std::{

@@ -25,6 +25,7 @@ const ELSEWHERE: &[&str] = &[
     "BackupService/",
     "ClusterKeyService/",
     "VolumeService/",
+    "OperationService/",
 ];
 
 /// Returns whether `found` contains everything in `wanted`. Items of a list may be at any position, and null means

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use futures_util::{future::BoxFuture, future::join_all};
-use skein_master_state::{Command, FeatureLevel, command::required_level};
+use skein_master_state::{Capability, Command, FeatureLevel, command::required_level};
 use tokio::time::timeout;
 
 use super::{ProposeError, Store, StoreInner, UpgradeBlocker, propose::LEADER_TIMEOUT};
@@ -95,9 +95,21 @@ impl Store {
         if self.allows(&command) {
             return Ok(command);
         }
-        let needed = required_level(&fitted);
+        Err(self.needs_upgrade(required_level(&fitted)).await)
+    }
+
+    /// Rejects a request whose commands would be rejected, before they are known.
+    pub async fn require(&self, capability: Capability) -> Result<(), ProposeError> {
+        self.0.formed().await;
+        if self.snapshot().supports(capability) {
+            return Ok(());
+        }
+        Err(self.needs_upgrade(capability.level()).await)
+    }
+
+    async fn needs_upgrade(&self, needed: FeatureLevel) -> ProposeError {
         let obstacle = obstacle(&self.versions().await, needed, self.0.upgrade_delay);
-        Err(ProposeError::NeedsUpgrade { version: needed.version(), obstacle })
+        ProposeError::NeedsUpgrade { version: needed.version(), obstacle }
     }
 }
 

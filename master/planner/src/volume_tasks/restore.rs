@@ -253,6 +253,7 @@ impl VolumePlanner {
         };
         let (step, mut effects) = match task.step {
             TaskStep::Queued => return self.start_restore(task, restore, backup),
+            TaskStep::Opening => return self.enter(task, TaskStep::Queued, Vec::new()),
             TaskStep::Stopping if backup.volumes.is_empty() => {
                 (TaskStep::Starting, self.release(task, restore))
             }

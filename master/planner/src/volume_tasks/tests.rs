@@ -2,6 +2,7 @@
 
 mod holders;
 mod implicit_policy;
+mod lost_nodes;
 mod origins;
 mod uncovered_data;
 
@@ -104,7 +105,7 @@ impl Leader {
     fn respond(&mut self, step: TaskStep) {
         let planner = self.planner();
         let task = planner.tasks.active().find(|task| task.step == step).unwrap();
-        let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new() };
+        let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new(), moved_aside: Vec::new() };
         self.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
     }
 
@@ -382,7 +383,11 @@ fn a_failover_ignores_a_backup_from_the_future() {
     leader.submit(VolumeWork::Restore(work), leader.runs_on(service).unwrap()).unwrap();
     let planner = leader.planner();
     let task = planner.tasks.active().find(|task| task.step == TaskStep::Opening).unwrap();
-    let done = StepResult::Done { snapshots: vec![from_the_future(), snapshot()], warnings: Vec::new() };
+    let done = StepResult::Done {
+        snapshots: vec![from_the_future(), snapshot()],
+        warnings: Vec::new(),
+        moved_aside: Vec::new(),
+    };
     let next = planner.report(task.id, task.version, done).unwrap().update.task.unwrap();
     assert!(
         matches!(&next.work, VolumeWork::Restore(work) if work.backup == Some(snapshot().source())),
@@ -435,7 +440,7 @@ fn a_late_response_does_not_complete_the_next_step() {
     leader.deploy(nightly("db", "data"));
     let opening = leader.planner().tasks.active().next().unwrap().clone();
     assert_eq!(leader.complete(TaskStep::Opening), ["backup saving"]);
-    let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new() };
+    let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new(), moved_aside: Vec::new() };
     assert_eq!(leader.planner().report(opening.id, opening.version, done), None);
 }
 

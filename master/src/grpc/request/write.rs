@@ -163,7 +163,7 @@ pub fn adapt_to_cluster(state: &ClusterState, spec: &mut Arc<ServiceSpec>) {
 }
 
 /// Hashes domain values rather than wire messages, because their maps are ordered and their defaults are filled in.
-fn fingerprint(body: &impl Serialize) -> u64 {
+pub fn fingerprint(body: &impl Serialize) -> u64 {
     skein_msgpack::to_vec(body).map_or(0, |bytes| fnv1a(&bytes))
 }
 

@@ -9,7 +9,7 @@ use skein_master_planner::{
     node_loss::other_node,
     volume_tasks::{
         catalog::Snapshot,
-        coverage::{omissions, unclaimed_host_paths},
+        coverage::omissions,
         restore_request::{RestoreError, RestoreRequest, check_node},
     },
 };
@@ -63,7 +63,7 @@ pub(super) async fn restore(
             let (work, others) =
                 decode(&request)?.replace(state, &current_call::caller(), replica, &backup, node.id)?;
             others.iter().for_each(|other| current_call::record_changed_object(|| other.name.clone()));
-            check_vacant(leader, &node, unclaimed_host_paths(state, &work, node.id)).await?;
+            leader.volumes.check_vacant(&work, node.id).await?;
             (VolumeWork::Restore(work), others)
         }
         None => (extract(leader, service, &backup, &request, node.id).await?, Vec::new()),
@@ -124,27 +124,6 @@ async fn resolve_replicas(
     }
     request.from_replica = resolve_backup_target(leader, state, &request.from_replica).await?;
     Ok(())
-}
-
-/// Rejects a node that has files in one of these host paths.
-async fn check_vacant(leader: &LeaderServices, node: &Node, paths: Vec<String>) -> Result<(), VolumeError> {
-    if paths.is_empty() {
-        return Ok(());
-    }
-    let queries = paths.into_iter().map(|source| v1::StorageQuery { source, ..Default::default() }).collect();
-    let survey = leader
-        .volumes
-        .survey(v1::SurveyStorageRequest { queries, node_ids: vec![node.id.to_string()] })
-        .await;
-    let node = &node.description.name;
-    let report = survey.nodes.first().ok_or_else(|| VolumeError::NotSurveyed { node: node.clone() })?;
-    report.found.iter().find(|one| one.has_data).map_or(Ok(()), |taken| {
-        Err(VolumeError::Rejected(format!(
-            "{node} already has files in {}: move them away, or choose another node with --to NODE; if all nodes share \
-             that path, list it in x-skein.data.shared",
-            taken.source
-        )))
-    })
 }
 
 fn decode(request: &RestoreVolumeBackupRequest) -> Result<RestoreRequest<'_>, CallError> {

@@ -25,7 +25,10 @@ use super::{Actor, AutoscaleStep, Command, CommandKind, NetworkCommand, PoolChan
 use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
-    storage::{data_locations::DataCommand, volume_tasks::VolumeWork},
+    storage::{
+        data_locations::DataCommand,
+        volume_tasks::{VolumeEffect, VolumeUpdate, VolumeWork},
+    },
     workloads::lifecycle::StackAction,
 };
 
@@ -200,8 +203,11 @@ fn level_of_access(command: &AccessCommand) -> FeatureLevel {
     }
 }
 
-const fn level_of_volume_work(work: Option<&VolumeWork>) -> FeatureLevel {
-    match work {
+fn level_of_volume_update(update: &VolumeUpdate) -> FeatureLevel {
+    if update.effects.iter().any(|effect| matches!(effect, VolumeEffect::Operation(_))) {
+        return FeatureLevel::SEVENTH;
+    }
+    match update.task.as_ref().map(|task| &task.work) {
         Some(VolumeWork::Replicate | VolumeWork::Forget { .. }) => FeatureLevel::SIXTH,
         _ => FeatureLevel::THIRD,
     }
@@ -213,7 +219,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         CommandKind::RunOneOff { one_off, .. } if one_off.spec.is_some() => {
             one_off.spec.iter().map(|spec| level_of_spec(spec)).fold(FeatureLevel::FIFTH, Ord::max)
         }
-        CommandKind::VolumeTask(update) => level_of_volume_work(update.task.as_ref().map(|task| &task.work)),
+        CommandKind::VolumeTask(update) => level_of_volume_update(update),
         CommandKind::Data(DataCommand::Recreate(_)) => FeatureLevel::SIXTH,
         CommandKind::Image(crate::workloads::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
         CommandKind::SetOwner { kind: _, name: _, stacks: _ } | CommandKind::Image(_) => FeatureLevel::THIRD,

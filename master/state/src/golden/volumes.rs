@@ -1,13 +1,14 @@
 //! Volume backup commands, and a state with every kind of volume backup data.
 
-use skein_common::{NodeId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
+use skein_common::{NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
 
 use super::golden;
 use crate::{
-    ClusterState, Command, CommandKind,
-    command::Actor,
+    ClusterState, Command, CommandKind, FeatureLevel,
+    command::{Actor, required_level},
     invariant,
     storage::{
+        operations::{NodeRestore, Operation, OperationKind, OperationState, OperationStep, StepWork},
         volume_backups::{StopCause, VolumeChange, VolumeCommand},
         volume_tasks::{
             BackupSource, CopyWork, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork,
@@ -153,4 +154,42 @@ fn tasks_load() {
     let bytes = golden("volume_state", 2, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!((loaded.volume_tasks(), loaded.volumes.retained().len()), (cluster.state.volume_tasks(), 1));
+}
+
+#[test]
+fn operations_load() {
+    use OperationState::{Canceled, Failed, Running, Skipped, Succeeded, Waiting};
+    let mut cluster = Cluster::new(1);
+    let (service, node, text) = (ServiceId::from_random(31), cluster.node("n1"), || "text".to_owned());
+    let backup = Some(BackupSource { id: text(), created_at: Some(EPOCH), volumes: vec![text()] });
+    let step = |state| OperationStep {
+        target: text(),
+        work: StepWork::Restore { service, slot: Slot::Number(1), backup: backup.clone() },
+        after: vec![0],
+        state,
+        task: Some(VolumeTaskId::from_random(1)),
+        node: Some(node),
+        message: text(),
+        notes: vec![text()],
+    };
+    let operation = Operation {
+        id: OperationId::from_random(1),
+        kind: OperationKind::RestoreNode(NodeRestore { node, is_rebuilt: true, to: Some(node) }),
+        target: text(),
+        fingerprint: u64::MAX,
+        steps: [Waiting, Running, Succeeded, Skipped, Failed, Canceled].map(step).into(),
+        canceled: Some(text()),
+        created_at: EPOCH,
+        finished_at: Some(EPOCH),
+    };
+    let effects = vec![VolumeEffect::Operation(operation.clone().into())];
+    let kind = CommandKind::VolumeTask(VolumeUpdate { effects, ..VolumeUpdate::default() });
+    let expected = vec![Command::by(Actor::User, kind.clone())];
+    assert_eq!(required_level(&expected[0]), FeatureLevel::SEVENTH);
+    let bytes = golden("operation_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Vec<Command>>(&bytes).expect("commands load"), expected);
+    cluster.accept(kind);
+    let bytes = golden("operation_state", 1, &skein_msgpack::to_vec(&cluster.state).expect("encodes"));
+    let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
+    assert_eq!(loaded.volume_tasks().operation(operation.id), Some(&operation));
 }

@@ -28,7 +28,7 @@ use crate::{
     feature_level::FeatureLevel,
     owners::{NameKind, Owner},
     scaling::sizing::{NodePressure, ServiceSizing},
-    storage::{volume_backups::ReplicaBackups, volume_tasks::VolumeTask},
+    storage::{operations::Operation, volume_backups::ReplicaBackups, volume_tasks::VolumeTask},
     workloads::{
         deployments::Deployment,
         handovers::{Frontend, Handover},
@@ -98,6 +98,8 @@ pub(super) struct Stored {
     volume_tasks: Vec<Arc<VolumeTask>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     volume_sequence: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    operations: Vec<Arc<Operation>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     data: Vec<(DataOwner, Vec<DataRecord>)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -176,6 +178,7 @@ impl From<ClusterState> for Stored {
             backups: volumes.backups,
             retained_volumes: volumes.retained_volumes,
             volume_tasks: state.volume_tasks.all().cloned().collect(),
+            operations: state.volume_tasks.operations.values().cloned().collect(),
             volume_sequence: Some(state.volume_tasks.sequence).filter(|sequence| *sequence > 0),
         }
     }
@@ -230,6 +233,7 @@ impl From<Stored> for ClusterState {
         state.removed_images.extend(stored.removed_images);
         state.removals.extend(stored.removals);
         state.volume_tasks.tasks.extend(stored.volume_tasks.into_iter().map(|task| (task.id, task)));
+        state.volume_tasks.operations.extend(stored.operations.into_iter().map(|one| (one.id, one)));
         state.volume_tasks.sequence = stored.volume_sequence.unwrap_or_default();
         let demand = stored.demand.into_iter();
         state.demand.extend(demand.map(|(service, demand)| ((service, demand.metric.clone()), demand)));

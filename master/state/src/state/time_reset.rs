@@ -140,6 +140,9 @@ impl ClusterState {
         edit_shared(&mut self.volume_tasks.tasks, |task| {
             reset.period(&mut task.created_at, [&mut task.deadline]);
         });
+        edit_shared(&mut self.volume_tasks.operations, |operation| {
+            reset.past(operation.finished_at.iter_mut().chain([&mut operation.created_at]));
+        });
         edit_shared(&mut self.acme.hosts, |host| {
             reset.deadlines(host.failure.as_mut().map(|one| &mut one.retry_at));
         });

@@ -57,6 +57,15 @@ impl ReplicaBackups {
     }
 }
 
+/// The backup that a task reads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSource {
+    pub id: String,
+    pub created_at: Option<Timestamp>,
+    /// Empty if the backup is the output of a command.
+    pub volumes: Vec<String>,
+}
+
 /// Consecutive failures of backups or restores.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupFailure {

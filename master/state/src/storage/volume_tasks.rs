@@ -9,12 +9,15 @@ use std::{sync::Arc, time::Duration};
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use skein_common::{NodeId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
+use skein_common::{NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
 
-use crate::storage::{backup_holders::BackupHolders, volume_backups::VolumeCommand};
+pub use crate::storage::volume_backups::BackupSource;
+use crate::storage::{backup_holders::BackupHolders, operations::Operation, volume_backups::VolumeCommand};
 
 /// The number of finished backups, restores and copies that are kept.
 const HISTORY: usize = 100;
+/// The number of finished operations that are kept. Each may have a step for every replica of a node.
+const OPERATION_HISTORY: usize = 20;
 /// Longer than the interval between prunes, which is measured from the previous one.
 const PRUNES_KEPT_FOR: Duration = Duration::from_hours(48);
 
@@ -87,15 +90,6 @@ pub struct RestoreWork {
     pub lost: Option<NodeId>,
 }
 
-/// The backup that a task reads.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupSource {
-    pub id: String,
-    pub created_at: Option<Timestamp>,
-    /// Empty if the backup is the output of a command.
-    pub volumes: Vec<String>,
-}
-
 /// Copies a volume to a new one through the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyWork {
@@ -113,7 +107,8 @@ pub struct CopyWork {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TaskStep {
     Queued,
-    /// An agent opens the repository and lists the replica's backups.
+    /// An agent opens the repository and lists the replica's backups. For a restore whose backup is known, it instead
+    /// checks that the host paths are vacant.
     Opening,
     /// Waits until the replicas have stopped.
     Stopping,
@@ -240,14 +235,17 @@ pub enum VolumeEffect {
         node: NodeId,
         volume: String,
     },
+    /// Stores a new operation, or the next version of one.
+    Operation(Arc<Operation>),
 }
 
-/// The active tasks, and a bounded history.
+/// The active tasks and operations, and a bounded history.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VolumeTasks {
     /// The number of updates so far. It rejects updates that are duplicated, late, or from a deposed leader.
     pub sequence: u64,
     pub(crate) tasks: OrdMap<VolumeTaskId, Arc<VolumeTask>>,
+    pub(crate) operations: OrdMap<OperationId, Arc<Operation>>,
 }
 
 impl VolumeTasks {
@@ -290,5 +288,42 @@ impl VolumeTasks {
             }
         }
         self.tasks.insert(task.id, task);
+    }
+
+    #[must_use]
+    pub fn operation(&self, id: OperationId) -> Option<&Operation> {
+        self.operations.get(&id).map(|operation| &**operation)
+    }
+
+    pub fn operations(&self) -> impl Iterator<Item = &Operation> {
+        self.operations.values().map(|operation| &**operation)
+    }
+
+    pub fn active_operations(&self) -> impl Iterator<Item = &Operation> {
+        self.operations().filter(|operation| operation.is_active())
+    }
+
+    pub(crate) fn put_operation(&mut self, operation: Arc<Operation>) {
+        if !operation.is_active() {
+            let mut finished: Vec<_> =
+                self.operations().filter_map(|old| Some((old.finished_at?, old.id))).collect();
+            finished.sort();
+            for (_, id) in finished.into_iter().rev().skip(OPERATION_HISTORY - 1) {
+                self.operations.remove(&id);
+            }
+        }
+        self.operations.insert(operation.id, operation);
+    }
+
+    /// Cancels the active operations for which there is a reason. The leader then ends their steps.
+    pub(crate) fn cancel_operations(&mut self, reason: impl Fn(&Operation) -> Option<String>) {
+        let running = self.active_operations().filter(|operation| operation.canceled.is_none());
+        let canceled =
+            running.filter_map(|old| Some(Operation { canceled: Some(reason(old)?), ..old.clone() }));
+        for operation in canceled.collect::<Vec<_>>() {
+            self.put_operation(Arc::new(operation));
+            // An update that is already proposed would undo the cancellation.
+            self.sequence += 1;
+        }
     }
 }

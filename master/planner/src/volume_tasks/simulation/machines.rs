@@ -197,7 +197,7 @@ impl Simulation {
             }
             _ => {}
         }
-        Ok(StepResult::Done { snapshots, warnings: Vec::new() })
+        Ok(StepResult::Done { snapshots, warnings: Vec::new(), moved_aside: Vec::new() })
     }
 
     fn save(&mut self, node: NodeId, data: VolumeData, fresh_start: bool) -> Checked {

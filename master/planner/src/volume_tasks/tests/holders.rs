@@ -172,8 +172,10 @@ fn a_prune_follows_a_failed_backup_and_reports_early_deletions() {
     leader.deploy(nightly("db", "data"));
     leader.replicate(&copies).unwrap();
     assert_eq!(leader.settle(), ["prune deleting"]);
-    let (planner, done) =
-        (leader.planner(), StepResult::Done { snapshots: vec![snapshot()], warnings: Vec::new() });
+    let (planner, done) = (
+        leader.planner(),
+        StepResult::Done { snapshots: vec![snapshot()], warnings: Vec::new(), moved_aside: Vec::new() },
+    );
     let prune = planner.tasks.active().next().unwrap();
     leader.0.accept(CommandKind::VolumeTask(planner.report(prune.id, prune.version, done).unwrap().update));
     assert!(leader.0.state.events().any(|event| event.reason.as_str() == "BackupsDeletedEarly"));

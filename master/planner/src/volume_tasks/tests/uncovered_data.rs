@@ -111,7 +111,7 @@ fn a_database_with_a_host_path_fails_over_only_with_its_dump() {
     let planner = leader.planner();
     let task = planner.tasks.active().find(|task| task.step == TaskStep::Opening).unwrap();
     let snapshots = vec![Snapshot { volumes: Vec::new(), ..snapshot() }];
-    let done = StepResult::Done { snapshots, warnings: Vec::new() };
+    let done = StepResult::Done { snapshots, warnings: Vec::new(), moved_aside: Vec::new() };
     leader.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
     leader.settle();
     leader.complete(TaskStep::Loading);
@@ -206,7 +206,8 @@ fn a_failover_does_not_leave_a_volume_behind_unless_it_is_disposable() {
         leader.settle();
         let planner = leader.planner();
         let task = planner.tasks.active().find(|task| task.step == TaskStep::Opening).unwrap();
-        let done = StepResult::Done { snapshots: vec![snapshot()], warnings: Vec::new() };
+        let done =
+            StepResult::Done { snapshots: vec![snapshot()], warnings: Vec::new(), moved_aside: Vec::new() };
         leader.0.accept(CommandKind::VolumeTask(planner.report(task.id, task.version, done).unwrap().update));
         assert_eq!(leader.settle().contains(&"restore writing".to_owned()), is_disposable);
         assert_eq!(leader.has_event("its latest backup lacks the volume keys"), !is_disposable);

@@ -8,6 +8,7 @@ use skein_common::{
     NodeId, ServiceId,
     event::{EventReason, EventSeverity, EventSubject},
     instance::Slot,
+    node::{Liveness, Node},
 };
 
 use super::volume_backups;
@@ -78,8 +79,25 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         }
         VolumeEffect::Replicated(holders) => set_holders(step, holders.clone()),
         VolumeEffect::VolumeDeleted { node, volume } => step.state.forget_volume(*node, volume),
+        VolumeEffect::Operation(operation) => {
+            step.state.volume_tasks.put_operation(operation.clone());
+            // The node may have returned after the operation was planned.
+            if let Some(node) = operation.lost_node().and_then(|id| step.state.node(id)).cloned() {
+                on_node_changed(step, &node);
+            }
+        }
     }
     Ok(())
+}
+
+/// A node that returns has newer data than its backups. The state records this, because the node may be down again
+/// before a leader looks.
+pub(in crate::apply) fn on_node_changed(step: &mut ApplyContext<'_>, node: &Node) {
+    if node.liveness == Liveness::Ready {
+        step.state.volume_tasks.cancel_operations(|operation| {
+            (operation.lost_node() == Some(node.id)).then(|| format!("{} is back online", operation.target))
+        });
+    }
 }
 
 fn set_holders(step: &mut ApplyContext<'_>, backup_holders: BackupHolders) {
@@ -185,9 +203,10 @@ fn accept_volumes(step: &mut ApplyContext<'_>, node: NodeId, service: ServiceId,
 
 /// The tasks in a restored state may have finished long ago, so they must not run again.
 pub(in crate::apply) fn cancel_all(step: &mut ApplyContext<'_>) {
+    let reason = "the cluster state was restored from a backup";
+    step.state.volume_tasks.cancel_operations(|_| Some(reason.to_owned()));
     for task in step.state.volume_tasks.clone().active() {
-        let (problem, deadline) =
-            ("the cluster state was restored from a backup".to_owned(), step.state.time);
+        let (problem, deadline) = (reason.to_owned(), step.state.time);
         let task = VolumeTask { step: TaskStep::Canceled, problem, deadline, ..VolumeTask::clone(task) };
         step.state.volume_tasks.put(Arc::new(task));
         step.state.volume_tasks.sequence += 1;

@@ -1,0 +1,255 @@
+//! Plans the restore of a lost node: which replicas need it, and from which backups.
+//!
+//! Invariant: the plan changes nothing, so it is also the preview. Each step checks again that its replica still needs
+//! the backup.
+
+mod order;
+mod step;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_common::{
+    NodeId, OperationId, Timestamp,
+    instance::Slot,
+    node::{Liveness, Node},
+};
+use skein_master_state::{
+    ClusterState,
+    state::{DataKind, DataNeed, NodeData, volumes::is_host_path_name},
+    storage::operations::{NodeRestore, Operation, OperationKind, OperationState, OperationStep, StepWork},
+};
+
+use self::order::{Candidate, Content};
+use super::{
+    ReplicaKey, VolumePlanner,
+    catalog::Snapshot,
+    restore_request::{Replica, RestoreError, RestoreRequest},
+};
+
+#[derive(Debug, Clone, Copy)]
+pub struct NodeRestoreRequest<'a> {
+    pub id: OperationId,
+    pub fingerprint: u64,
+    pub node: NodeId,
+    pub to: Option<NodeId>,
+    pub at: Option<Timestamp>,
+    /// Empty = this cluster.
+    pub from_cluster: &'a str,
+}
+
+impl VolumePlanner {
+    /// The operation that a retry has started, or an active one with the same options, which the user can then follow.
+    ///
+    /// # Errors
+    /// The node is being restored with other options.
+    pub fn repeated_restore(&self, request: &NodeRestoreRequest<'_>) -> Result<Option<&Operation>, String> {
+        let active = self.tasks.active_operations().find(|operation| {
+            let OperationKind::RestoreNode(restore) = operation.kind;
+            restore.node == request.node && operation.canceled.is_none()
+        });
+        match self.tasks.operation(request.id).or(active) {
+            Some(other) if other.fingerprint != request.fingerprint => Err(format!(
+                "{} is being restored with other options: wait, or run skein operation cancel {}",
+                other.target, other.id
+            )),
+            same => Ok(same),
+        }
+    }
+
+    /// `backups` is the content of the repository.
+    ///
+    /// # Errors
+    /// The node is neither lost nor rebuilt.
+    pub fn plan_node_restore(
+        &self,
+        request: &NodeRestoreRequest<'_>,
+        backups: &[Snapshot],
+    ) -> Result<Operation, String> {
+        let (state, NodeRestoreRequest { id, fingerprint, to, at, from_cluster, .. }) =
+            (&*self.state, *request);
+        let node = state.node(request.node).ok_or("the node was removed")?;
+        let (target, is_rebuilt) = (node.description.name.clone(), node.liveness == Liveness::Ready);
+        let eligible: Vec<_> = backups
+            .iter()
+            .filter(|backup| backup.is_local(state) || backup.cluster == from_cluster)
+            .collect();
+        let data = needed_data(state, node.id);
+        let replicas = if is_rebuilt {
+            of_rebuilt_node(state, node, &eligible)
+        } else {
+            of_lost_node(state, &data, &eligible)
+        };
+        if is_rebuilt && replicas.is_empty() {
+            return Err(format!(
+                "{target} is up, and its volumes are newer than their backups: to restore one anyway, run skein \
+                 volume restore REPLICA --to NODE"
+            ));
+        }
+        let selection = RestoreRequest { at, from_cluster, ..RestoreRequest::default() };
+        let steps: Vec<_> =
+            replicas.iter().map(|replica| plan_step(state, replica, &selection, backups)).collect();
+        let candidates: Vec<_> = replicas
+            .iter()
+            .zip(&steps)
+            .map(|(replica, step)| candidate(state, replica, step, &data))
+            .collect();
+        let ordered = order::order(&candidates).into_iter();
+        let steps = ordered.map(|(index, after)| OperationStep { after, ..steps[index].clone() }).collect();
+        let to = to.or(is_rebuilt.then_some(node.id));
+        let kind = OperationKind::RestoreNode(NodeRestore { node: node.id, is_rebuilt, to });
+        Ok(Operation {
+            id,
+            kind,
+            target,
+            fingerprint,
+            steps,
+            canceled: None,
+            created_at: self.now,
+            finished_at: None,
+        })
+    }
+}
+
+/// The data on the node that numbered replicas still need. The replicas of a global service cannot leave their node.
+fn needed_data(state: &ClusterState, node: NodeId) -> Vec<(Replica, NodeData)> {
+    let with_owner = |data: NodeData| {
+        let (name, number) = data.owner.rsplit_once('.')?;
+        let service = state.service_by_name(name).filter(|service| !service.spec.mode.is_per_node())?;
+        let replica = Replica::new(state, service, Slot::Number(number.parse().ok()?));
+        // The record of a host path outlives a failover until the next container reports its own.
+        let is_needed = data.need <= DataNeed::Stopped && replica.node(state).is_none_or(|own| own == node);
+        is_needed.then_some((replica, data))
+    };
+    state.volumes().data_on(node, state.time()).into_iter().filter_map(with_owner).collect()
+}
+
+/// Includes the replicas without a backup, so that the result lists all that keep waiting.
+fn of_lost_node(state: &ClusterState, data: &[(Replica, NodeData)], backups: &[&Snapshot]) -> Vec<Replica> {
+    let mut found = BTreeMap::new();
+    for (replica, own) in data {
+        let contains = |backup: &Snapshot| match own.kind {
+            DataKind::Volume => backup.volumes.contains(&own.source),
+            DataKind::BindMount
+                if backup.volumes.iter().any(|name| is_host_path_name(&backup.stack, name)) =>
+            {
+                true
+            }
+            _ => backup.volumes.is_empty(),
+        };
+        let is_pinned = replica.service.spec.has_local_volumes() && replica.node(state).is_some();
+        let is_saved =
+            backups.iter().any(|backup| backup.is_of_replica(state, replica.key()) && contains(backup));
+        let mut users = data.iter().filter(|(_, other)| other.source == own.source);
+        let has_backups =
+            users.any(|(user, _)| backups.iter().any(|backup| backup.is_of_replica(state, user.key())));
+        if is_pinned || is_saved || !has_backups {
+            found.insert(&replica.name, replica.clone());
+        }
+    }
+    found.into_values().collect()
+}
+
+/// The replicas whose latest backup was taken on an earlier machine with the node's name, and that lack its data.
+fn of_rebuilt_node(state: &ClusterState, node: &Node, backups: &[&Snapshot]) -> Vec<Replica> {
+    let true_date = |backup: &Snapshot| Some(backup.created_at).filter(|at| !state.is_in_future(*at));
+    let (mut by_age, mut latest) = (backups.to_vec(), BTreeMap::new());
+    by_age.sort_by_key(|backup| true_date(backup));
+    for backup in by_age {
+        let slot = if backup.slot == 0 { Slot::Node(node.id) } else { Slot::Number(backup.slot) };
+        let service = state.service_by_name(&backup.service);
+        if let Some(service) = service.filter(|service| backup.is_of_replica(state, (service.id, slot))) {
+            latest.insert((&backup.service, slot), (Replica::new(state, service, slot), backup));
+        }
+    }
+    let needed = latest.into_values().filter(|(replica, backup)| {
+        backup.node == node.description.name
+            && true_date(backup) < Some(node.created_at)
+            && !is_settled(state, replica)
+    });
+    needed.map(|(replica, _)| replica).collect()
+}
+
+/// Whether the replica has continued on a node whose data a restore of its former machine must not replace.
+fn is_settled(state: &ClusterState, replica: &Replica) -> bool {
+    let (volumes, (service, slot)) = (state.volumes(), replica.key());
+    let Some(node) = replica.node(state).and_then(|id| state.node(id)) else { return false };
+    let (names, present) = (volumes.volume_names(&replica.service, slot), volumes.on_node(node.id));
+    // A shared volume is backed up through only one of its users.
+    let mut users = names.iter().flat_map(|name| present.users(name)).copied().chain([(service, slot)]);
+    let is_saved = users.any(|user| descends_from_backup(state, user));
+    node.liveness != Liveness::Ready || (is_saved && !volumes.lacks_data(service, slot))
+}
+
+/// Whether the replica's current data was restored from a backup, or saved in one.
+fn descends_from_backup(state: &ClusterState, (service, slot): ReplicaKey) -> bool {
+    let known = state.volumes().backups_of(service, slot);
+    known.last.is_some() && !known.lacks_data() && state.volumes().data_node(service, slot).is_some()
+}
+
+fn plan_step(
+    state: &ClusterState,
+    replica: &Replica,
+    selection: &RestoreRequest<'_>,
+    backups: &[Snapshot],
+) -> OperationStep {
+    let own: Vec<_> =
+        backups.iter().filter(|backup| backup.is_of_replica(state, replica.key())).cloned().collect();
+    let (backup, message) = match selection.select(state, replica.name.clone(), &own, true) {
+        Ok(backup) => (Some(backup.source()), String::new()),
+        Err(error) => (None, explain(error)),
+    };
+    OperationStep {
+        target: replica.name.clone(),
+        work: StepWork::Restore { service: replica.service.id, slot: replica.slot, backup },
+        after: Vec::new(),
+        state: OperationState::Waiting,
+        task: None,
+        node: None,
+        message,
+        notes: Vec::new(),
+    }
+}
+
+fn candidate(
+    state: &ClusterState,
+    replica: &Replica,
+    step: &OperationStep,
+    data: &[(Replica, NodeData)],
+) -> Candidate {
+    let (volumes, spec) = (state.volumes(), &replica.service.spec);
+    // A rebuilt node has no records, and only records list the host paths that a dump covers.
+    let mut sources = BTreeSet::from_iter(volumes.volume_names(&replica.service, replica.slot));
+    sources.extend(volumes.host_paths(&replica.service).iter().map(|host| host.path.display().to_string()));
+    sources.extend(
+        data.iter().filter(|(owner, _)| owner.key() == replica.key()).map(|(_, own)| own.source.clone()),
+    );
+    let content = match step.backup() {
+        Some(backup) if backup.volumes.is_empty() => Content::Dump,
+        Some(backup) => Content::Files(backup.created_at.unwrap_or_default()),
+        None => Content::Nothing,
+    };
+    // Dependencies count even through services without data.
+    let (mut dependencies, mut unvisited) = (BTreeSet::new(), Vec::from_iter(&spec.depends_on));
+    while let Some(dependency) = unvisited.pop() {
+        if dependencies.insert(dependency.service.clone())
+            && let Some(service) = state.service_by_name(&dependency.service)
+        {
+            unvisited.extend(&service.spec.depends_on);
+        }
+    }
+    Candidate { service: spec.name.clone(), dependencies, sources, content }
+}
+
+/// The message of a step, which follows the name of its replica.
+fn explain(error: RestoreError) -> String {
+    match error {
+        RestoreError::Denied(denied) => denied.to_string(),
+        RestoreError::NoBackup { name } => format!("no backup was found; see skein volume backups {name}"),
+        RestoreError::OtherCluster { cluster, .. } => {
+            format!("only another cluster has a matching backup: add --from-cluster {cluster}")
+        }
+        RestoreError::Unreachable { node, why } => format!("{node} {why}"),
+        RestoreError::RecoveryOpen { why, .. } => format!("a recovery is in progress, and {why}"),
+        RestoreError::InvalidVolume(why) | RestoreError::Rejected(why) => why,
+    }
+}

@@ -1,0 +1,125 @@
+//! Operations: requests that take several volume tasks, and that the masters finish without their client.
+//!
+//! Invariant: the steps are fixed when the operation starts, and each waits only for earlier ones. A step changes in
+//! the same command that creates or finishes its task, so no leader can start it twice or miss its result.
+//!
+//! See `volume_tasks::operations` in `master/planner` for the transitions.
+
+use serde::{Deserialize, Serialize};
+use skein_common::{NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
+
+use super::volume_backups::BackupSource;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Operation {
+    pub id: OperationId,
+    pub kind: OperationKind,
+    /// The name of its object, which may have been removed since.
+    pub target: String,
+    /// A hash of the request, which distinguishes a retry from a conflicting request.
+    pub fingerprint: u64,
+    pub steps: Vec<OperationStep>,
+    /// Why no further step may start.
+    pub canceled: Option<String>,
+    pub created_at: Timestamp,
+    pub finished_at: Option<Timestamp>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperationKind {
+    RestoreNode(NodeRestore),
+}
+
+/// Restores the replicas that had their data on a machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeRestore {
+    pub node: NodeId,
+    /// The node is up, because it is a new machine with the name of the lost one.
+    pub is_rebuilt: bool,
+    /// `None` = the scheduler chooses a node when each step starts.
+    pub to: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OperationStep {
+    /// The name of the replica.
+    pub target: String,
+    pub work: StepWork,
+    /// The positions of the steps that must finish first, with any outcome.
+    pub after: Vec<usize>,
+    pub state: OperationState,
+    /// Set once the step has started. The history of tasks may no longer contain it.
+    pub task: Option<VolumeTaskId>,
+    pub node: Option<NodeId>,
+    /// Why the step did not succeed, or is not expected to.
+    pub message: String,
+    /// What the user should know about a step that succeeded.
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StepWork {
+    Restore {
+        service: ServiceId,
+        slot: Slot,
+        /// `None` = the step fails, unless an earlier one restores all of the replica's data.
+        backup: Option<BackupSource>,
+    },
+}
+
+/// The state of a step, or of a whole operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperationState {
+    Waiting,
+    Running,
+    Succeeded,
+    /// The step was no longer necessary.
+    Skipped,
+    Failed,
+    Canceled,
+}
+
+impl Operation {
+    #[must_use]
+    pub const fn is_active(&self) -> bool {
+        self.finished_at.is_none()
+    }
+
+    /// A cancellation that came too late to affect a step does not count.
+    #[must_use]
+    pub fn state(&self) -> OperationState {
+        if self.is_active() {
+            return OperationState::Running;
+        }
+        let mut outcomes = [OperationState::Canceled, OperationState::Failed].into_iter();
+        outcomes
+            .find(|outcome| self.steps.iter().any(|step| step.state == *outcome))
+            .unwrap_or(OperationState::Succeeded)
+    }
+
+    /// The node whose data the operation gives up, so that its return cancels the operation.
+    #[must_use]
+    pub fn lost_node(&self) -> Option<NodeId> {
+        let OperationKind::RestoreNode(restore) = self.kind;
+        (!restore.is_rebuilt).then_some(restore.node)
+    }
+}
+
+impl OperationStep {
+    #[must_use]
+    pub const fn is_finished(&self) -> bool {
+        !matches!(self.state, OperationState::Waiting | OperationState::Running)
+    }
+
+    #[must_use]
+    pub const fn replica(&self) -> (ServiceId, Slot) {
+        let StepWork::Restore { service, slot, .. } = &self.work;
+        (*service, *slot)
+    }
+
+    #[must_use]
+    pub const fn backup(&self) -> Option<&BackupSource> {
+        let StepWork::Restore { backup, .. } = &self.work;
+        backup.as_ref()
+    }
+}

@@ -1,0 +1,102 @@
+//! The restore of a lost node, through the API.
+
+use skein_common::{
+    node::Liveness,
+    service::{Dependency, DependencyCondition},
+};
+use skein_proto::v1::{OperationState, operation_service_client::OperationServiceClient};
+
+use super::*;
+
+async fn restore_n1(
+    master: &MasterHandle,
+    request: v1::RestoreNodeRequest,
+) -> Result<v1::Operation, tonic::Status> {
+    let request = v1::RestoreNodeRequest { node: "n1".to_owned(), ..request };
+    let response = OperationServiceClient::new(channel(master)).restore_node(request).await?;
+    Ok(response.into_inner().operation.unwrap())
+}
+
+/// Backs up `db` and its dependent `app` on n1, which is then lost. Returns the agent of n2.
+async fn lose_n1(master: &MasterHandle, repository: &SharedFakeRepository) -> JoinHandle<()> {
+    set_location(&channel(master)).await;
+    set_password(&channel(master)).await;
+    let lost = agent(master, 1, repository).await;
+    let database = db(Some(BackupPolicy { cron: "@yearly".to_owned(), ..BackupPolicy::default() }));
+    let mut app = ServiceSpec { name: "app".to_owned(), ..database.clone() };
+    app.container.mounts[0].source = "uploads".to_owned();
+    app.depends_on.push(Dependency { service: "db".to_owned(), condition: DependencyCondition::Started });
+    for spec in [database, app] {
+        ServiceServiceClient::new(channel(master)).apply_service(apply_request(&spec)).await.unwrap();
+        until("a backup", async || {
+            let state = master.store().snapshot();
+            state.volumes().backups_of(state.service_by_name(&spec.name)?.id, Slot::Number(1)).last
+        })
+        .await;
+    }
+    let survivor = agent(master, 2, repository).await;
+    lost.abort();
+    until("the loss of n1", async || {
+        (master.store().snapshot().node_by_name("n1")?.liveness == Liveness::Down).then_some(())
+    })
+    .await;
+    survivor
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_finishes_the_restore_of_a_node_without_its_client() {
+    let (heartbeat, down_after) = (Duration::from_millis(500), Duration::from_secs(2));
+    let liveness = LivenessConfig { heartbeat, down_after, grace: down_after, ..LivenessConfig::default() };
+    let (master, _folder, config) = start_at(liveness, FeatureLevel::NEWEST).await;
+    let repository = SharedFakeRepository::default();
+    let survivor = lose_n1(&master, &repository).await;
+
+    let preview =
+        restore_n1(&master, v1::RestoreNodeRequest { validate_only: true, ..Default::default() }).await;
+    let steps = preview.unwrap().steps.into_iter().map(|step| format!("{} {:?}", step.target, step.after));
+    assert_eq!(Vec::from_iter(steps), ["db.1 []", "app.1 [0]"]);
+    assert_eq!(master.store().snapshot().volume_tasks().operations().count(), 0);
+
+    let writing = repository.lock().unwrap().copying.clone();
+    let writing = writing.write_owned().await;
+    let request = v1::RestoreNodeRequest { request_id: "first".to_owned(), ..Default::default() };
+    let id = restore_n1(&master, request.clone()).await.unwrap().id;
+    tasks::task_in(&master, "writing").await;
+    assert_eq!(restore_n1(&master, v1::RestoreNodeRequest::default()).await.unwrap().id, id);
+    let conflicting = v1::RestoreNodeRequest { to_node: "n2".to_owned(), ..Default::default() };
+    assert!(restore_n1(&master, conflicting).await.unwrap_err().message().ends_with(&id));
+    survivor.abort();
+    master.halt().await;
+    drop(writing);
+
+    let master = Master::start(MasterConfig { liveness: LivenessConfig::default(), ..config }).await.unwrap();
+    tasks::task_in(&master, "writing").await;
+    agent(&master, 2, &repository).await;
+    let mut client = OperationServiceClient::new(channel(&master));
+    let finished = until("the result", async || {
+        let response = client.get_operation(v1::GetOperationRequest { id: id.clone() }).await.ok()?;
+        response.into_inner().operation.filter(|operation| operation.finished_at.is_some())
+    })
+    .await;
+    assert_eq!(finished.state(), OperationState::Succeeded, "{finished:?}");
+    assert_eq!(finished.steps[1].notes, ["the replaced data is in uploads.before"]);
+    assert_eq!(ready(&master).await, "n2");
+
+    // Neither a retry nor a late cancellation changes the result.
+    assert_eq!(restore_n1(&master, request).await.unwrap(), finished);
+    client.cancel_operation(v1::CancelOperationRequest { id }).await.unwrap();
+    let listed = client.list_operations(v1::ListOperationsRequest {}).await.unwrap().into_inner();
+    assert_eq!(listed.operations, [finished]);
+    let state = master.store().snapshot();
+    assert_eq!(state.volume_tasks().all().filter(|task| task.work.source().is_some()).count(), 2);
+    master.halt().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn even_a_preview_requires_the_upgrade() {
+    let (master, _folder, _) = start_at(LivenessConfig::default(), FeatureLevel::SIXTH).await;
+    let preview =
+        restore_n1(&master, v1::RestoreNodeRequest { validate_only: true, ..Default::default() }).await;
+    assert_eq!(reason(&preview.unwrap_err()).1, "UPGRADE_INCOMPLETE");
+    master.halt().await;
+}
