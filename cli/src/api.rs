@@ -16,10 +16,10 @@ use skein_proto::{
         config_service_client::ConfigServiceClient, event_service_client::EventServiceClient,
         instance_service_client::InstanceServiceClient, metrics_service_client::MetricsServiceClient,
         network_service_client::NetworkServiceClient, node_service_client::NodeServiceClient,
-        owner_service_client::OwnerServiceClient, pool_service_client::PoolServiceClient,
-        secret_service_client::SecretServiceClient, service_service_client::ServiceServiceClient,
-        stack_service_client::StackServiceClient, usage_service_client::UsageServiceClient,
-        volume_service_client::VolumeServiceClient,
+        operation_service_client::OperationServiceClient, owner_service_client::OwnerServiceClient,
+        pool_service_client::PoolServiceClient, secret_service_client::SecretServiceClient,
+        service_service_client::ServiceServiceClient, stack_service_client::StackServiceClient,
+        usage_service_client::UsageServiceClient, volume_service_client::VolumeServiceClient,
     },
 };
 
@@ -47,7 +47,7 @@ macro_rules! clients {
 clients!(
     access AccessServiceClient, cluster_key ClusterKeyServiceClient, secrets SecretServiceClient, services ServiceServiceClient, autoscale AutoscaleServiceClient, instances InstanceServiceClient, nodes NodeServiceClient,
     alerts AlertServiceClient, backups BackupServiceClient, balance BalanceServiceClient, cluster ClusterServiceClient, configs ConfigServiceClient, events EventServiceClient, metrics MetricsServiceClient, pools PoolServiceClient, usage UsageServiceClient,
-    networks NetworkServiceClient, stacks StackServiceClient,
+    networks NetworkServiceClient, stacks StackServiceClient, operations OperationServiceClient,
     certificates CertificateServiceClient, owners OwnerServiceClient, volumes VolumeServiceClient
 );
 
@@ -97,6 +97,7 @@ mod keys;
 mod machines;
 mod maintenance;
 mod networks;
+mod operations;
 mod owners;
 mod runs;
 mod secrets;

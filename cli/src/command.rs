@@ -20,7 +20,7 @@ use skein_compose::diagnostic::suggest;
 
 use self::{
     access::{context, login, owner, token, user},
-    administration::{backup, cluster, node, pool, rebalance, recovery},
+    administration::{backup, cluster, node, operation, pool, rebalance, recovery},
     containers::{attach, cp, exec, logs, port_forward, run},
     monitoring::{alert, autoscale, balance, console, events, explain, metrics, recommend, simulate, top},
     resources::{certificate, config, image, network, secret, volume},
@@ -79,6 +79,8 @@ pub enum Command {
     Backup(backup::BackupCommand),
     #[command(subcommand)]
     Recovery(recovery::RecoverySubcommand),
+    #[command(subcommand)]
+    Operation(operation::OperationSubcommand),
     #[command(subcommand, visible_alias = "volumes")]
     Volume(volume::VolumeSubcommand),
     Rebalance(rebalance::RebalanceArgs),
@@ -162,6 +164,7 @@ pub async fn run(app: &App, command: Command) -> Result<(), Failure> {
         Command::Secret(command) => secret::run(app, command).await,
         Command::Backup(command) => backup::run(app, command).await,
         Command::Recovery(command) => recovery::run(app, command).await,
+        Command::Operation(command) => operation::run(app, command).await,
         Command::Volume(command) => Box::pin(volume::run(app, command)).await,
         Command::Version(args) => version::run(app, &args).await,
         // These commands have already run, because they do not need a master.

@@ -22,6 +22,7 @@ pub mod maintenance;
 pub mod metric;
 pub mod network;
 pub mod node;
+pub mod operation;
 pub mod owner;
 pub mod placement;
 pub mod pool;

@@ -19,7 +19,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Monitoring commands",
         &["alert", "metrics", "explain", "balance", "autoscale", "recommend", "simulate"],
     ),
-    ("Cluster commands", &["cluster", "pool", "rebalance", "backup", "recovery"]),
+    ("Cluster commands", &["cluster", "pool", "rebalance", "backup", "recovery", "operation"]),
     ("Access commands", &["login", "logout", "whoami", "context", "user", "token", "owner"]),
     ("Other commands", &["completions", "version"]),
 ];

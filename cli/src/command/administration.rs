@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod cluster;
 pub mod node;
+pub mod operation;
 pub mod pool;
 pub mod rebalance;
 pub mod recovery;

@@ -32,6 +32,16 @@ const READER: &str = "services:
 volumes:
   copy: { external: true, name: shop_copy }
 ";
+/// From now on, the node's restores wait until the file `open` exists.
+const GATE_RESTORES: &str = r#"cp /opt/skein/skein-volumes real
+cat >gated <<END
+#!/bin/bash
+read -r task
+while [[ \$task = *'"Restore"'* && ! -e $PWD/open ]]; do sleep 0.1; done
+exec 3<&0
+exec $PWD/real < <(echo "\$task"; exec cat <&3 2>/dev/null)
+END
+chmod +x gated; mount --bind gated /opt/skein/skein-volumes"#;
 
 /// Writes a file into the volume, as a user would.
 async fn write(cluster: &Deployment, text: &str) -> Result<()> {
@@ -74,6 +84,31 @@ async fn copy_and_read(cluster: &Deployment, other: &str) -> Result<()> {
     Ok(())
 }
 
+/// Kills the CLI and the leader while the other node restores the data of the lost one.
+async fn restore_without_client_or_leader(cluster: &Deployment, lost: &str, other: &str) -> Result<()> {
+    let machine = cluster.node(other)?;
+    let shows = async |command: [&str; 2], state: &str| {
+        wait::until(state, LIMIT, async || {
+            let table = cluster.skein(&command).await.map_err(|error| format!("{error:#}"))?;
+            wait::expect(table.contains(state), || table.clone())
+        })
+        .await
+    };
+    machine.run(GATE_RESTORES).await?;
+    machine
+        .run(&format!("skein volume restore --node {lost} </dev/null >restore.log 2>&1 & echo $! >cli"))
+        .await?;
+    shows(["volume", "tasks"], "writing").await?;
+    machine.run("kill -KILL $(cat cli)").await?;
+    // The lost machine also had a master, so the next election needs this one.
+    let leader = &cluster.masters[cluster.leader().await?];
+    leader.kill().await?;
+    leader.start().await?;
+    shows(["operation", "ls"], "running").await?;
+    machine.run("touch open").await?;
+    shows(["operation", "ls"], "succeeded").await
+}
+
 pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
     let cluster = Deployment::start(3, 2, &DeploymentSetup::default()).await?;
     let folder = cluster.directory().to_owned();
@@ -101,7 +136,7 @@ pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
     cluster.agents[lost].machine.power_off().await?;
     cluster.node_down(&old).await?;
     let other = if old == "n1" { "n2" } else { "n1" };
-    cluster.skein(&["volume", "restore", "--node", &old]).await?;
+    restore_without_client_or_leader(&cluster, &old, other).await?;
     reads(&cluster, "one").await?;
     let placed = cluster.ready("shop_db", 1, LIMIT).await?;
     ensure!(placed.iter().all(|one| one.node_name == other), "{placed:?}");
@@ -114,5 +149,5 @@ pub async fn a_volume_is_restored_and_moves_to_another_node() -> Result<()> {
     cluster.skein(&["stack", "rm", "shop"]).await?;
     // The command does not wait for the container of an instance that was replaced while its node was down.
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(&[warnings::STOPPED_MASTERS]).await
+    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::LOST_QUORUM, warnings::TORN_WRITE]).await
 }

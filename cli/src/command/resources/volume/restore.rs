@@ -1,38 +1,24 @@
 //! `skein volume restore`: restores one replica, or all replicas of a lost node.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    io::{self, IsTerminal as _},
-    path::Path,
-    time::{Duration, SystemTime},
-};
+mod legacy;
+mod loss;
+mod node;
+
+use std::time::SystemTime;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap_complete::ArgValueCompleter;
-use skein_common::Timestamp;
-use skein_master_state::state::volumes::is_host_path_name;
-use skein_output::{
-    text,
-    volume::{replica as replica_name, short_id},
-};
-use skein_proto::v1::{
-    DataKind, DataNeed, ListVolumeBackupsResponse, Node, NodeData, RestoreVolumeBackupRequest, VolumeBackup,
-    restore_volume_backup_response::News as RestoreNews,
-};
+use skein_output::{text, volume::short_id};
+use skein_proto::v1::{RestoreVolumeBackupRequest, restore_volume_backup_response::News as RestoreNews};
 
 use super::{ProgressMeter, ended_early};
 use crate::{
     app::App,
-    command::each,
     completion,
     failure::Failure,
     legacy::{capabilities, instance_names},
     time_argument,
 };
-
-/// A backup that is dated further in the future was taken while a clock was wrong.
-const CLOCK_TOLERANCE: Duration = Duration::from_mins(10);
 
 /// Restore a replica's volumes from a backup, on the same node or another node
 ///
@@ -104,7 +90,7 @@ pub async fn run(app: &App, args: &RestoreArgs) -> Result<(), Failure> {
         capabilities::require_restore_options(app).await?;
     }
     match &args.node {
-        Some(node) => restore_node(app, args, node).await,
+        Some(name) => node::restore_node(app, args, name).await,
         None => restore(app, args, target).await,
     }
 }
@@ -117,218 +103,6 @@ async fn service_of(app: &App, replica: &str) -> String {
             .await
             .map_or_else(|_| replica.to_owned(), |one| one.service_name),
     }
-}
-
-async fn replicas_on(app: &App, node: &str) -> Result<BTreeSet<String>, Failure> {
-    Ok(restorable(app.api.node(node).await?, &[]))
-}
-
-/// The replicas with named volumes on the node, and those whose other data there has backups.
-fn restorable(node: Node, backups: &[VolumeBackup]) -> BTreeSet<String> {
-    let others = node.data.into_iter().filter(|data| {
-        let contains = |backup: &VolumeBackup| match data.kind() {
-            DataKind::Volume => backup.volumes.contains(&data.source),
-            DataKind::BindMount
-                if backup.volumes.iter().any(|name| is_host_path_name(&backup.stack, name)) =>
-            {
-                true
-            }
-            _ => backup.volumes.is_empty(),
-        };
-        matches!(data.need(), DataNeed::InUse | DataNeed::Stopped)
-            && backups.iter().any(|one| one.slot > 0 && contains(one) && replica_name(one) == data.owner)
-    });
-    node.local_volumes
-        .into_iter()
-        .map(|volume| volume.instance_name)
-        .chain(others.map(|data| data.owner))
-        .collect()
-}
-
-/// Replicas that share a volume move together, so one without a backup may leave the node with another one.
-async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), Failure> {
-    let lost = app.api.node(node).await?;
-    if lost.liveness() == skein_proto::v1::Liveness::Ready {
-        return restore_rebuilt_node(app, args, node).await;
-    }
-    let is_empty =
-        lost.local_volumes.is_empty() && lost.data.iter().all(|data| data.kind() == DataKind::PushedImage);
-    let ListVolumeBackupsResponse { backups, warnings, .. } = if is_empty {
-        ListVolumeBackupsResponse::default()
-    } else {
-        app.api.volume_backups("", false).await?
-    };
-    // A replica that has failed over without its host path is restored only by name.
-    super::warn(app, &warnings);
-    let (all, mut failures) = (restorable(lost.clone(), &backups), Vec::new());
-    let mut left = all.clone();
-    let at = text::instant(args.at.map(Into::into).as_ref());
-    let limit = at.unwrap_or_else(|| skein_os::clock::now() + CLOCK_TOLERANCE);
-    confirm_loss(app, args, &lost, &all, &backups, limit).await?;
-    let mut order = restore_order(&all, &backups, limit);
-    // The restore of a host path requires it to be vacant, so it precedes those inside it.
-    order.sort_by_cached_key(|name| Reverse(inner_paths(&lost, name)));
-    for name in order {
-        if left.contains(name) {
-            failures.extend(restore(app, args, name).await.err().map(|failure| (name, failure)));
-            left = restorable(app.api.node(node).await?, &backups);
-        }
-    }
-    failures.retain(|(name, failure)| left.contains(*name) || !failure.is_not_found());
-    for (name, failure) in &failures {
-        app.terminal.print_stderr(&format!("failed to restore {name}: {failure}"));
-    }
-    report_lost_homes(app, &lost).await?;
-    let rest = app.api.node(node).await?;
-    let undeployed = super::undeployed::suggest_restores(app, &rest, args.to.as_deref()).await?;
-    let stranded: BTreeSet<_> =
-        unsaved(&rest, &backups).map(|data| &data.owner).filter(|name| !all.contains(*name)).collect();
-    let retry = if failures.is_empty() { "" } else { "\nnext: fix the causes above and retry" };
-    let abandon = if stranded.is_empty() && !failures.iter().any(|(_, failure)| failure.is_not_found()) {
-        String::new()
-    } else {
-        format!(
-            "\nnext: for data without a backup, bring the node back, or give it up: skein node rm {node} --force"
-        )
-    };
-    match failures.len() + stranded.len() {
-        0 if !undeployed.is_empty() => Ok(()),
-        0 => app.report(&format!("no replica depends on the volumes of {node}\n")),
-        count => Err(Failure::Failed(format!(
-            "{count} of {} replicas were not restored{retry}{abandon}",
-            all.len() + stranded.len()
-        ))),
-    }
-}
-
-/// The node's data that numbered replicas need, and of whose users none has a backup.
-fn unsaved<'a>(node: &'a Node, backups: &[VolumeBackup]) -> impl Iterator<Item = &'a NodeData> {
-    let saved: BTreeSet<_> = backups.iter().map(replica_name).collect();
-    node.data.iter().filter(move |data| {
-        matches!(data.need(), DataNeed::InUse | DataNeed::Stopped)
-            && data.owner.rsplit_once('.').is_some_and(|(_, slot)| slot.parse::<u32>().is_ok())
-            && !node.data.iter().any(|other| other.source == data.source && saved.contains(&other.owner))
-    })
-}
-
-/// The number of host paths on the node that are inside those of the replica.
-fn inner_paths(node: &Node, replica: &str) -> usize {
-    let is_inner = |inner: &&NodeData| {
-        let mut own = node.data.iter().filter(|one| one.owner == replica && one.source != inner.source);
-        own.any(|outer| Path::new(&inner.source).starts_with(&outer.source))
-    };
-    node.data.iter().filter(is_inner).count()
-}
-
-/// Shows which writes the restores discard, before any of them starts.
-async fn confirm_loss(
-    app: &App,
-    args: &RestoreArgs,
-    lost: &Node,
-    replicas: &BTreeSet<String>,
-    backups: &[VolumeBackup],
-    limit: Timestamp,
-) -> Result<(), Failure> {
-    let (node, until) =
-        (skein_output::node::name(lost), text::instant(lost.liveness_at.as_ref()).unwrap_or_else(text::now));
-    for NodeData { source, owner, .. } in unsaved(lost, backups) {
-        app.terminal.print_stderr(&text::printable(&format!("warning: {source} of {owner} has no backup")));
-    }
-    let spans = replicas.iter().filter_map(|name| {
-        let (from, _) = latest_backup(name, backups, limit)?;
-        let [start, end] = [from, until].map(text::rfc3339_seconds);
-        Some(format!("  {name}: {}, from {start} to {end}", text::duration(until.since(from))))
-    });
-    let spans = Vec::from_iter(spans).join("\n");
-    if spans.is_empty() {
-        return Ok(());
-    }
-    app.terminal.print_stderr(&format!(
-        "This discards the writes between each backup and the loss of {node}:\n{spans}"
-    ));
-    let prompts = !args.yes && io::stdin().is_terminal() && app.terminal.err_is_terminal;
-    if prompts && !app.terminal.confirm("Restore?").await {
-        return Err(Failure::Failed(format!("nothing was restored; the replicas keep waiting for {node}")));
-    }
-    Ok(())
-}
-
-/// Backups do not contain a project's checkout, and services that refer to the host still wait for their home.
-async fn report_lost_homes(app: &App, lost: &Node) -> Result<(), Failure> {
-    let (services, node) = (app.api.services(&[]).await?, skein_output::node::name(lost));
-    let homes = services.iter().filter_map(|one| crate::images::spec_of(one)?.placement.home);
-    let stacks: BTreeSet<_> =
-        homes.filter(|home| home.is_on(&lost.id, node)).map(|home| home.stack).collect();
-    for stack in stacks {
-        app.terminal.note(&format!(
-            "The home of {stack} was on {node}, so services that need other files of that host keep waiting. To give it \
-             a new home, run skein compose up -d --move-home in a checkout on the node with its data."
-        ));
-    }
-    Ok(())
-}
-
-/// The time of the replica's latest backup up to `limit`, and whether that is a dump.
-fn latest_backup(replica: &str, backups: &[VolumeBackup], limit: Timestamp) -> Option<(Timestamp, bool)> {
-    let own = backups.iter().filter(|backup| replica_name(backup) == replica);
-    let dated = own.filter_map(|one| Some((text::instant(one.created_at.as_ref())?, one.volumes.is_empty())));
-    dated.filter(|(at, _)| *at <= limit).max()
-}
-
-/// A shared volume is restored only once, so the replica with the latest backup comes first. Dumps, which contain no
-/// volume, come after all others.
-fn restore_order<'a>(
-    replicas: &'a BTreeSet<String>,
-    backups: &[VolumeBackup],
-    limit: Timestamp,
-) -> Vec<&'a String> {
-    let mut order: Vec<_> = replicas.iter().collect();
-    order.sort_by_cached_key(|name| {
-        Reverse(latest_backup(name, backups, limit).map(|(at, is_dump)| (!is_dump, at)))
-    });
-    order
-}
-
-/// A new machine has the name of a lost one. Restores the replicas that have no data from their backups yet.
-async fn restore_rebuilt_node(app: &App, args: &RestoreArgs, node: &str) -> Result<(), Failure> {
-    let joined = app.api.node(node).await?;
-    let (node, joined) = (skein_output::node::name(&joined), text::instant(joined.created_at.as_ref()));
-    let mut backups = app.api.volume_backups("", false).await?.backups;
-    let limit = Some(skein_os::clock::now() + CLOCK_TOLERANCE);
-    let true_date =
-        |backup: &VolumeBackup| text::instant(backup.created_at.as_ref()).filter(|at| Some(*at) <= limit);
-    backups.sort_by_key(true_date);
-    let mut latest: BTreeMap<_, _> = backups.iter().map(|backup| (replica_name(backup), backup)).collect();
-    let (listed, services) = (app.api.volumes().await?, app.api.services(&[]).await?);
-    let mut settled = BTreeSet::new();
-    for other in &listed.unreached {
-        settled.extend(replicas_on(app, &other.node).await?);
-    }
-    settled.extend(
-        listed
-            .volumes
-            .into_iter()
-            .chain(listed.host_paths)
-            .filter(|one| one.last_backup_at.is_some())
-            .flat_map(|one| one.replicas),
-    );
-    latest.retain(|name, backup| {
-        backup.node == node
-            && true_date(backup) < joined
-            && !settled.contains(name)
-            && services.iter().any(|service| skein_output::service::name(service) == backup.service)
-    });
-    if latest.is_empty() {
-        return Err(Failure::Failed(format!(
-            "{node} is up, and its volumes are newer than their backups\nnext: skein volume restore REPLICA --to NODE"
-        )));
-    }
-    let args = &RestoreArgs { to: args.to.clone().or_else(|| Some(node.to_owned())), ..args.clone() };
-    let mut names: Vec<_> = latest.keys().cloned().collect();
-    // A dump needs a running container, which may depend on one of the other replicas. Each restore replaces a shared
-    // volume, so its latest backup comes last.
-    names.sort_by_key(|name| (latest[name].volumes.is_empty(), true_date(latest[name])));
-    each(app, &names, |name| async move { restore(app, args, &name).await }).await.map(drop)
 }
 
 async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Failure> {
@@ -346,7 +120,13 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
         to_any_node: args.node.is_some(),
     };
     let mut answers = app.api.restore_volumes(request).await?;
-    app.on_interrupt("the restore continues in the background; next: skein volume tasks".to_owned());
+    app.on_interrupt(match args.node {
+        Some(_) => format!(
+            "the restore of {target} continues in the background, but no further replica is restored; next: wait \
+             for it with skein volume tasks, then run this command again"
+        ),
+        None => "the restore continues in the background; next: skein volume tasks".to_owned(),
+    });
     let mut meter = ProgressMeter::new(&app.terminal);
     while let Some(answer) = answers.message().await? {
         match answer.news {
@@ -393,40 +173,4 @@ async fn restore(app: &App, args: &RestoreArgs, target: &str) -> Result<(), Fail
         }
     }
     Err(ended_early("skein volume tasks"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_shared_volume_is_restored_from_its_latest_backup() {
-        let backup = |(service, seconds, volumes): (&str, i64, usize)| VolumeBackup {
-            service: service.to_owned(),
-            slot: 1,
-            created_at: Some(prost_types::Timestamp { seconds, nanos: 0 }),
-            volumes: vec!["uploads".to_owned(); volumes],
-            ..VolumeBackup::default()
-        };
-        let backups = [("api", 2, 1), ("db", 9, 0), ("worker", 1, 1), ("worker", 5, 1)].map(backup);
-        let replicas = ["api.1", "cache.1", "db.1", "worker.1"].map(str::to_owned).into();
-        let order = |ms| restore_order(&replicas, &backups, Timestamp::from_unix_ms(ms));
-        assert_eq!(order(9_000), ["worker.1", "api.1", "db.1", "cache.1"]);
-        assert_eq!(order(3_000)[0], "api.1");
-    }
-
-    #[test]
-    fn a_lost_node_includes_the_replicas_whose_host_paths_were_dumped() {
-        let data = ["db.1", "logs.1"].map(|owner| skein_proto::v1::NodeData {
-            kind: DataKind::BindMount.into(),
-            need: DataNeed::Stopped.into(),
-            owner: owner.to_owned(),
-            source: "/srv".to_owned(),
-        });
-        let dump = VolumeBackup { service: "db".to_owned(), slot: 1, ..VolumeBackup::default() };
-        assert_eq!(
-            Vec::from_iter(restorable(Node { data: data.into(), ..Node::default() }, &[dump])),
-            ["db.1"]
-        );
-    }
 }

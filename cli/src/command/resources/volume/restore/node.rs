@@ -1,0 +1,108 @@
+//! `skein volume restore --node`: previews the masters' operation, starts it, and follows it.
+
+use std::time::Duration;
+
+use skein_output::{operation::unsuccessful, text};
+use skein_proto::v1::{Liveness, Operation, OperationState, OperationStep, RestoreNodeRequest};
+
+use super::{
+    RestoreArgs, legacy,
+    loss::{confirm_loss, not_restored, report_remains},
+};
+use crate::{app::App, command::resources::volume::warn, failure::Failure, terminal::meter::ProgressMeter};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> Result<(), Failure> {
+    let node = app.api.node(name).await?;
+    let request = RestoreNodeRequest {
+        node: node.id.clone(),
+        to_node: args.to.clone().unwrap_or_default(),
+        at: args.at.map(Into::into),
+        from_cluster: args.from_cluster.clone().unwrap_or_default(),
+        ..Default::default()
+    };
+    let Some(preview) = app.api.preview_node_restore(request.clone()).await? else {
+        return Box::pin(legacy::restore_node(app, args, name)).await;
+    };
+    warn(app, &preview.warnings);
+    let (mut operation, is_lost) =
+        (preview.operation.unwrap_or_default(), node.liveness() != Liveness::Ready);
+    // With an ID, it is not a preview: an earlier command has started it.
+    if operation.id.is_empty() && !operation.steps.is_empty() {
+        if is_lost {
+            let dates = operation.steps.iter().filter_map(|step| {
+                Some((step.target.as_str(), text::instant(step.backup_created_at.as_ref())?))
+            });
+            confirm_loss(app, args, &node, dates.collect()).await?;
+        }
+        app.on_interrupt("the restore may have started; next: skein operation ls".to_owned());
+        operation = app.api.restore_node(request).await?;
+    }
+    if !operation.id.is_empty() {
+        operation = follow(app, operation).await?;
+    }
+    let (count, total) = (unsuccessful(&operation).count(), operation.steps.len());
+    if count > 0 && !operation.message.is_empty() {
+        return Err(Failure::Failed(format!(
+            "{count} of {total} replicas were not restored, because {}\nnext: skein service ls",
+            operation.message
+        )));
+    }
+    if is_lost {
+        report_remains(app, args, &node, count == 0).await?;
+    }
+    let lacks_backups = is_lost && unsuccessful(&operation).any(|step| step.backup_id.is_empty());
+    if count == 0 { Ok(()) } else { Err(not_restored(count, total, lacks_backups.then_some(name))) }
+}
+
+/// Reports each change of a step, and returns the finished operation.
+async fn follow(app: &App, mut operation: Operation) -> Result<Operation, Failure> {
+    let id = operation.id.clone();
+    app.terminal.note(&format!("The masters run this restore. To stop it, run skein operation cancel {id}"));
+    app.on_interrupt(format!("the restore continues in the background; next: skein operation inspect {id}"));
+    let mut meter = ProgressMeter::new(&app.terminal);
+    let mut reported = vec![OperationState::Waiting; operation.steps.len()];
+    loop {
+        for (step, reported) in operation.steps.iter().zip(&mut reported) {
+            if std::mem::replace(reported, step.state()) != step.state() {
+                meter.clear();
+                report(app, step)?;
+            }
+        }
+        if operation.finished_at.is_some() {
+            return Ok(operation);
+        }
+        // The meter has one line, so it shows the first of the concurrent steps.
+        if let Some((name, progress)) =
+            operation.steps.iter().find_map(|step| Some((&step.target, step.progress?)))
+        {
+            meter.show(name, &progress);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        operation = app.api.operation(&id).await?;
+    }
+}
+
+fn report(app: &App, step: &OperationStep) -> Result<(), Failure> {
+    let (name, message) = (&step.target, text::printable(&step.message));
+    match step.state() {
+        OperationState::Running => {
+            let at =
+                text::instant(step.backup_created_at.as_ref()).map(text::rfc3339_seconds).unwrap_or_default();
+            app.terminal.note(&format!("restoring {name} from backup {:.8} taken at {at}", step.backup_id));
+        }
+        OperationState::Succeeded => {
+            for note in &step.notes {
+                app.terminal.print_stderr(&format!("{name}: {}", text::printable(note)));
+            }
+            app.report(&format!("{name} restored on {}\n", step.node))?;
+        }
+        OperationState::Skipped => app.terminal.note(&format!("skipped {name}: {message}")),
+        OperationState::Failed | OperationState::Canceled => {
+            app.terminal.print_stderr(&format!("failed to restore {name}: {message}"));
+        }
+        OperationState::Waiting | OperationState::Unspecified => {}
+    }
+    Ok(())
+}
