@@ -202,6 +202,7 @@ pub struct SimCluster {
     repository: Vec<(Snapshot, Rows)>,
     saved_backups: Vec<volumes::holders::SavedBackup>,
     latest_turn: Option<volumes::turns::TakenTurn>,
+    node_restores: volumes::operations::NodeRestores,
     /// The state before each step of the story.
     state_backups: Vec<ClusterState>,
     data: DataLedger,
@@ -258,6 +259,7 @@ impl SimCluster {
             repository: Vec::new(),
             saved_backups: Vec::new(),
             latest_turn: None,
+            node_restores: Default::default(),
             state_backups: Vec::new(),
             data: DataLedger::default(),
             bindings: bindings::Bindings::default(),

@@ -25,6 +25,8 @@ pub enum Promise {
     BackupsSurviveANode,
     /// The holders of backups never take a new task for a late one, even after a stall of the leader.
     BackupTurnsIncrease,
+    /// The restore of a node restores each replica at most once, and none after the node has returned.
+    NodeRestoresKeepNewerData,
     /// A one-off command starts at most once, unless its node is lost. Only the user repeats a completed service.
     CommandsRunOnce,
     /// When a stack stops, a service keeps running until its dependents have exited.

@@ -86,6 +86,8 @@ pub enum Action {
     BackUpAll,
     /// `skein backup enable`.
     EnableBackups,
+    /// `skein volume restore --node` for the first node that is down.
+    RestoreLostNode,
     /// The selected machine is destroyed, and the user removes its node by force.
     RemoveMachine(usize),
     Snapshot {
@@ -237,6 +239,8 @@ impl Story {
         let mut story = Self { seed, nodes, conditions: Conditions::default(), steps };
         hardship::add_to(&mut story);
         upgrade::add_to(&mut story);
+        // This step draws nothing, so the earlier ones do not depend on it.
+        story.steps.push(Step { action: Action::RestoreLostNode, pause: 0 });
         story
     }
 }

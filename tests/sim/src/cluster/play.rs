@@ -153,6 +153,7 @@ impl SimCluster {
             Action::Idle { days } => self.idle(days)?,
             Action::EnableBackups => self.enable_backups(),
             Action::BackUpAll => self.back_up_all()?,
+            Action::RestoreLostNode => self.restore_lost_node()?,
             Action::RemoveMachine(number) => self.remove_machine(number)?,
             Action::Snapshot { machine, restarts_agent } => self.take_snapshot(machine, restarts_agent)?,
             Action::RevertMachine => self.revert_machine()?,

@@ -10,7 +10,13 @@ pub(super) fn add_to(story: &mut Story) {
     if rng.percent(25) {
         let position = 1 + rng.index(story.steps.len());
         story.steps.insert(position, Step { action: Action::Upgrade, pause: 0 });
-        let level = if rng.percent(30) { FeatureLevel::FOURTH } else { FeatureLevel::PREVIOUS };
+        let level = if rng.percent(30) {
+            FeatureLevel::FOURTH
+        } else if rng.percent(70) {
+            FeatureLevel::FIFTH
+        } else {
+            FeatureLevel::PREVIOUS
+        };
         story.conditions.first_level = Some(level);
     }
 }
@@ -22,6 +28,7 @@ impl Action {
             Self::ControlStack(_) => Some(Capability::StackLifecycle),
             Self::Compose(..) => Some(Capability::StorageAdmission),
             Self::EnableBackups => Some(Capability::ImplicitBackups),
+            Self::RestoreLostNode => Some(Capability::Operations),
             Self::Idle { .. } => Some(Capability::VolumeRelease),
             Self::RemoveMachine(_) => Some(Capability::LostDataHolds),
             Self::Snapshot { .. } | Self::Hardship(Hardship { fault: Fault::LostCheckpoint, .. }) => {

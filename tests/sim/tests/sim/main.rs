@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // the allowance for tests does not reach their helper functions
 
 mod isolation;
+mod lost_nodes;
 mod stored;
 mod visibility;
 

@@ -50,6 +50,7 @@ impl SimCluster {
             .or_else(|| {
                 state.volume_tasks().active().next().map(|task| format!("a task is active: {task:?}"))
             })
+            .or_else(|| Some(format!("{:?} is active", state.volume_tasks().active_operations().next()?)))
             .or_else(|| self.unconverged_stack())
             .or_else(|| self.unconverged_project())
             .or_else(|| self.unconverged_backups())

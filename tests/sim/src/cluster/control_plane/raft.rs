@@ -115,6 +115,9 @@ impl SimCluster {
             self.record_lost_replicas(&before);
             self.check_removed_nodes(&before);
             self.record_removals(&command, &applied);
+            if applied.outcome.is_ok() {
+                self.check_node_restores(&command);
+            }
             self.check_stack(&before, &command);
             self.check_project(&before, &command, &applied);
         }

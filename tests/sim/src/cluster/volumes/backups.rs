@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use skein_common::access::Caller;
-use skein_common::{NodeId, ServiceId, VolumeTaskId, instance::Slot, service::BackupMethod};
+use skein_common::{NodeId, OperationId, ServiceId, VolumeTaskId, instance::Slot, service::BackupMethod};
 use skein_master_leader::{backup_turns::BackupTurns, epoch::LeaderEpoch, volumes::VolumeLoop};
 use skein_master_planner::volume_tasks::{
     StepResult, Transition,
@@ -173,6 +173,11 @@ impl SimCluster {
             .tasks
             .next(&planner, Duration::from_millis(self.now), id)
             .or_else(|| driver.requests.pop().and_then(|(work, node)| planner.submit(id, work, node).ok()))
+            .or_else(|| {
+                let node = self.node_restores.requests.pop()?;
+                let backups: Vec<_> = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
+                super::operations::start(&planner, OperationId::from_random(id.get()), node, &backups)
+            })
             .or_else(|| failed.find_map(|(service, slot, _)| planner.accept_data((service, slot)).ok()));
         driver.is_committing = next.is_some();
         next
@@ -216,7 +221,7 @@ impl SimCluster {
             node.map(|node| match self.perform_volume_step(node, task) {
                 Some(()) => {
                     let snapshots = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
-                    StepResult::Done { snapshots, warnings: Vec::new() }
+                    StepResult::Done { snapshots, warnings: Vec::new(), moved_aside: Vec::new() }
                 }
                 None => StepResult::Failed {
                     reason: "the volume is missing or in use".to_owned(),
