@@ -132,15 +132,19 @@ async fn log_is_compacted_by_size() {
     let (away, _) = cluster.two_others(cluster.leader().await);
     cluster.kill(away).await;
     // Far fewer entries than between two snapshots.
-    cluster.write(0..200).await;
+    cluster.write(0..95).await;
     let leader = cluster.leader().await;
+    retry_until_some("a snapshot", async || (cluster.store(leader).status().snapshot > 0).then_some(()))
+        .await;
+    // The next snapshot waits until the log is larger than this one, in which a node takes more space than its entry.
+    cluster.write(95..400).await;
     retry_until_some("only the newest entries are left", async || {
         let status = cluster.store(leader).status();
         (status.purged > 100 && status.purged <= status.snapshot).then_some(())
     })
     .await;
     cluster.restart(away).await;
-    cluster.until(away, |state| state.node_count() == 200).await;
+    cluster.until(away, |state| state.node_count() == 400).await;
     cluster.stop().await;
 }
 
