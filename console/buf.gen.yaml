@@ -14,9 +14,12 @@ inputs:
       - skein.v1.AccessService.SetUser
       - skein.v1.AlertService.CreateSilence
       - skein.v1.AlertService.ExpireSilence
+      - skein.v1.AlertService.GetAlertConfig
       - skein.v1.AlertService.ListAlerts
       - skein.v1.AlertService.ListRules
       - skein.v1.AlertService.ListSilences
+      - skein.v1.AlertService.TestReceiver
+      - skein.v1.AlertService.UpdateAlertConfig
       - skein.v1.AutoscaleService.ListDecisions
       - skein.v1.AutoscaleService.Status
       - skein.v1.BackupService.ListBackups
@@ -24,6 +27,7 @@ inputs:
       - skein.v1.BalanceService.GetBalance
       - skein.v1.CertificateService.ListCertificates
       - skein.v1.CertificateService.RenewCertificate
+      - skein.v1.ClusterService.Diagnose
       - skein.v1.ClusterService.GetClusterConfig
       - skein.v1.ClusterService.GetMemberStatus
       - skein.v1.ClusterService.GetStatus

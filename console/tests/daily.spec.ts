@@ -1,5 +1,8 @@
-// Daily work: stacks, instances, secrets, volumes, users and nodes.
+// Daily work: stacks, instances, secrets, volumes, alerts, users and nodes.
+import { once } from 'node:events';
 import { mkdirSync } from 'node:fs';
+import { createServer } from 'node:http';
+import type { AddressInfo } from 'node:net';
 import { type Locator, type Page, expect } from '@playwright/test';
 import { SAMPLE, act, button, heading, inspect, logIn, region, test, useCluster, visit, why } from './harness/browser';
 
@@ -40,7 +43,7 @@ test('a stack is viewed, edited, compared and removed', async ({ page }) => {
   await expect(region(page, 'Plan').getByText('Unchanged')).toHaveCount(3);
   const editor = page.getByLabel('Compose file');
   await editor.fill((await editor.inputValue()).replace('slow', 'fast').replace(/ {2}old:\n( {4}.*\n)+/, ''));
-  await expect(region(page, 'Plan')).toContainText(/MODE: fast.*blog_old\s*Removed/s);
+  await expect(region(page, 'Plan')).toContainText(/blog_old\s*Removed.*MODE: fast/s);
   await inspect(page, 'edit-');
   await button(page, 'Apply').click();
   await expect(region(page, 'Deployment 2')).toContainText('Succeeded');
@@ -66,6 +69,83 @@ test('a stack is viewed, edited, compared and removed', async ({ page }) => {
   for (const kind of ['service', 'config', 'secret']) expect(await cluster.skein(`${kind} ls`)).not.toContain('blog');
   await visit(page, 'services/blog_old');
   await expect(page.getByRole('log')).toContainText('listening on');
+});
+
+test('a pasted file becomes a project, which keeps its data and containers', async ({ page }) => {
+  const volumes = ['./data:/data'];
+  const seed = { image: SHELL.image, user: '0', entrypoint: ['sh', '-c', 'echo seeded >>/data/log'], volumes };
+  const db = { ...SHELL, volumes };
+  const web = { ...SAMPLE, deploy: { update_config: { order: 'start-first', monitor: '1s' } } };
+  await visit(page, 'deploy');
+  await page.getByLabel('Compose file').fill(JSON.stringify({ name: 'notes', services: { seed, db, web } }));
+  await expect(region(page, 'Findings')).toContainText('./data is stored in the volume notes_project.data');
+  await expect(region(page, 'Plan')).toContainText('skein compose -p notes -f compose.yaml up -d');
+  await button(page, 'Apply').click();
+  await expect(region(page, 'Deployment 1')).toContainText('Succeeded');
+  await expect(why(page, 'notes_seed: Completed')).toBeVisible();
+  expect(await cluster.skein(read('notes_db', '/data/log'))).toBe('seeded');
+  const container = await cluster.skein('compose -p notes ps -q web');
+
+  await act(page, 'Stop', 'notes', 'skein compose -p notes stop', 'Stops 3 services');
+  await expect(why(page, 'notes_db: Stopped')).toBeVisible();
+  await cluster.shows('compose -p notes ps -q', /^$/);
+  await act(page, 'Start', 'notes', 'skein compose -p notes start', /run again.*notes_seed starts/s);
+  await cluster.shows(read('notes_db', '/data/log'), /^seeded\nseeded$/);
+
+  await visit(page, 'services/notes_web');
+  const command = 'skein compose -p notes restart --no-deps web';
+  await act(page, 'Restart', 'notes_web', command, 'keeps its files');
+  await cluster.shell(command);
+  expect(await cluster.skein('compose -p notes ps -q web')).toBe(container);
+  await button(page, 'Edit stack').click();
+  await expect(region(page, 'Plan').getByText('Unchanged')).toHaveCount(3);
+});
+
+test('one service is removed', async ({ page }) => {
+  await cluster.deploy('mail', { services: { old: { ...WEB, ports: ['8182:8080'] }, web: WEB } }, '--detach');
+  await visit(page, 'services/mail_old');
+  await act(page, 'Remove', 'mail_old', 'skein service rm mail_old', 'no longer reach :8182', {
+    'Type mail_old to confirm': 'mail_old',
+  });
+  await expect(page.getByText('This service does not exist')).toBeVisible();
+  expect(await cluster.skein('service ls')).toContain('mail_web');
+});
+
+test('a receiver is added as the diagnosis advises, and removed', async ({ page }) => {
+  const paths: unknown[] = [];
+  const chat = createServer((request, response) => {
+    paths.push(request.url);
+    response.end();
+  });
+  await once(chat.listen({ port: 0, host: '127.0.0.1', signal: cluster.signal }), 'listening');
+  await page.getByRole('link', { name: 'Diagnose' }).click();
+  await why(region(page, 'Diagnosis'), 'alerts: Warning').click();
+  await expect(page.getByRole('dialog')).toContainText('skein alert add');
+  await visit(page, 'alerts');
+  await act(page, 'Add', 'receiver', 'skein alert add team slack', 'secret alert.team', {
+    Name: 'team',
+    URL: `http://127.0.0.1:${(chat.address() as AddressInfo).port}/hunter2`,
+  });
+  expect(paths).toContain('/hunter2');
+  expect(await cluster.skein('alert config')).toContain('{{secret:alert.team}}');
+  await act(page, 'Remove', 'receiver team', 'skein alert rm team', 'last receiver');
+  await expect(region(page, 'Receivers')).toContainText('No receiver');
+});
+
+test('a rule is checked, added and removed', async ({ page }) => {
+  await visit(page, 'alerts?q=Awake');
+  const dialog = await open(page, 'Add rule');
+  await dialog.getByLabel('Name').fill('Awake');
+  await dialog.getByLabel('Fires after').selectOption('0s');
+  await dialog.getByLabel('Expression').fill('skein_node_up >');
+  await expect(dialog.getByRole('alert')).toContainText('expr');
+  await dialog.getByLabel('Expression').fill('skein_node_up > 0');
+  await expect(dialog).toContainText('Fires Awake');
+  await inspect(page);
+  await button(dialog, 'Add').click();
+  await expect(why(region(page, 'Rules'), 'Awake: Firing')).toBeVisible();
+  await act(page, 'Remove', 'rule Awake', 'skein alert rm --rule Awake', 'Stops evaluating');
+  expect(await cluster.skein('alert config')).not.toContain('Awake');
 });
 
 test('one instance is restarted, and the equivalent command does the same', async ({ page }) => {

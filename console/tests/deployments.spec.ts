@@ -20,6 +20,7 @@ test('a Compose file is checked by line, planned, applied and pruned', async ({ 
   const web = 'name: blog\nservices:\n  web:\n    image: skein-sample:${TAG}\n';
   await visit(page, 'deploy');
   await page.getByLabel('Variables').fill('TAG=v1');
+  await page.getByLabel('as Docker Swarm does').check();
   await editor.fill(`${web}    portz: []`);
   await expect(region(page, 'Findings')).toContainText(/portz.*Line 5/s);
   await editor.fill(`${web}    ports: ['8180:80']`);
@@ -51,15 +52,29 @@ test('a Compose file is checked by line, planned, applied and pruned', async ({ 
 
   await cluster.skein('service restart blog_web');
   await visit(page, 'deploy');
+  await page.getByLabel('as Docker Swarm does').uncheck();
   await editor.fill(web);
   await page.getByLabel('Remove services').check();
-  await expect(region(page, 'Plan')).toContainText(/blog_web\s*Unchanged\s*blog_old\s*Removed/);
+  await expect(region(page, 'Plan')).toContainText(/Swarm stack blog.*blog_old\s*Removed.*blog_web\s*Unchanged/s);
   await cluster.skein('service scale blog_web=2');
   await button(page, 'Apply').click();
   await expect(page.getByRole('alert')).toContainText('changed after the plan was made, so nothing was applied');
   await expect(region(page, 'Plan')).toContainText('− replicated.replicas: 2');
   await button(page, 'Apply').click();
   await expect(page.getByText('Stack with 1 service')).toBeVisible();
+});
+
+test('a plan starts with removals, and folds default values', async ({ page }) => {
+  const idle = { ...WEB, deploy: { replicas: 0 } };
+  await cluster.deploy('news', { services: { web: idle, worker: idle } });
+  await enter(page, 'news', { web: { ...idle, 'x-skein': { autoscale: { min: 1, max: 3, cooldown: '5s' } } } });
+  await page.getByLabel('Remove services').check();
+  await expect(region(page, 'Plan')).toContainText(/news_worker\s*Removed\s*news_web\s*Updated/);
+  const shown = region(page, 'Plan').locator('ins:visible', { hasText: 'autoscale' });
+  await expect(shown).toHaveText(['+ autoscale.cooldown: 5s', '+ autoscale.max: 3', '+ autoscale.min: 1']);
+  await inspect(page);
+  await page.getByText('default values').click();
+  await expect(shown.last()).toHaveText('+ autoscale.warm_up: 300s');
 });
 
 test('a failed deployment shows its log as text, and its automatic rollback', async ({ page }) => {
@@ -106,7 +121,7 @@ test('a rollback shows what it cannot undo, and an outdated plan is not applied'
   await visit(page, 'stacks/wiki');
   await button(page, 'Roll back wiki').click();
   const dialog = page.getByRole('dialog');
-  await expect(dialog).toContainText(/volumes of wiki_db keep.*wiki_old is created.*wiki_db is removed/s);
+  await expect(dialog).toContainText(/volumes of wiki_db keep.*wiki_db is removed.*wiki_old is created/s);
   await inspect(page);
   await cluster.deploy('wiki', { services: { extra: WEB } });
   await button(dialog, 'Roll back').click();

@@ -1,5 +1,5 @@
 // The console with many tabs, during an upgrade, and while masters fail.
-import { expect } from '@playwright/test';
+import { type Route, expect } from '@playwright/test';
 import { SAMPLE, act, button, heading, logIn, test, useCluster, visit, why } from './harness/browser';
 
 const cluster = useCluster({ masters: 3 }, (cluster) => cluster.deploy('shop', { services: { web: SAMPLE } }));
@@ -56,6 +56,22 @@ test('an action survives dropped connections', async ({ page }) => {
   await act(page, 'Restart', 'shop_web', 'skein service restart shop_web', 'Replaced');
   await cluster.shows('service inspect shop_web -o json', /ROLLOUT_PHASE_COMPLETED/);
   expect(await cluster.json('service history shop_web')).toHaveLength(2);
+});
+
+test('slow reads are not taken for a lost quorum', async ({ page }) => {
+  const banners: number[] = [];
+  const timeOut = async (route: Route): Promise<void> => {
+    banners.push(await page.getByRole('alert').count());
+    await route.fulfill({ contentType: 'application/grpc-web+proto', headers: { 'grpc-status': '4' } });
+  };
+  // Only the heartbeat's linearizable read is an empty message.
+  await page.route('**/ListAlerts', (route) =>
+    route.request().postDataBuffer()?.length === 5 ? timeOut(route) : route.fallback(),
+  );
+  await expect(page.getByRole('alert')).toHaveText('The leader is not responding in time.');
+  expect(banners.slice(0, 2)).toEqual([0, 0]);
+  await page.unroute('**/ListAlerts');
+  await expect(button(page, 'Scale shop_web')).toBeVisible();
 });
 
 test('it continues after a failover, and shows aging data without a quorum', async ({ page }) => {

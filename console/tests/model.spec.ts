@@ -4,6 +4,7 @@ import { create } from '@bufbuild/protobuf';
 import { expect, test } from '@playwright/test';
 import { ChangeType } from '$proto/api_pb';
 import { AutoscaleDecisionSchema } from '$proto/autoscale_pb';
+import { MemberHealth, MemberSchema } from '$proto/cluster_pb';
 import { Protocol, type ServiceSpec, ServiceSpecSchema } from '$proto/service_pb';
 import { DeploymentSchema, GetDeploymentResponseSchema } from '$proto/stack_pb';
 import { Mirror } from '../src/api/mirror';
@@ -11,6 +12,7 @@ import { type Span, plainText, spansOf } from '../src/model/ansi';
 import { finding, imagesOf, projectPaths, warning } from '../src/model/deployment';
 import { difference } from '../src/model/difference';
 import { quote, sortedBy } from '../src/model/format';
+import { memberState } from '../src/model/infrastructure';
 import { listenersOf } from '../src/model/objects';
 import { encodePeriod, parsePeriod } from '../src/model/period';
 import { describeDecision } from '../src/model/scaling';
@@ -86,6 +88,16 @@ test('a difference names the project paths whose files have changed', () => {
   const stored = JSON.stringify({ 'x-skein-project': { './site': { reference: reference('a1') } } });
   expect(named(stored)).toEqual([{ path: 'project files ./site', ...versions }]);
   expect(named('services: {}')).toEqual([{ path: 'project files at /srv', ...versions }]);
+});
+
+test('a return to a default value is not folded', () => {
+  const [before, after] = [2, 1].map((activation) => create(ServiceSpecSchema, { autoscale: { activation } }));
+  expect(difference(before, after)).toEqual([{ path: 'autoscale.activation', before: '2', after: '1' }]);
+});
+
+test('the health of a master is shown without its own report', () => {
+  const label = (health: MemberHealth): string => memberState(create(MemberSchema, { health }), undefined).label;
+  expect([MemberHealth.LAGGING, MemberHealth.UNREACHABLE].map(label)).toEqual(['Lagging', 'Unreachable']);
 });
 
 test('a finding is located in its file', () => {

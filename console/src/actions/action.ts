@@ -29,7 +29,8 @@ export interface Result {
 
 export interface Plan {
   summary: string;
-  command: string;
+  /** Unset if no single command does the same. */
+  command?: string;
   details?: string[];
   warnings?: string[];
   changes?: FieldChange[];

@@ -30,6 +30,7 @@ export interface Upload {
   composeFiles: string[];
   stack: string;
   variables: Record<string, string>;
+  preferProject: boolean;
 }
 
 export interface StackPlan {

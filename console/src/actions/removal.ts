@@ -1,4 +1,4 @@
-// Removes a stack with one call, which the masters finish. Masters before 0.5 need a call for each object.
+// Removes services and stacks. The masters finish the removal of a stack; before 0.5, each object needs a call.
 import { Code, ConnectError } from '@connectrpc/connect';
 import { SecretService } from '$proto/access_pb';
 import { ConfigService } from '$proto/config_pb';
@@ -17,6 +17,11 @@ const DEPLOYED_LABEL = 'io.skein.deployed';
 
 const servicesOf = (stack: string): Service[] =>
   cluster.services.filter((service) => stackOf(service) === stack && !service.ownerId);
+
+export function lostEntrances(services: Service[]): string[] {
+  const entrances = services.flatMap(entrancesOf);
+  return entrances.length > 0 ? [`Clients can no longer reach ${entrances.join(', ')}.`] : [];
+}
 
 function ignore(code: Code): (error: unknown) => undefined {
   return (error) => {
@@ -97,10 +102,9 @@ async function plan(stack: string): Promise<Plan> {
   const [services, files] = [servicesOf(stack), await filesOf(stack)];
   const isPlanned = (now: Service): boolean =>
     services.some(({ id, generation }) => id === now.id && generation === now.generation);
-  const entrances = services.flatMap(entrancesOf);
   return {
     summary: `Removes ${count(services.length, 'service')} and the stack's history, so it cannot be rolled back.`,
-    warnings: entrances.length > 0 ? [`Clients can no longer reach ${entrances.join(', ')}.`] : [],
+    warnings: lostEntrances(services),
     details: [
       ...[...services.map(serviceName), ...files.map(({ name }) => name)].map((name) => `${name} is removed`),
       ...[...new Set(services.flatMap(volumesOf))].map((name) => `volume ${name} is kept`),
@@ -122,4 +126,26 @@ export const removeStack = (stack: string): Action => ({
   stack,
   method: StackService.method.removeStack,
   plan: () => plan(stack),
+});
+
+export const removeService = (service: Service): Action => ({
+  label: 'Remove',
+  subject: serviceName(service),
+  stack: stackOf(service),
+  method: deleteService,
+  async plan() {
+    const current = (await call(getService, { service: service.id })).service ?? service;
+    const [name, stack] = [serviceName(current), stackOf(current)];
+    const request = { service: current.id, etag: current.etag };
+    await call(deleteService, { ...request, validateOnly: true });
+    const returns = stack && ` The next deployment of ${stack} creates it again, unless you delete it from the file.`;
+    return {
+      summary: `Stops and removes ${name} with its containers.${returns}`,
+      warnings: lostEntrances([current]),
+      details: volumesOf(current).map((volume) => `volume ${volume} is kept`),
+      command: skein('service', 'rm', name),
+      confirm: name,
+      apply: (requestId) => call(deleteService, { ...request, requestId }),
+    };
+  },
 });

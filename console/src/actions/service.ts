@@ -116,14 +116,18 @@ function restart(service: Service): Action {
     // A project keeps its containers while the part before the semicolon stays the same.
     const kept = isInProject(service) ? `${labels[RESTARTED_LABEL]?.split(';')[0] ?? ''};` : '';
     labels[RESTARTED_LABEL] = kept + new Date().toISOString();
-    const changes = await refreshImage(spec, stackOf(service));
+    const stack = stackOf(service);
+    const changes = await refreshImage(spec, stack);
     const inPlace = kept !== '' && changes.length === 0;
     return {
       changes,
       summary: inPlace
         ? 'Stops and starts each container, which keeps its files.'
         : "Replaces every instance according to the service's update policy.",
-      command: skein('service', 'restart', name),
+      // `skein service restart` would replace the containers of a start-first service.
+      command: inPlace
+        ? skein('compose', '-p', stack, 'restart', '--no-deps', name.replace(`${stack}_`, ''))
+        : skein('service', 'restart', name),
       instances: inPlace ? undefined : await placement(spec),
       apply: (requestId) => call(rpc.updateService, { ...target, spec, requestId }),
     };
@@ -242,7 +246,7 @@ export function serviceActions(service: Service): Action[] {
     rollout?.phase === RolloutPhase.PAUSED &&
       controlRollout(service, 'Resume', RolloutControl.RESUME, 'Continues the rollout and resets its failure count.'),
     service.spec?.mode.case === 'replicated' && scale(service),
-    restart(service),
+    !service.stopped && restart(service),
     volumesOf(service).length > 0 && backUpVolumes(service),
   ]);
 }

@@ -1,5 +1,11 @@
-// Polls the status of every master, because a follower does not know whether the others are up.
-import { ClusterService, type GetMemberStatusResponse, type GetStatusResponse, type Member } from '$proto/cluster_pb';
+// The state of each master. Its health comes with the heartbeat, and the details from polling the master itself.
+import {
+  ClusterService,
+  type GetMemberStatusResponse,
+  type GetStatusResponse,
+  type Member,
+  MemberHealth,
+} from '$proto/cluster_pb';
 import { sortedBy } from '../model/format';
 import { memberState } from '../model/infrastructure';
 import type { State } from '../model/state';
@@ -7,16 +13,20 @@ import { view } from '../shell/view.svelte';
 import { cluster } from './cluster.svelte';
 import { call, repeat } from './rpc.svelte';
 
-let reports = $state.raw(new Map<string, GetMemberStatusResponse | undefined>());
-
-/** Polls while the calling component is shown. */
-export function memberStates(): () => { member: Member; status?: GetStatusResponse; state: State }[] {
+/** Polls while the calling component is shown. Only the leader is needed, unless it is too old to report health. */
+export function memberStates(
+  polled: 'all' | 'needed',
+): () => { member: Member; status?: GetStatusResponse; state: State }[] {
+  let reports = $state.raw(new Map<string, GetMemberStatusResponse | undefined>());
   const known = $derived(!!cluster.status);
   $effect(() => {
     if (!view.visible || !known) return;
     return repeat(4000, async (signal) => {
-      for (const { name } of sortedBy(cluster.status?.members ?? [], ({ leader }) => Number(!leader))) {
-        const report = await call(ClusterService.method.getMemberStatus, { name }, { signal }).catch(() => undefined);
+      for (const { name, leader, health } of sortedBy(cluster.status?.members ?? [], ({ leader }) => Number(!leader))) {
+        const isPolled = polled === 'all' || leader || health === MemberHealth.UNSPECIFIED;
+        const report = isPolled
+          ? await call(ClusterService.method.getMemberStatus, { name }, { signal }).catch(() => undefined)
+          : undefined;
         if (signal.aborted) return;
         reports = new Map(reports).set(name, report);
       }

@@ -51,7 +51,8 @@ export function query<I extends DescMessage, O extends DescMessage>(
         if (cache.size > CACHED_RESPONSES) cache.delete(cache.keys().next().value ?? '');
         if (!signal.aborted) latest = { key: own, data, error: '' };
       } catch (error) {
-        const reason = 'consistency' in overrides ? 'This data cannot be updated without a leader.' : messageOf(error);
+        const reason =
+          cluster.connection === 'no quorum' ? 'This data cannot be updated without a leader.' : messageOf(error);
         if (!signal.aborted) latest = { key: own, data: cache.get(own), error: reason };
       }
     });

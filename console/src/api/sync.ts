@@ -18,6 +18,8 @@ import { session } from './session.svelte';
 const PUBLISH_INTERVAL = 250;
 /** All tabs share six HTTP/1.1 connections, so only this many of them keep a watch open. */
 const PERMANENT_WATCHES = 2;
+/** A busy master can miss a deadline although the cluster works. */
+const TOLERATED_FAILURES = 2;
 
 const services = new Mirror<Service>();
 const instances = new Mirror<Instance>();
@@ -25,6 +27,7 @@ const nodes = new Mirror<Node>();
 const mirrors = [services, instances, nodes];
 let currentWatch = new AbortController();
 let lastLeader = '';
+let failures = 0;
 
 function publish(): void {
   const [newServices, newNodes] = [services.takeIfChanged(), nodes.takeIfChanged()];
@@ -152,12 +155,13 @@ async function heartbeat(signal: AbortSignal): Promise<void> {
     cluster.alerts = alerts.value.alerts;
     cluster.connection = 'live';
     cluster.confirmedAt = Date.now();
-  } else if (status.status === 'fulfilled') {
-    cluster.connection = 'no quorum';
-    await readWithoutQuorum().catch(() => (cluster.connection = 'unreachable'));
-  } else {
-    cluster.connection = 'unreachable';
+    failures = 0;
+    return;
   }
+  const problem = status.status === 'rejected' ? 'unreachable' : status.value.leader ? 'slow' : 'no quorum';
+  if (++failures <= TOLERATED_FAILURES && problem !== 'no quorum') return;
+  cluster.connection = problem;
+  if (problem !== 'unreachable') await readWithoutQuorum().catch(() => (cluster.connection = 'unreachable'));
 }
 
 /** Returns the function that stops synchronizing. The next start resumes where it stopped. */

@@ -9,7 +9,7 @@ import {
   type GetDeploymentResponse,
 } from '$proto/stack_pb';
 import { type FieldChange, type ProjectPaths, difference } from './difference';
-import { count, millis, moment, words } from './format';
+import { count, millis, moment, sortedBy, words } from './format';
 import { type State, stateOf } from './state';
 
 /** An error or a warning about a Compose file. `line` is 0 if it is unknown. */
@@ -37,8 +37,9 @@ export interface ObjectChange {
   result: string;
 }
 
+/** Removals come first, so that a long plan cannot hide them. */
 export function changesOf({ services, files }: Deployment): ObjectChange[] {
-  return [
+  const changes = [
     ...services
       .filter(({ change }) => change !== DeployedChange.OMITTED)
       .map(({ name, change }) => ({ name, result: words(DeployedChange[change]) })),
@@ -47,6 +48,7 @@ export function changesOf({ services, files }: Deployment): ObjectChange[] {
       result: ['Removed', 'Created'][Number(version)] ?? 'Updated',
     })),
   ];
+  return sortedBy(changes, ({ result }) => (result === 'Removed' ? -1 : Number(result === 'Unchanged')));
 }
 
 export const deployedSpecs = ({ deployment }: GetDeploymentResponse): ServiceSpec[] =>

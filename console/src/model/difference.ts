@@ -6,6 +6,8 @@ export interface FieldChange {
   path: string;
   before?: string;
   after?: string;
+  /** A default value of a policy that is added or removed as a whole. */
+  isDefault?: true;
 }
 
 function flatten(value: JsonValue, path: string): [string, string][] {
@@ -19,6 +21,34 @@ function flatten(value: JsonValue, path: string): [string, string][] {
   if (entries.length === 0) return [[path, '{}']];
   return entries.flatMap(([name, item]) => flatten(item, path ? `${path}.${name}` : name));
 }
+
+/** What the masters add to a policy that has only `min` and `max`. A browser test compares the two. */
+const AUTOSCALE_DEFAULTS = new Map(
+  flatten(
+    {
+      activation: 1,
+      burst_threshold_percent: 200,
+      burst_window: '60s',
+      combination: 'AUTOSCALE_COMBINATION_MAX',
+      cooldown: '0s',
+      down: { policies: [{ percent: 100, period: '15s' }], select: 'RATE_SELECT_MAX', window: '300s' },
+      forecast: { quantile: 0.55 },
+      mode: 'AUTOSCALE_MODE_HYBRID',
+      tolerance_down: 0.1,
+      tolerance_up: 0.1,
+      up: {
+        policies: [
+          { percent: 100, period: '15s' },
+          { instances: 4, period: '15s' },
+        ],
+        select: 'RATE_SELECT_MAX',
+        window: '0s',
+      },
+      warm_up: '300s',
+    },
+    'autoscale',
+  ),
+);
 
 /** Returns the fields that are set, by their path in the API. */
 export function fieldsOf(spec: ServiceSpec | undefined): Map<string, string> {
@@ -50,7 +80,9 @@ export function difference(
   // An empty message that gains fields is described by those fields.
   const isParent = (path: string): boolean =>
     (old.get(path) ?? next.get(path)) === '{}' && paths.some((other) => other.startsWith(`${path}.`));
+  const isDefault = (path: string): boolean =>
+    !(before?.autoscale && after?.autoscale) && AUTOSCALE_DEFAULTS.get(path) === (old.get(path) ?? next.get(path));
   return paths
     .filter((path) => old.get(path) !== next.get(path) && !isParent(path))
-    .map((path) => ({ path, before: old.get(path), after: next.get(path) }));
+    .map((path) => ({ path, before: old.get(path), after: next.get(path), isDefault: isDefault(path) || undefined }));
 }

@@ -1,9 +1,17 @@
-// The states of certificates, pools and masters.
+// The states of certificates, pools, masters and the cluster.
 import { type Certificate, CertificateState } from '$proto/certificate_pb';
-import { type GetMemberStatusResponse, type GetStatusResponse, type Member, MemberRole } from '$proto/cluster_pb';
+import {
+  type Finding,
+  FindingStatus,
+  type GetMemberStatusResponse,
+  type GetStatusResponse,
+  type Member,
+  MemberHealth,
+  MemberRole,
+} from '$proto/cluster_pb';
 import type { Pool } from '$proto/pool_pb';
 import { count, millis, words } from './format';
-import { type State, stateOf } from './state';
+import { type State, type Tone, stateOf } from './state';
 
 export function certificateState(certificate: Certificate): State {
   const state = stateOf(certificate.host || certificate.source);
@@ -40,11 +48,15 @@ export function poolState({ spec, trouble, note, staying, obstacles }: Pool): St
 
 export function memberState(member: Member, report: GetMemberStatusResponse | undefined): State {
   const state = stateOf(member.name);
-  if (!report) return state('idle', 'Unknown', 'The master has not reported its status yet.');
-  if (!report.status) return state('bad', 'Unreachable', report.problem.replace(/ \(os error \d+\)/, ''));
-  const { leader, term, appliedIndex } = report.status;
+  if (report && !report.status) return state('bad', 'Unreachable', report.problem.replace(/ \(os error \d+\)/, ''));
+  if (member.health === MemberHealth.UNREACHABLE)
+    return state('bad', 'Unreachable', 'It does not respond to heartbeats.');
   if (member.stateDiffers)
     return state('bad', 'State differs', 'Its state differed from the majority at the last comparison.');
+  if (member.health === MemberHealth.LAGGING)
+    return state('warn', 'Lagging', 'It responds, but has not stored the latest changes.');
+  if (!report?.status) return state('idle', 'Unknown', 'The master has not reported its status yet.');
+  const { leader, term, appliedIndex } = report.status;
   if (!leader) return state('warn', 'No leader', 'An election needs a majority of the voters.');
   if (member.role === MemberRole.LEARNER) return state('busy', 'Learner', 'It receives the log but does not vote yet.');
   return state(
@@ -65,4 +77,15 @@ export function clusterStates(status: GetStatusResponse | undefined): State[] {
       ),
     status?.upgradeWaitsFor && state('busy', 'Upgrading', status.upgradeWaitsFor),
   ].flatMap((one) => one || []);
+}
+
+const FINDINGS: Partial<Record<FindingStatus, [Tone, string]>> = {
+  [FindingStatus.OK]: ['good', 'OK'],
+  [FindingStatus.WARNING]: ['warn', 'Warning'],
+  [FindingStatus.FAILED]: ['bad', 'Failed'],
+};
+
+export function findingState({ status, check, message, remedy }: Finding): State {
+  const [tone, label] = FINDINGS[status] ?? ['idle', 'Skipped'];
+  return stateOf(check)(tone, label, remedy ? `${message}\nNext: ${remedy}` : message);
 }

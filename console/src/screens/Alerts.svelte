@@ -2,6 +2,7 @@
 <script lang="ts">
   import { AlertService, type ReceiverStatus, type RuleStatus } from '$proto/alert_pb';
   import { offered } from '../actions/action';
+  import { addReceiver, addRule, removeReceiver, removeRule } from '../actions/alerting';
   import { alertActions, expireSilence } from '../actions/cluster';
   import { cluster } from '../api/cluster.svelte';
   import { query } from '../api/query.svelte';
@@ -9,6 +10,7 @@
   import { alertName } from '../model/objects';
   import { type State, alertState, stateOf, urgency } from '../model/state';
   import { view } from '../shell/view.svelte';
+  import Actions from '../ui/Actions.svelte';
   import { linkTo, mono } from '../ui/cell';
   import Filter from '../ui/Filter.svelte';
   import Heading from '../ui/Heading.svelte';
@@ -35,7 +37,9 @@
   }
 </script>
 
-<Heading title="Alerts" note="The leader evaluates every rule against the cluster's metrics."><Filter /></Heading>
+<Heading title="Alerts" note="The leader evaluates every rule against the cluster's metrics.">
+  <Filter /><Actions actions={offered([addRule, addReceiver])} />
+</Heading>
 <Table
   title="Alerts"
   rows={sortedBy(cluster.alerts, (alert) => urgency(alertState(alert)))}
@@ -72,13 +76,14 @@
   source={rules}
   rows={rules.data?.receivers}
   empty="No receiver is configured, so no notifications are sent."
-  command="skein alert apply -f alerts.yaml"
+  command="skein alert add team slack"
   columns={[
     { title: 'Name', cell: (row) => row.name },
     { title: 'State', cell: receiverState },
     { title: 'Type', cell: (row) => row.kind },
     { title: 'Sent', cell: (row) => Number(row.sent), numeric: true },
     { title: 'Failed', cell: (row) => Number(row.failed), numeric: true },
+    { title: 'Actions', cell: (row) => ({ actions: offered([removeReceiver(row.name)]) }) },
   ]}
 />
 <Table
@@ -90,5 +95,9 @@
     { title: 'State', cell: ruleState },
     { title: 'Severity', cell: (row) => row.rule?.severity, minor: true },
     { title: 'Expression', cell: (row) => mono(row.rule?.expr), wide: true, minor: true },
+    {
+      title: 'Actions',
+      cell: ({ rule, isDefault }) => ({ actions: offered([rule && !isDefault && removeRule(rule.name)]) }),
+    },
   ]}
 />

@@ -147,6 +147,9 @@
       <label class="row">
         <input type="checkbox" bind:checked={draft.rollbackOnFailure} />Roll back on failure
       </label>
+      <label class="row">
+        <input type="checkbox" bind:checked={draft.asSwarm} />If the stack is new, read the file as Docker Swarm does
+      </label>
     </div>
   </div>
   <div class="column">
@@ -172,7 +175,10 @@
         </ul>
       </Section>
     {/if}
-    <Section title="Plan" note={planning ? 'Planning…' : plan && `stack ${plan.stack}`}>
+    <Section
+      title="Plan"
+      note={planning ? 'Planning…' : plan && `${plan.isProject ? 'Compose project' : 'Swarm stack'} ${plan.stack}`}
+    >
       {#snippet tools()}{#if plan && cluster.connection === 'live'}<button
             class="button primary"
             disabled={planning || applying}

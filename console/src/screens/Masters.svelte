@@ -1,21 +1,25 @@
-<!-- @component The masters, and the backups of their state. -->
+<!-- @component The masters, their diagnosis of the cluster, and the backups of their state. -->
 <script lang="ts">
   import { BackupService } from '$proto/backup_pb';
+  import { ClusterService } from '$proto/cluster_pb';
   import { offered } from '../actions/action';
   import { backUpCluster } from '../actions/cluster';
   import { cluster } from '../api/cluster.svelte';
   import { memberStates } from '../api/members.svelte';
   import { query } from '../api/query.svelte';
   import { may } from '../api/session.svelte';
-  import { bytes, latency, millis } from '../model/format';
-  import { clusterStates } from '../model/infrastructure';
+  import { bytes, latency, millis, sortedBy } from '../model/format';
+  import { clusterStates, findingState } from '../model/infrastructure';
+  import { urgency } from '../model/state';
   import Actions from '../ui/Actions.svelte';
   import { amount, mono } from '../ui/cell';
   import Heading from '../ui/Heading.svelte';
   import Table from '../ui/Table.svelte';
   import Verdict from '../why/Verdict.svelte';
 
-  const members = memberStates();
+  const members = memberStates('all');
+  // Each call queries every node.
+  const diagnosis = query(ClusterService.method.diagnose, () => ({}), 60_000);
   const backups = query(BackupService.method.listBackups, () => ({}), 15_000);
   const problem = $derived(backups.data?.problem || backups.data?.restoreTest?.problem);
 </script>
@@ -43,6 +47,16 @@
       numeric: true,
       minor: true,
     },
+  ]}
+/>
+<Table
+  title="Diagnosis"
+  source={diagnosis}
+  rows={sortedBy(diagnosis.data?.findings ?? [], (finding) => urgency(findingState(finding)))}
+  columns={[
+    { title: 'Check', cell: (row) => row.check },
+    { title: 'Result', cell: findingState },
+    { title: 'Finding', cell: (row) => row.message, wide: true },
   ]}
 />
 {#if problem}<Verdict state={{ subject: 'Backups', tone: 'bad', label: 'Backups are failing', reason: problem }} />{/if}

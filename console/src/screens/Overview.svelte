@@ -48,7 +48,7 @@
   const certificates = query(CertificateService.method.listCertificates, () => ({ pageSize: 1000 }), 15_000);
   const pools = query(PoolService.method.listPools, () => ({}), 15_000);
   const causes = queryCauses(() => ({}));
-  const members = memberStates();
+  const members = memberStates('needed');
   const failedMasters = $derived(members().filter(({ state }) => state.tone === 'bad').length);
 
   const services = $derived(cluster.services.filter(({ ownerId }) => !ownerId));
@@ -127,7 +127,9 @@
   );
 </script>
 
-<Heading title="Overview" note="{count(services.length, 'service')} on {count(nodes.length, 'node')}" />
+<Heading title="Overview" note="{count(services.length, 'service')} on {count(nodes.length, 'node')}">
+  <a class="button" href={link('masters')}>Diagnose</a>
+</Heading>
 
 {#if problems.length > 0}
   <Section title="Needs attention" note={number(problems.length)}>

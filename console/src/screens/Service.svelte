@@ -1,5 +1,7 @@
 <!-- @component One service or job. -->
 <script lang="ts">
+  import { offered } from '../actions/action';
+  import { removeService } from '../actions/removal';
   import { serviceActions } from '../actions/service';
   import { cluster } from '../api/cluster.svelte';
   import { isJob, serviceName, stackOf } from '../model/objects';
@@ -48,6 +50,7 @@
         stack={stackOf(service)}
         label="Edit stack"
       />{/if}
+    <Actions actions={offered([!service.deleting && removeService(service)])} />
   </Heading>
   <Tabs label="Views" choices={tabs} />
   {#if tab === 'Autoscaling'}<Autoscaling service={serviceName(service)} />

@@ -3,6 +3,7 @@
   import { StackService } from '$proto/stack_pb';
   import { offered } from '../actions/action';
   import { rollBackStack } from '../actions/deploy';
+  import { startStack, stopStack } from '../actions/lifecycle';
   import { removeStack } from '../actions/removal';
   import { cluster } from '../api/cluster.svelte';
   import { query } from '../api/query.svelte';
@@ -42,7 +43,12 @@
 >
   {#if deployments.length > 0}<EditButton stack={id} label="Edit" />{/if}
   <Actions
-    actions={offered([target > 0n && rollBackStack(id, deployments, target), services.length > 0 && removeStack(id)])}
+    actions={offered([
+      target > 0n && rollBackStack(id, deployments, target),
+      services.some(({ stopped }) => stopped) && startStack(id),
+      services.some(({ stopped }) => !stopped) && stopStack(id),
+      services.length > 0 && removeStack(id),
+    ])}
   />
 </Heading>
 <Tabs label="Views" choices={['Summary', 'File', 'Compare', 'Logs']} />

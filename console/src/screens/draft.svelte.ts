@@ -7,6 +7,7 @@ class Draft {
   text = $state('');
   stack = $state('');
   variables = $state('');
+  asSwarm = $state(false);
   prune = $state(false);
   message = $state('');
   rollbackOnFailure = $state(false);
@@ -36,6 +37,7 @@ class Draft {
       ]),
       composeFiles: [this.name, ...this.attachments.filter(({ overrides }) => overrides).map(({ path }) => path)],
       stack: this.stack.trim(),
+      preferProject: !this.asSwarm,
       variables: Object.fromEntries(
         [...this.variables.matchAll(/^\s*([A-Za-z_]\w*)=(.*)$/gm)].map(([, name, value]) => [name, value]),
       ),
@@ -64,7 +66,7 @@ class Draft {
 
   clear(): void {
     Object.assign(this, { name: 'compose.yaml', text: '', stack: '', variables: '', attachments: [] });
-    Object.assign(this, { prune: false, message: '', rollbackOnFailure: false, origin: undefined });
+    Object.assign(this, { asSwarm: false, prune: false, message: '', rollbackOnFailure: false, origin: undefined });
   }
 }
 

@@ -101,7 +101,6 @@
         {const { summary, changes = [], details = [], warnings = [], instances, command } = $derived(plan)}
         <p aria-live="polite">{summary}</p>
         {#each warnings as warning}<p class="callout" data-tone="warn">{warning}</p>{/each}
-        <Diff {changes} />
         {#if details.length > 0}<ul class="card list">
             {#each details.slice(0, SHOWN_DETAILS) as detail}<li>
                 {detail}
@@ -109,8 +108,9 @@
                 and {details.length - SHOWN_DETAILS} more
               </li>{/if}
           </ul>{/if}
+        <Diff {changes} />
         {#if instances}<PlannedInstances {instances} />{/if}
-        <div class="field"><small>Equivalent command</small><Command {command} /></div>
+        {#if command}<div class="field"><small>Equivalent command</small><Command {command} /></div>{/if}
         {#if plan.confirm}<ActionField
             field={{ name: '', label: `Type ${plan.confirm} to confirm` }}
             bind:value={confirmation}

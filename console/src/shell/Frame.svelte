@@ -15,6 +15,12 @@
   import Sidebar from './Sidebar.svelte';
   import { view } from './view.svelte';
 
+  const OUTAGES = {
+    slow: 'The leader is not responding in time.',
+    'no quorum': 'The masters have no quorum.',
+    unreachable: 'The masters are unreachable.',
+  };
+
   let deferred = $state.raw<Deferred>();
   let isMissing = $state(false);
   const name = $derived(
@@ -54,7 +60,7 @@
       <div class="banner">
         <p class="callout" data-tone="warn">
           <strong role="alert">
-            {cluster.connection === 'no quorum' ? 'The masters have no quorum.' : 'The masters are unreachable.'}
+            {OUTAGES[cluster.connection]}
           </strong>
           {#if cluster.confirmedAt}This data is {span(view.now - cluster.confirmedAt)} old (from {clock(
               cluster.confirmedAt,

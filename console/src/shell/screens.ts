@@ -63,7 +63,14 @@ export const SCREENS: Screen[] = [
   { path: 'images', title: 'Images', icon: 'image', key: 'e', component: 'Images' },
   { path: 'configs', title: 'Configs and secrets', icon: 'file', key: 'c', component: 'Configs' },
   { path: 'nodes', title: 'Nodes', icon: 'node', key: 'n', component: 'Nodes', contents: 'Pools', group: 'Cluster' },
-  { path: 'masters', title: 'Masters', icon: 'master', key: 'm', component: 'Masters', contents: 'Backups' },
+  {
+    path: 'masters',
+    title: 'Masters',
+    icon: 'master',
+    key: 'm',
+    component: 'Masters',
+    contents: 'Diagnosis and backups',
+  },
   {
     path: 'users',
     title: 'Users and tokens',

@@ -6,7 +6,7 @@
   const { actions, small = false }: { actions: Action[]; small?: boolean } = $props();
 </script>
 
-{#each actions as action (action.label)}
+{#each actions as action (action.caption ?? action.label)}
   <button
     class={['button', { small, primary: action.suggested && !small }]}
     aria-label="{action.label} {action.subject}"
