@@ -53,6 +53,9 @@ inputs:
       - skein.v1.NodeService.ListNodeConditions
       - skein.v1.NodeService.ListNodes
       - skein.v1.NodeService.UpdateNode
+      - skein.v1.OperationService.CancelOperation
+      - skein.v1.OperationService.ListOperations
+      - skein.v1.OperationService.RestoreNode
       - skein.v1.PoolService.ListPoolHistory
       - skein.v1.PoolService.ListPools
       - skein.v1.SecretService.DeleteSecret

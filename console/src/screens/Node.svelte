@@ -1,7 +1,10 @@
 <!-- @component One node. -->
 <script lang="ts">
-  import { DataKind, DataNeed, NodeService } from '$proto/node_pb';
+  import { DataKind, DataNeed, Liveness, NodeService } from '$proto/node_pb';
+  import { OperationService } from '$proto/operation_pb';
+  import { offered } from '../actions/action';
   import { nodeActions } from '../actions/cluster';
+  import { cancelRestore, restoreNode } from '../actions/operation';
   import { queryCauses } from '../api/causes.svelte';
   import { cluster } from '../api/cluster.svelte';
   import { query } from '../api/query.svelte';
@@ -22,11 +25,17 @@
   import { nodeCharts } from './charts';
   import InstanceTable from './InstanceTable.svelte';
   import Missing from './Missing.svelte';
+  import OperationSteps from './OperationSteps.svelte';
 
   const { id }: { id: string } = $props();
   const node = $derived(cluster.node(id));
   const causes = queryCauses(() => ({ subject: id }));
   const details = query(NodeService.method.getNode, () => ({ node: id }), 5000);
+  const operations = query(OperationService.method.listOperations, () => ({}), 2000);
+  const restore = $derived(node && operations.data?.operations.find(({ target }) => target === nodeName(node)));
+  const restoreAction = $derived(
+    restore && !restore.finishedAt ? cancelRestore(restore) : node?.liveness === Liveness.DOWN && restoreNode(node),
+  );
 
   const KINDS: Record<DataKind, string> = {
     [DataKind.UNSPECIFIED]: '',
@@ -49,10 +58,11 @@
   {const { address, capacity, os, arch, agentVersion, runtimeVersion, generic } = $derived(node.description)}
   {const state = $derived(nodeState(node, cluster.conditions))}
   <Heading title={nodeName(node)} {state} trail={[{ text: 'Nodes', href: link('nodes') }]}>
-    <Actions actions={nodeActions(node)} />
+    <Actions actions={[...nodeActions(node), ...offered([restoreAction])]} />
   </Heading>
   {#if isProblem(state)}<Verdict {state} />{/if}
   <Conditions {node} />
+  {#if restore}<OperationSteps operation={restore} />{/if}
   <Metrics {causes} charts={nodeCharts(nodeName(node))} />
   <InstanceTable instances={cluster.instancesOn(node)} />
   <Table
