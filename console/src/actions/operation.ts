@@ -27,8 +27,8 @@ export function restoreNode(lost: Node): Action {
       if (!operation?.steps.length) throw new Error(`No replica depends on the volumes of ${name}.`);
       return {
         summary: `Restores ${count(operation.steps.length, 'replica')} from backups. The restore stops if ${name} returns.`,
-        details: operation.steps.map(describe),
-        warnings,
+        details: operation.steps.filter(({ backupId }) => backupId).map(describe),
+        warnings: [...operation.steps.filter(({ backupId }) => !backupId).map(describe), ...warnings],
         command: skein('volume', 'restore', '--node', name, ...(toNode ? ['--to', toNode] : [])),
         confirm: name,
         apply: (requestId) => call(method, { ...request, requestId }),

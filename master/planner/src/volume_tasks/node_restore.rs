@@ -49,8 +49,10 @@ impl VolumePlanner {
         });
         match self.tasks.operation(request.id).or(active) {
             Some(other) if other.fingerprint != request.fingerprint => Err(format!(
-                "{} is being restored with other options: wait, or run skein operation cancel {}",
-                other.target, other.id
+                "{} is being restored with other options: see skein operation inspect {id}, or run skein operation \
+                 cancel {id}",
+                other.target,
+                id = other.id
             )),
             same => Ok(same),
         }
@@ -171,13 +173,18 @@ fn of_rebuilt_node(state: &ClusterState, node: &Node, backups: &[&Snapshot]) -> 
 
 /// Whether the replica has continued on a node whose data a restore of its former machine must not replace.
 fn is_settled(state: &ClusterState, replica: &Replica) -> bool {
+    let node = replica.node(state).and_then(|id| state.node(id));
+    node.is_some_and(|node| node.liveness != Liveness::Ready) || has_saved_data(state, replica)
+}
+
+fn has_saved_data(state: &ClusterState, replica: &Replica) -> bool {
     let (volumes, (service, slot)) = (state.volumes(), replica.key());
-    let Some(node) = replica.node(state).and_then(|id| state.node(id)) else { return false };
-    let (names, present) = (volumes.volume_names(&replica.service, slot), volumes.on_node(node.id));
+    let Some(node) = replica.node(state) else { return false };
+    let (names, present) = (volumes.volume_names(&replica.service, slot), volumes.on_node(node));
     // A shared volume is backed up through only one of its users.
     let mut users = names.iter().flat_map(|name| present.users(name)).copied().chain([(service, slot)]);
     let is_saved = users.any(|user| descends_from_backup(state, user));
-    node.liveness != Liveness::Ready || (is_saved && !volumes.lacks_data(service, slot))
+    is_saved && !volumes.lacks_data(service, slot)
 }
 
 /// Whether the replica's current data was restored from a backup, or saved in one.

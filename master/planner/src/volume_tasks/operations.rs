@@ -1,6 +1,6 @@
 //! The transitions that all kinds of operations share: steps start in their order, follow their tasks, and are canceled.
 //!
-//! Invariant: a step waits only for tasks, which have deadlines, so every operation finishes.
+//! Invariant: a step waits only for tasks and unresponsive nodes, each with a deadline, so every operation finishes.
 //!
 //! See `node_restore` for what a step does, and `docs/design/operations.md` for the rationale.
 

@@ -24,7 +24,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{invalid, required, tasks::consequence};
+use super::{invalid, required, tasks::consequence_for};
 use crate::{
     current_call,
     grpc::{
@@ -104,9 +104,14 @@ async fn restore_node(
     {
         return Err(Rejection::RequestIdReused { id: wire.request_id.clone() }.into());
     }
+    let known =
+        volumes.planner().repeated_restore(&request).map_err(VolumeError::Rejected)?.map(|known| known.id);
+    if let Some(id) = known {
+        return Ok(v1::RestoreNodeResponse { operation: current(volumes, id), warnings: Vec::new() });
+    }
     let backups = backups_for(volumes, state, request.node).await?;
     let mut planned = None;
-    // Reading the repository takes time, so the plan uses the state after it.
+    // Reading the repository takes time, in which the state can change and another call can start the operation.
     volumes
         .decide(|planner| {
             if let Some(known) = planner.repeated_restore(&request)? {
@@ -205,12 +210,16 @@ fn describe_step(
     planner: &VolumePlanner,
     step: &OperationStep,
 ) -> v1::OperationStep {
-    let failed = step.task.and_then(|id| planner.tasks.get(id)).filter(|task| !task.problem.is_empty());
+    // Even without a task of its own, a replica stays stopped once a volume that it shares has moved.
+    let consequence = match step.state {
+        OperationState::Failed | OperationState::Canceled => consequence_for(planner, step.replica()),
+        _ => "",
+    };
     v1::OperationStep {
         target: step.target.clone(),
         after: step.after.iter().filter_map(|position| u32::try_from(*position).ok()).collect(),
         state: state_to_wire(step.state).into(),
-        message: format!("{}{}", step.message, failed.map_or("", |task| consequence(planner, &task.work))),
+        message: format!("{}{consequence}", step.message),
         backup_id: step.backup().map(|backup| backup.id.clone()).unwrap_or_default(),
         backup_created_at: step.backup().and_then(|backup| backup.created_at).map(timestamp_to_wire),
         node: step.node.map(|node| planner.state.node_name(node)).unwrap_or_default(),

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use skein_master_planner::volume_tasks::VolumePlanner;
+use skein_master_planner::volume_tasks::{ReplicaKey, VolumePlanner};
 use skein_master_state::storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork};
 use skein_proto::{convert::timestamp_to_wire, v1};
 
@@ -76,9 +76,15 @@ fn status(volumes: &LeaderVolumes, planner: &VolumePlanner, task: &VolumeTask) -
 /// The end of the error message of a restore that has left its replica out of service.
 pub(super) fn consequence(planner: &VolumePlanner, work: &VolumeWork) -> &'static str {
     match work {
-        VolumeWork::Restore(one) if planner.state.volumes().backups_of(one.service, one.slot).incomplete => {
-            "; the replica is out of service until you run skein volume restore again, or add --cancel"
-        }
+        VolumeWork::Restore(restore) => consequence_for(planner, (restore.service, restore.slot)),
         _ => "",
+    }
+}
+
+pub(super) fn consequence_for(planner: &VolumePlanner, (service, slot): ReplicaKey) -> &'static str {
+    if planner.state.volumes().backups_of(service, slot).incomplete {
+        "; the replica is out of service until you run skein volume restore again, or add --cancel"
+    } else {
+        ""
     }
 }

@@ -5,18 +5,19 @@
 
 use std::collections::BTreeSet;
 
-use skein_common::{NodeId, VolumeTaskId, access::Caller};
+use skein_common::{NodeId, VolumeTaskId, access::Caller, node::Liveness};
 use skein_master_state::storage::{
-    operations::{NodeRestore, OperationKind, OperationState, OperationStep},
+    operations::{NodeRestore, OperationStep},
     volume_backups::VolumeChange,
     volume_tasks::{BackupSource, RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
 };
 
-use super::{descends_from_backup, explain, needed_data};
+use super::{descends_from_backup, explain, has_saved_data, needed_data};
 use crate::{
+    data_placement::keeps_replicas_together,
     node_loss::other_node,
     volume_tasks::{
-        VolumePlanner,
+        REBOOT, ReplicaKey, VolumePlanner,
         catalog::Snapshot,
         change,
         coverage::unclaimed_host_paths,
@@ -46,14 +47,13 @@ impl VolumePlanner {
             return Ok(StepStart::Wait);
         }
         if !self.needs_backup(restore, &replica) {
-            return skip(match replica.node(state) {
-                Some(node) => format!("it has already resumed on {}", state.node_name(node)),
-                None => "it no longer waits for the node".to_owned(),
-            });
+            return skip(self.reason_to_skip(restore, &replica, step)?);
         }
         let backup = step.backup().ok_or_else(|| step.message.clone())?;
-        let node = restore.to.map_or_else(|| other_node(state, service, slot), Ok)?;
-        check_node(&replica, state.node(node).ok_or("the chosen node was removed")?).map_err(explain)?;
+        let node = match self.destination(restore, &replica) {
+            Err(_) if self.may_gain_destination(restore) => return Ok(StepStart::Wait),
+            chosen => chosen?,
+        };
         // An agent runs one restore at a time. In its queue, this one would reserve no capacity, and the checks above
         // would become outdated.
         if self.restores().any(|task| task.node == node && task.step != TaskStep::Starting) {
@@ -67,6 +67,41 @@ impl VolumePlanner {
         let needs_survey = !unclaimed_host_paths(state, &work, node).is_empty();
         let first = if needs_survey { TaskStep::Opening } else { TaskStep::Queued };
         Ok(StepStart::Run(self.enter(&task, first, Vec::new())))
+    }
+
+    /// Fails for a replica that has continued without its backup, as after a failover or the removal of its node. Only
+    /// its user can decide to replace what it has written since.
+    fn reason_to_skip(
+        &self,
+        restore: NodeRestore,
+        replica: &Replica,
+        step: &OperationStep,
+    ) -> Result<String, String> {
+        let (state, node) = (&*self.state, replica.node(&self.state));
+        // Unlike a failover, a restore also pins a replica that has only host paths.
+        let is_pinned = state.volumes().pinned_node(replica.service.id, replica.slot) == node;
+        let is_restored = restore.is_rebuilt || (is_pinned && has_saved_data(state, replica));
+        match (step.backup(), node) {
+            (Some(backup), _) if !is_restored => Err(format!(
+                "it has stopped waiting for the node, but lacks its data: run skein volume restore {} --backup {:.8}",
+                replica.name, backup.id
+            )),
+            (_, Some(node)) => Ok(format!("it has already resumed on {}", state.node_name(node))),
+            (_, None) => Ok("it no longer waits for the node".to_owned()),
+        }
+    }
+
+    fn destination(&self, restore: NodeRestore, replica: &Replica) -> Result<NodeId, String> {
+        let node = restore.to.map_or_else(|| other_node(&self.state, &replica.service, replica.slot), Ok)?;
+        check_node(replica, self.state.node(node).ok_or("the chosen node was removed")?).map_err(explain)?;
+        Ok(node)
+    }
+
+    /// A step may be queued for hours, and must not fail because its node is briefly unavailable in that time.
+    fn may_gain_destination(&self, restore: NodeRestore) -> bool {
+        let mut others = self.state.nodes().filter(|node| node.id != restore.node);
+        self.restores().any(|task| task.step != TaskStep::Starting)
+            || others.any(|node| node.liveness == Liveness::Unknown && self.now < node.liveness_at + REBOOT)
     }
 
     fn restores(&self) -> impl Iterator<Item = &VolumeTask> {
@@ -115,25 +150,37 @@ impl VolumePlanner {
         let Some(source) = work.backup.as_mut().filter(|source| !source.volumes.is_empty()) else {
             return Ok(Some(work));
         };
-        let arrived = self.restored_volumes(restore.node, node);
+        let arrived = self.restored_volumes(restore, replica, node);
         let pairs = std::mem::take(&mut source.volumes).into_iter().zip(std::mem::take(&mut work.volumes));
-        (source.volumes, work.volumes) = pairs.filter(|(saved, _)| !arrived.contains(saved)).unzip();
+        (source.volumes, work.volumes) = pairs.filter(|(_, target)| !arrived.contains(target)).unzip();
         Ok(Some(work).filter(|work| !work.volumes.is_empty()))
     }
 
-    /// Includes earlier operations, because a user retries the replicas that failed while the others keep running.
-    fn restored_volumes(&self, from: NodeId, to: NodeId) -> BTreeSet<String> {
-        let operations = self.tasks.operations().filter(|operation| {
-            let OperationKind::RestoreNode(restore) = operation.kind;
-            restore.node == from
-        });
-        let intact = operations.flat_map(|operation| &operation.steps).filter(|step| {
-            let (service, slot) = step.replica();
-            step.state == OperationState::Succeeded
-                && self.state.volumes().data_node(service, slot) == Some(to)
-                && descends_from_backup(&self.state, (service, slot))
-        });
-        intact.filter_map(OperationStep::backup).flat_map(|backup| backup.volumes.iter().cloned()).collect()
+    /// The data that other replicas have brought from the lost node, whether a step, a user or `on_node_loss` restored
+    /// them. Volumes of other slots have the same names, but not the same data.
+    fn restored_volumes(&self, restore: NodeRestore, replica: &Replica, to: NodeId) -> BTreeSet<String> {
+        let (volumes, mut found) = (self.state.volumes(), BTreeSet::new());
+        for service in self.state.services() {
+            for slot in volumes.known_slots(service.id) {
+                if (slot == replica.slot || keeps_replicas_together(&replica.service.spec))
+                    && volumes.data_node(service.id, slot) == Some(to)
+                    && descends_from_backup(&self.state, (service.id, slot))
+                    && (restore.is_rebuilt || volumes.former_copies(service.id, slot).contains(&restore.node))
+                {
+                    let written = self.written_volumes((service.id, slot), to);
+                    found.extend(written.unwrap_or_else(|| volumes.backup_contents(service, slot, to)));
+                }
+            }
+        }
+        found
+    }
+
+    /// What the replica's restores have written, if the history still has them. A backup may be older than a mount.
+    fn written_volumes(&self, replica: ReplicaKey, node: NodeId) -> Option<Vec<String>> {
+        let done = self.tasks.all().filter(|task| task.step == TaskStep::Succeeded && task.node == node);
+        let own = done.filter(|task| task.work.replica() == Some(replica));
+        let lists: Vec<_> = own.filter_map(|task| Some(task.work.source()?.volumes.clone())).collect();
+        (!lists.is_empty()).then(|| lists.concat())
     }
 }
 

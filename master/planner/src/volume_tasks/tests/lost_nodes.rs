@@ -158,3 +158,36 @@ fn only_finished_operations_leave_the_history() {
     let tasks = leader.0.state.volume_tasks();
     assert_eq!((tasks.operations().count(), tasks.operation(active).is_some()), (21, true));
 }
+
+#[test]
+fn a_queued_step_outlasts_missed_heartbeats_of_its_only_destination() {
+    let (mut leader, _) = Leader::with_data_on_n1(["db", "mail"].map(|name| with_volumes(name, &[name])));
+    leader.0.set_availability(leader.0.node("n3"), Availability::Paused);
+    leader.set_n1(Liveness::Down);
+    let id = leader.restore_n1(&[backup("db", &["db"], 0), backup("mail", &["mail"], 0)]);
+    leader.0.judge(leader.0.node("n2"), Liveness::Unknown);
+    leader.complete(TaskStep::Writing);
+    leader.0.judge(leader.0.node("n2"), Liveness::Ready);
+    leader.settle();
+    assert_eq!(leader.progress(id), "Running: db.1 Succeeded, mail.1 Running");
+}
+
+#[test]
+fn a_shared_volume_that_a_user_has_restored_is_kept() {
+    let specs = [with_volumes("api", &["data", "logs"]), with_volumes("worker", &["data"])];
+    let (mut leader, [_, worker]) = Leader::with_data_on_n1(specs);
+    leader.set_n1(Liveness::Down);
+    leader.restore(worker, leader.0.node("n2")).unwrap();
+    leader.complete(TaskStep::Writing);
+    leader.restore_n1(&[backup("api", &["data", "logs"], 0)]);
+    let task = leader.0.state.volume_tasks().active().next().unwrap();
+    assert_eq!(task.work.source().unwrap().volumes, ["logs"]);
+}
+
+#[test]
+fn a_replica_that_has_started_empty_is_not_reported_as_restored() {
+    let (mut leader, _, id) = restoring_app_and_db();
+    leader.0.accept(CommandKind::DeleteNode { id: leader.0.node("n1"), expected: None, force: true });
+    leader.complete(TaskStep::Writing);
+    assert_eq!(leader.progress(id), "Failed: db.1 Succeeded, app.1 Failed");
+}

@@ -24,7 +24,7 @@ use crate::{
         instances::observe::progress::{self, ProgressEvent, ProgressOutcome},
         jobs::job,
         networks, node_available, precondition,
-        volumes::lost_data,
+        volumes::{lost_data, volume_tasks},
     },
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     state::{ClusterState, volumes},
@@ -131,6 +131,8 @@ fn replace_node(
         ..before.clone()
     };
     step.put_node(node.clone());
+    // Its volumes are back, but operations know it by its previous id.
+    volume_tasks::on_node_changed(step, &Node { id: before.id, ..node.clone() });
     let message = format!(
         "node {} rejoined at {} as a new node: its agent lost its data directory",
         description.name, description.address

@@ -76,7 +76,11 @@ pub(super) async fn report_remains(
 ) -> Result<(), Failure> {
     report_lost_homes(app, lost).await?;
     let name = args.node.as_deref().unwrap_or_default();
-    let rest = app.api.node(name).await?;
+    let rest = match app.api.node(name).await {
+        // It was removed during the restore.
+        Err(failure) if failure.is_not_found() => Node::default(),
+        found => found?,
+    };
     let undeployed = undeployed::suggest_restores(app, &rest, args.to.as_deref()).await?;
     if is_complete && undeployed.is_empty() {
         app.report(&format!("no replica depends on the volumes of {name}\n"))?;
