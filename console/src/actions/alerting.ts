@@ -2,7 +2,7 @@
 import type { MessageInitShape } from '@bufbuild/protobuf';
 import { SecretService } from '$proto/access_pb';
 import { AlertService, ChatFormat, type UpdateAlertConfigRequestSchema } from '$proto/alert_pb';
-import { call } from '../api/rpc.svelte';
+import { call, messageOf } from '../api/rpc.svelte';
 import { skein } from '../model/format';
 import type { Action } from './action';
 
@@ -113,7 +113,9 @@ export const addReceiver: Action = {
         await call(SecretService.method.setSecret, { name: secret, content: new TextEncoder().encode(href) });
         await call(method, { change: change(`{{secret:${secret}}}`), etag, requestId });
         progress('Sending a test alert…');
-        const { problem } = await call(testReceiver, { receiver: name });
+        const { problem } = await call(testReceiver, { receiver: name }).catch((error: unknown) => ({
+          problem: messageOf(error),
+        }));
         if (problem)
           show({
             text: `${name} was added, but the test alert failed: ${problem}\nTo correct the URL, set the secret ${secret}.`,

@@ -18,7 +18,7 @@ import { session } from './session.svelte';
 const PUBLISH_INTERVAL = 250;
 /** All tabs share six HTTP/1.1 connections, so only this many of them keep a watch open. */
 const PERMANENT_WATCHES = 2;
-/** A busy master can miss a deadline although the cluster works. */
+/** A busy master can miss a deadline, or let its lease lapse, although the cluster works. */
 const TOLERATED_FAILURES = 2;
 
 const services = new Mirror<Service>();
@@ -158,10 +158,10 @@ async function heartbeat(signal: AbortSignal): Promise<void> {
     failures = 0;
     return;
   }
+  if (++failures <= TOLERATED_FAILURES) return;
   const problem = status.status === 'rejected' ? 'unreachable' : status.value.leader ? 'slow' : 'no quorum';
-  if (++failures <= TOLERATED_FAILURES && problem !== 'no quorum') return;
   cluster.connection = problem;
-  if (problem !== 'unreachable') await readWithoutQuorum().catch(() => (cluster.connection = 'unreachable'));
+  if (problem !== 'unreachable') await readWithoutQuorum().catch(() => undefined);
 }
 
 /** Returns the function that stops synchronizing. The next start resumes where it stopped. */

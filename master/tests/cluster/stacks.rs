@@ -248,7 +248,7 @@ async fn an_upload_mounts_only_the_paths_that_can_start_empty() {
     };
     let accepted = read("./data:/d").await;
     assert!(accepted.contains("./data is stored in the volume shop_project.data"), "{accepted}");
-    for mounts in ["./data:/d:ro", "./password.txt:/p", ".:/app", "../data:/d", "./a:/a', './a/b:/b"] {
+    for mounts in ["./data:/d:ro", "./init.sql:/i", ".:/app", "../data:/d", "./a:/a', './a/b:/b"] {
         assert!(read(mounts).await.contains("cannot send a path"), "{mounts}");
     }
     deploy(&admin, web("")).await.unwrap();

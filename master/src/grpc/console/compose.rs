@@ -82,7 +82,8 @@ fn parse_and_prepare(
 fn restart_warning(stack: &Stack) -> Option<Diagnostic> {
     let service = stack.services.iter().find(|one| one.has_default_restart && !one.spec.mode.is_job())?;
     let message = "this new stack is read as Swarm does, so services without a restart policy restart even after they \
-                   succeed: to run a command once, set deploy.restart_policy.condition, or use the project dialect";
+                   succeed: to run a command once, set deploy.restart_policy.condition, or deploy it as a Compose \
+                   project (COMPOSE_DIALECT_PROJECT)";
     Some(warning(stack, service, "spec", message.to_owned()))
 }
 
@@ -128,7 +129,9 @@ fn has_nothing_to_send(path: &ProjectPath, stack: &Stack, request: &ReadComposeR
     let mounted = stack.paths.iter().filter(|other| other.name != path.name).map(|other| other.local.clone());
     let overlaps =
         uploaded.chain(mounted).any(|other| other.starts_with(&path.local) || path.local.starts_with(&other));
-    path.reference.is_none() && path.holds_data && path.key.starts_with("./") && !overlaps
+    // A database would initialize itself without a script that is mounted as an empty directory.
+    let may_be_file = path.local.extension().is_some();
+    path.reference.is_none() && path.holds_data && !may_be_file && path.key.starts_with("./") && !overlaps
 }
 
 fn deployment_facts(state: &ClusterState, stack: &str) -> DeploymentFacts {
