@@ -202,6 +202,11 @@ fn spawn_engine_monitor(
             .collect()
     };
     let own = checks.clone();
+    let report = move |is_missing| own.set_engine_missing(is_missing);
+    let first =
+        engine_health::monitor_first_response(Arc::clone(&runtime), worker.cluster().is_none(), report);
+    tracker.spawn(stop.clone().run_until_cancelled_owned(first).boxed());
+    let own = checks.clone();
     let report = move |is_hung| own.set_starts_hang(is_hung);
     let starts = engine_health::monitor_starts(Arc::clone(&runtime), worker.verdict.clone(), report);
     tracker.spawn(stop.clone().run_until_cancelled_owned(starts).boxed());

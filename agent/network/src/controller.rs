@@ -77,6 +77,8 @@ pub struct NetworkController {
     pub(crate) published: Arc<NetworkView>,
     mtu: u16,
     failing_since: Option<Instant>,
+    /// An error can be known before the node learns that its cluster is routed, and is logged only then.
+    logged_error: String,
     error: String,
 }
 
@@ -107,6 +109,7 @@ impl NetworkController {
             published: Arc::new(saved.view.clone()),
             mtu: route_mtu(NodePlan::new(&saved.view, node, &facts).as_ref()),
             failing_since: None,
+            logged_error: String::new(),
             error: check_installation().err().map(|error| error.to_string()).unwrap_or_default(),
             facts,
             saved,
@@ -284,12 +287,14 @@ impl NetworkController {
     fn note_result(&mut self, result: io::Result<()>) {
         let Err(error) = result else {
             self.failing_since = None;
+            self.logged_error.clear();
             return self.error.clear();
         };
         let is_lasting = self.failing_since.get_or_insert_with(Instant::now).elapsed() >= REPORT_AFTER;
-        if (is_lasting || !self.is_running()) && self.error != error.to_string() {
+        if is_lasting || !self.is_running() {
             self.error = error.to_string();
-            if self.saved.view.settings.is_some() {
+            if self.saved.view.settings.is_some() && self.logged_error != self.error {
+                self.logged_error.clone_from(&self.error);
                 tracing::warn!(%error, "the routed network is not working on this node; retrying");
             }
         }

@@ -49,6 +49,7 @@ pub(crate) struct NodeChecks {
     network: Option<NetworkHandle>,
     disk_fault: Arc<Mutex<Option<HostFault>>>,
     serves_without_engine: Arc<Mutex<bool>>,
+    engine_missing: Arc<Mutex<bool>>,
     starts_hang: Arc<Mutex<bool>>,
     leader_heard: Arc<Mutex<Option<Instant>>>,
     unsent: Arc<Mutex<v1::NodeChecks>>,
@@ -96,7 +97,17 @@ impl NodeChecks {
         *self.starts_hang.lock() = is_hung;
     }
 
+    pub(crate) fn set_engine_missing(&self, is_missing: bool) {
+        *self.engine_missing.lock() = is_missing;
+    }
+
     fn engine_fault(&self) -> Option<HostFault> {
+        if *self.engine_missing.lock() {
+            return Some(HostFault::new(
+                "Docker has not responded since the agent started",
+                "install and start Docker on the node; the agent's log has the error",
+            ));
+        }
         if self.serves_without_engine() {
             return Some(HostFault::new(
                 "the container engine is not responding, but its containers still run",

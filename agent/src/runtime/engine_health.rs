@@ -63,6 +63,20 @@ pub(crate) async fn monitor_engine(
     }
 }
 
+/// Reports whether the engine is missing, until it first responds. The masters withdraw such a node before
+/// [`SILENT_AFTER`], so a node that has joined before, and may have instances, reports nothing.
+pub(crate) async fn monitor_first_response(
+    runtime: Arc<dyn ContainerRuntime>,
+    is_new_node: bool,
+    report: impl Fn(bool),
+) {
+    while is_new_node && !matches!(timeout(ANSWER_WITHIN, runtime.owners()).await, Ok(Ok(_))) {
+        report(true);
+        sleep(ASK_AGAIN).await;
+    }
+    report(false);
+}
+
 /// Reports forever whether the engine cannot start containers. Docker lists containers from memory, but asks containerd
 /// for its version. That call also runs two programs, so it is made only on suspicion, and until the fault has ended.
 pub(crate) async fn monitor_starts(
@@ -105,7 +119,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::runtime::fake::FakeRuntime;
+    use crate::{network::node_checks::NodeChecks, runtime::fake::FakeRuntime};
 
     fn container(name: &str) -> (String, Arc<Assignment>) {
         let assignment = Assignment {
@@ -176,6 +190,22 @@ mod tests {
         engine.set_faults(|faults| faults.hang = false);
         assert!(*answers.wait_for(|answers| *answers).await.unwrap());
         following.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_new_node_reports_a_missing_engine_at_once() {
+        for is_new_node in [true, false] {
+            let (engine, checks) = (FakeRuntime::new(), NodeChecks::default());
+            engine.set_faults(|faults| faults.unavailable = Some("no socket".to_owned()));
+            let own = checks.clone();
+            let report = move |is_missing| own.set_engine_missing(is_missing);
+            let monitor = tokio::spawn(monitor_first_response(Arc::new(engine.clone()), is_new_node, report));
+            sleep(ASK_AGAIN / 2).await;
+            assert_eq!(checks.report().faults.iter().any(|fault| fault.is_engine), is_new_node);
+            engine.set_faults(|faults| faults.unavailable = None);
+            monitor.await.unwrap();
+            assert!(checks.report().faults.is_empty());
+        }
     }
 
     #[tokio::test(start_paused = true)]

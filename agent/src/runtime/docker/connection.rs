@@ -40,6 +40,8 @@ use tokio::{
 
 use super::call_error::{CallError, message};
 
+/// The API version of Docker 20.10.
+const OLDEST_API: (usize, usize) = (1, 41);
 const CREDENTIALS: &str = "x-registry-auth";
 /// Far longer than our own timeouts, which also cover the response body.
 const BOLLARD_TIMEOUT_SECONDS: u64 = 7 * 24 * 3600;
@@ -169,7 +171,11 @@ impl EngineConnection {
             return Ok(docker.clone());
         }
         let docker = self.dial()?.negotiate_version().await?;
-        let version = docker.client_version().to_string();
+        let api = docker.client_version();
+        if (api.major_version, api.minor_version) < OLDEST_API {
+            tracing::warn!(%api, next = "upgrade to Docker 20.10 or later", "the container engine is too old");
+        }
+        let version = api.to_string();
         let docker = docker
             .with_request_modifier(move |request| with_url_safe_credentials(versioned(request, &version)));
         if matches!(self.host, DockerEndpoint::Unix(_)) {

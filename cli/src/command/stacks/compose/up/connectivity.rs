@@ -1,4 +1,5 @@
-//! Warns of connections that work with Docker Compose, but not in a cluster with host ports.
+//! Warns of connections that work with Docker Compose, but not in a cluster with host ports, and of nodes without
+//! a working Docker.
 
 use skein_common::{cluster::NetworkMode, service::ServiceSpec};
 use skein_compose::Stack;
@@ -11,13 +12,19 @@ use crate::app::App;
 /// Warns only when a service is added. The deployment does not depend on this, so a failed call is ignored.
 pub async fn warn(app: &App, stack: &Stack, known: &[Service]) {
     let added = stack.services.iter().filter(|one| find(known, &one.spec.name).is_none()).count();
-    if added == 0
-        || added + known.len() < 2
+    if added == 0 {
+        return;
+    }
+    let conditions = app.api.node_conditions().await.unwrap_or_default().conditions;
+    if let Some(fault) = conditions.iter().find(|one| one.r#type == "EngineUnresponsive") {
+        let cause = printable(&fault.message);
+        app.terminal.note(&format!("warning: a node cannot start containers: {cause}\nnext: skein doctor"));
+    }
+    if added + known.len() < 2
         || !app.api.network_mode().await.is_ok_and(|mode| mode == NetworkMode::HostPorts)
     {
         return;
     }
-    let conditions = app.api.node_conditions().await.unwrap_or_default().conditions;
     let unprivileged = conditions.iter().filter(|one| one.r#type == "Unprivileged").count();
     let nodes = app.api.nodes().await.map_or(0, |nodes| nodes.len());
     let has_aliases = stack.services.iter().any(|one| has_own_aliases(&one.spec));
