@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::image_reference_error;
+use super::{Storage, image_reference_error};
 use crate::{Violations, image::is_pushed, placement::ProjectHome};
 
 /// The kernel's kinds of mount propagation, as Docker spells them.
@@ -95,9 +95,21 @@ impl Mount {
             // It is authorized by its path, whatever its snapshot is.
             home: _,
         } = &self.options;
-        let has_options = !driver_options.is_empty() || !matches!(driver.as_str(), "" | "local");
-        let storage = self.storage();
-        storage.is_host_path() || (storage.is_volume() && has_options)
+        match self.storage() {
+            // `Mount::storage` never returns `Unprotected`, which could be any mount.
+            Storage::HostData | Storage::HostView | Storage::SystemPath | Storage::Unprotected => true,
+            Storage::NamedVolume
+            | Storage::AnonymousVolume
+            | Storage::DeviceVolume
+            | Storage::NetworkVolume
+            | Storage::WritableCopy
+            | Storage::HomeData => !driver_options.is_empty() || !matches!(driver.as_str(), "" | "local"),
+            Storage::HomeView
+            | Storage::Snapshot
+            | Storage::ReadOnlyCopy
+            | Storage::LooseFile
+            | Storage::Memory => false,
+        }
     }
 }
 

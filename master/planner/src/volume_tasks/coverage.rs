@@ -2,7 +2,10 @@
 //!
 //! Invariant: a dump writes no volume, so it never moves a volume that has backups of its own.
 
-use skein_common::{NodeId, service::BackupMethod};
+use skein_common::{
+    NodeId,
+    service::{BackupMethod, KeepsNode},
+};
 use skein_master_state::{
     ClusterState,
     state::{DataKind, DataRecord, volumes::is_inside_saved_volume},
@@ -151,10 +154,14 @@ pub(super) fn check_failover(
     let mut volumes =
         state.volumes().volume_names(service, restore.slot).into_iter().zip(service.spec.local_volumes());
     let missing = volumes.find(|(volume, mount)| {
-        // Project files that no container has written to are unpacked again.
-        let has_data = mount.options.files.is_none()
-            || mount.home_volume().is_some()
-            || records.iter().any(|one| one.source == *volume);
+        let has_data = match mount.storage().keeps_node() {
+            KeepsNode::OnceMounted => true,
+            // Project files that no container has written to are unpacked again.
+            KeepsNode::OnceWritten | KeepsNode::OnceReported => {
+                records.iter().any(|one| one.source == *volume)
+            }
+            KeepsNode::Never => false,
+        };
         has_data && !restore.volumes.contains(volume) && !present.is_used(volume)
     });
     missing.map_or(Ok(()), |(volume, mount)| {

@@ -10,7 +10,7 @@ use skein_common::{
     placeholder,
     placement::constraint::{MANAGER, ROLE_LABEL},
     routed::TUNNEL_PORT,
-    service::{Protocol, Route, ServiceSpec},
+    service::{Protocol, Route, ServiceSpec, Storage},
 };
 use skein_master_consensus::store::Store;
 use skein_master_state::{
@@ -131,9 +131,22 @@ fn host_paths(spec: &ServiceSpec) -> impl Iterator<Item = (usize, PathBuf)> {
     spec.container.mounts.iter().enumerate().filter_map(|(position, mount)| {
         let source = match &mount.options.home {
             Some(home) => home.path.clone(),
-            None if mount.storage().is_host_path() => placeholder::pattern(spec, &mount.source),
-            None if mount.storage().is_volume() => mount.options.driver_options.get("device")?.clone(),
-            None => return None,
+            None => match mount.storage() {
+                Storage::HostData | Storage::HostView | Storage::SystemPath | Storage::Unprotected => {
+                    placeholder::pattern(spec, &mount.source)
+                }
+                Storage::NamedVolume
+                | Storage::AnonymousVolume
+                | Storage::DeviceVolume
+                | Storage::NetworkVolume
+                | Storage::WritableCopy
+                | Storage::HomeData => mount.options.driver_options.get("device")?.clone(),
+                Storage::HomeView
+                | Storage::Snapshot
+                | Storage::ReadOnlyCopy
+                | Storage::LooseFile
+                | Storage::Memory => return None,
+            },
         };
         let mut path = PathBuf::new();
         for component in Path::new(&source).components() {
