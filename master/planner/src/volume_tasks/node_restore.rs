@@ -38,22 +38,37 @@ pub struct NodeRestoreRequest<'a> {
 }
 
 impl VolumePlanner {
-    /// The operation that a retry has started, or an active one with the same options, which the user can then follow.
-    ///
-    /// # Errors
-    /// The node is being restored with other options.
-    pub fn repeated_restore(&self, request: &NodeRestoreRequest<'_>) -> Result<Option<&Operation>, String> {
+    /// The operation that a retry has started, or else the node's active one, whatever its options are.
+    #[must_use]
+    pub fn existing_restore(&self, request: &NodeRestoreRequest<'_>) -> Option<&Operation> {
         let active = self.tasks.active_operations().find(|operation| {
             let OperationKind::RestoreNode(restore) = operation.kind;
             restore.node == request.node && operation.canceled.is_none()
         });
-        match self.tasks.operation(request.id).or(active) {
-            Some(other) if other.fingerprint != request.fingerprint => Err(format!(
-                "{} is being restored with other options: see skein operation inspect {id}, or run skein operation \
+        self.tasks.operation(request.id).or(active)
+    }
+
+    /// The existing operation, if it does what the request specifies. The user can then follow it.
+    ///
+    /// # Errors
+    /// The node is being restored with other options.
+    pub fn repeated_restore(
+        &self,
+        request: &NodeRestoreRequest<'_>,
+        backups: &[Snapshot],
+    ) -> Result<Option<&Operation>, String> {
+        match self.existing_restore(request) {
+            Some(other)
+                if other.fingerprint != request.fingerprint
+                    && !is_equivalent(&self.state, other, request, backups) =>
+            {
+                Err(format!(
+                    "{} is being restored with other options: see skein operation inspect {id}, or run skein operation \
                  cancel {id}",
-                other.target,
-                id = other.id
-            )),
+                    other.target,
+                    id = other.id
+                ))
+            }
             same => Ok(same),
         }
     }
@@ -110,6 +125,28 @@ impl VolumePlanner {
             finished_at: None,
         })
     }
+}
+
+/// Whether the request selects the operation's destination and backups. A client resolves a relative time such as
+/// `--at 2h` each time, so the same command does not send the same request twice.
+fn is_equivalent(
+    state: &ClusterState,
+    operation: &Operation,
+    request: &NodeRestoreRequest<'_>,
+    backups: &[Snapshot],
+) -> bool {
+    let OperationKind::RestoreNode(restore) = operation.kind;
+    let selection =
+        RestoreRequest { at: request.at, from_cluster: request.from_cluster, ..RestoreRequest::default() };
+    let has_same_backup = |step: &OperationStep| {
+        let (service, slot) = step.replica();
+        state.service(service).is_none_or(|service| {
+            let planned = plan_step(state, &Replica::new(state, service, slot), &selection, backups);
+            planned.backup().map(|backup| &backup.id) == step.backup().map(|backup| &backup.id)
+        })
+    };
+    restore.to == request.to.or(restore.is_rebuilt.then_some(restore.node))
+        && operation.steps.iter().all(has_same_backup)
 }
 
 /// The data on the node that numbered replicas still need. The replicas of a global service cannot leave their node.

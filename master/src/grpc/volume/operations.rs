@@ -104,17 +104,16 @@ async fn restore_node(
     {
         return Err(Rejection::RequestIdReused { id: wire.request_id.clone() }.into());
     }
-    let known =
-        volumes.planner().repeated_restore(&request).map_err(VolumeError::Rejected)?.map(|known| known.id);
-    if let Some(id) = known {
+    let known = volumes.planner().existing_restore(&request).map(|known| (known.id, known.fingerprint));
+    if let Some((id, _)) = known.filter(|(_, hash)| *hash == request.fingerprint) {
         return Ok(v1::RestoreNodeResponse { operation: current(volumes, id), warnings: Vec::new() });
     }
-    let backups = backups_for(volumes, state, request.node).await?;
+    let backups = backups_for(volumes, state, request.node, known.is_some()).await?;
     let mut planned = None;
     // Reading the repository takes time, in which the state can change and another call can start the operation.
     volumes
         .decide(|planner| {
-            if let Some(known) = planner.repeated_restore(&request)? {
+            if let Some(known) = planner.repeated_restore(&request, &backups)? {
                 planned = Some(known.clone());
                 return Ok(None);
             }
@@ -152,14 +151,17 @@ fn decode<'a>(
     Ok(NodeRestoreRequest { id, fingerprint: fingerprint(&body), node, to, at, from_cluster })
 }
 
-/// A lost node without data needs no repository.
+/// A lost node without data needs no repository, unless the request must be compared with a restore in progress.
 async fn backups_for(
     volumes: &LeaderVolumes,
     state: &ClusterState,
     node: NodeId,
+    is_restoring: bool,
 ) -> Result<Vec<Snapshot>, VolumeError> {
     let is_lost = state.node(node).is_some_and(|node| node.liveness != Liveness::Ready);
-    if is_lost && state.volumes().data_on(node, state.time()).iter().all(|data| data.kind == DataKind::Image)
+    if is_lost
+        && !is_restoring
+        && state.volumes().data_on(node, state.time()).iter().all(|data| data.kind == DataKind::Image)
     {
         return Ok(Vec::new());
     }

@@ -191,3 +191,23 @@ fn a_replica_that_has_started_empty_is_not_reported_as_restored() {
     leader.complete(TaskStep::Writing);
     assert_eq!(leader.progress(id), "Failed: db.1 Succeeded, app.1 Failed");
 }
+
+#[test]
+fn a_request_that_selects_the_same_backups_follows_the_active_restore() {
+    let (mut leader, _) = Leader::with_data_on_n1([with_volumes("db", &["rows"])]);
+    leader.set_n1(Liveness::Down);
+    let backups = [10, 20]
+        .map(|seconds| Snapshot { id: format!("backup-{seconds}"), ..backup("db", &["rows"], seconds) });
+    let active = leader.restore_n1(&backups[..1]);
+    let (id, node) = (OperationId::from_random(leader.0.bits()), leader.0.node("n1"));
+    let (other, planner) = (leader.0.node("n2"), leader.planner());
+    let repeat = |seconds, to| {
+        let at = Some(EPOCH + Duration::from_secs(seconds));
+        let request = NodeRestoreRequest { id, fingerprint: 1, node, to, at, from_cluster: "" };
+        planner.repeated_restore(&request, &backups).map(|known| known.unwrap().id)
+    };
+    assert_eq!(repeat(15, None), Ok(active));
+    for (seconds, to) in [(5, None), (25, None), (15, Some(other))] {
+        assert!(repeat(seconds, to).unwrap_err().contains("other options"), "{seconds}");
+    }
+}
