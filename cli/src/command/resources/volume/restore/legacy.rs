@@ -74,7 +74,8 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> R
     let at = text::instant(args.at.map(Into::into).as_ref());
     let limit = at.unwrap_or_else(|| skein_os::clock::now() + CLOCK_TOLERANCE);
     let dates = all.iter().filter_map(|name| Some((name.as_str(), latest_backup(name, &backups, limit)?.0)));
-    confirm_loss(app, args, &lost, dates.collect()).await?;
+    let saved: BTreeSet<_> = backups.iter().map(replica_name).collect();
+    confirm_loss(app, args, &lost, dates.collect(), &saved & &all).await?;
     let mut order = restore_order(&all, &backups, limit);
     // The restore of a host path requires it to be vacant, so it precedes those inside it.
     order.sort_by_cached_key(|name| Reverse(inner_paths(&lost, name)));
@@ -88,12 +89,13 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, node: &str) -> R
     for (name, failure) in &failures {
         app.terminal.print_stderr(&format!("failed to restore {name}: {failure}"));
     }
-    let (rest, saved) = (app.api.node(node).await?, backups.iter().map(replica_name).collect());
+    let rest = app.api.node(node).await?;
+    let is_unsaved = failures.iter().any(|(name, failure)| failure.is_not_found() && !saved.contains(*name));
     let stranded: BTreeSet<_> =
         unsaved(&rest, saved).map(|data| &data.owner).filter(|name| !all.contains(*name)).collect();
     let count = failures.len() + stranded.len();
     report_remains(app, args, &lost, count == 0).await?;
-    let lacks_backups = !stranded.is_empty() || failures.iter().any(|(_, failure)| failure.is_not_found());
+    let lacks_backups = !stranded.is_empty() || is_unsaved;
     if count == 0 {
         Ok(())
     } else {

@@ -21,16 +21,17 @@ pub(super) fn unsaved(node: &Node, saved: BTreeSet<String>) -> impl Iterator<Ite
     })
 }
 
-/// Shows which writes the restores discard, before any of them starts.
+/// Shows which writes the restores discard, before any of them starts. `saved` has the replicas with any backup, even
+/// one that the options do not select.
 pub(super) async fn confirm_loss(
     app: &App,
     args: &RestoreArgs,
     lost: &Node,
     backup_dates: BTreeMap<&str, Timestamp>,
+    saved: BTreeSet<String>,
 ) -> Result<(), Failure> {
     let (node, until) =
         (skein_output::node::name(lost), text::instant(lost.liveness_at.as_ref()).unwrap_or_else(text::now));
-    let saved = backup_dates.keys().map(|name| (*name).to_owned()).collect();
     for NodeData { source, owner, .. } in unsaved(lost, saved) {
         app.terminal.print_stderr(&text::printable(&format!("warning: {source} of {owner} has no backup")));
     }

@@ -1,9 +1,9 @@
 //! `skein volume restore --node`: previews the masters' operation, starts it, and follows it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use skein_output::{operation::unsuccessful, text};
-use skein_proto::v1::{Liveness, Operation, OperationState, OperationStep, RestoreNodeRequest};
+use skein_output::{operation::unsuccessful, text, volume::replica as replica_name};
+use skein_proto::v1::{Liveness, Operation, OperationState, OperationStep, RestoreNodeRequest, VolumeBackup};
 
 use super::{
     RestoreArgs, legacy,
@@ -34,7 +34,8 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> R
             let dates = operation.steps.iter().filter_map(|step| {
                 Some((step.target.as_str(), text::instant(step.backup_created_at.as_ref())?))
             });
-            confirm_loss(app, args, &node, dates.collect()).await?;
+            let saved = saved_replicas(&operation, &other_backups(app, &operation).await?);
+            confirm_loss(app, args, &node, dates.collect(), saved).await?;
         }
         app.on_interrupt("the restore may have started; next: skein operation ls".to_owned());
         operation = app.api.restore_node(request).await?;
@@ -52,8 +53,32 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> R
     if is_lost {
         report_remains(app, args, &node, count == 0).await?;
     }
-    let lacks_backups = is_lost && unsuccessful(&operation).any(|step| step.backup_id.is_empty());
-    if count == 0 { Ok(()) } else { Err(not_restored(count, total, lacks_backups.then_some(name))) }
+    if count == 0 {
+        return Ok(());
+    }
+    // The hint abandons data, so it is omitted if the repository cannot be read.
+    let lacks_backups = is_lost
+        && other_backups(app, &operation).await.is_ok_and(|backups| {
+            let saved = saved_replicas(&operation, &backups);
+            unsuccessful(&operation).any(|step| !saved.contains(&step.target))
+        });
+    Err(not_restored(count, total, lacks_backups.then_some(name)))
+}
+
+/// Lists the repository only if a step has no backup, which may just mean that the options select none.
+async fn other_backups(app: &App, operation: &Operation) -> Result<Vec<VolumeBackup>, Failure> {
+    if operation.steps.iter().all(|step| !step.backup_id.is_empty()) {
+        return Ok(Vec::new());
+    }
+    Ok(app.api.volume_backups("", true).await?.backups)
+}
+
+/// The operation's replicas that have any backup.
+fn saved_replicas(operation: &Operation, backups: &[VolumeBackup]) -> BTreeSet<String> {
+    let listed: BTreeSet<_> = backups.iter().map(replica_name).collect();
+    let saved =
+        operation.steps.iter().filter(|step| !step.backup_id.is_empty() || listed.contains(&step.target));
+    saved.map(|step| step.target.clone()).collect()
 }
 
 /// Reports each change of a step, and returns the finished operation.
@@ -105,4 +130,21 @@ fn report(app: &App, step: &OperationStep) -> Result<(), Failure> {
         OperationState::Waiting | OperationState::Unspecified => {}
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_counts_even_if_the_options_do_not_select_it() {
+        let steps = [("cache.1", ""), ("db.1", ""), ("web.1", "0a")].map(|(target, backup)| OperationStep {
+            target: target.to_owned(),
+            backup_id: backup.to_owned(),
+            ..OperationStep::default()
+        });
+        let operation = Operation { steps: steps.into(), ..Operation::default() };
+        let later = VolumeBackup { service: "db".to_owned(), slot: 1, ..VolumeBackup::default() };
+        assert_eq!(Vec::from_iter(saved_replicas(&operation, &[later])), ["db.1", "web.1"]);
+    }
 }
