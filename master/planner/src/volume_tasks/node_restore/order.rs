@@ -43,28 +43,40 @@ impl Candidate {
         self.dependencies.contains(&other.service)
     }
 
+    /// Whether it restores a host path above those of `other`.
+    fn encloses(&self, other: &Self) -> bool {
+        let mut outer = self.sources.iter().filter(|own| !other.contains(own));
+        matches!(self.content, Content::Files(_))
+            && outer.any(|own| other.sources.iter().any(|source| Path::new(source).starts_with(own)))
+    }
+
     /// The restore of a host path requires it to be vacant, so it precedes even later backups of the paths inside it.
-    fn rank(&self, all: &[Self]) -> (usize, Content) {
-        let sources = all.iter().flat_map(|other| &other.sources);
-        let inner = sources.filter(|source| !self.sources.contains(*source) && self.contains(source)).count();
-        (if matches!(self.content, Content::Files(_)) { inner } else { 0 }, self.content)
+    fn outranks(&self, other: &Self) -> bool {
+        self.shares_data_with(other)
+            && (self.encloses(other), self.content) > (other.encloses(self), other.content)
     }
 }
 
 /// Returns the index of each candidate in order, with the positions in the result that it waits for.
 pub(super) fn order(all: &[Candidate]) -> Vec<(usize, Vec<usize>)> {
-    let ranks: Vec<_> = all.iter().map(|candidate| candidate.rank(all)).collect();
-    let outranks = |a: usize, b: usize| ranks[a] > ranks[b] && all[a].shares_data_with(&all[b]);
+    let outranks = |a: usize, b: usize| all[a].outranks(&all[b]);
     let mut left = Vec::from_iter(0..all.len());
-    left.sort_by_key(|index| Reverse(ranks[*index]));
+    // If nested paths and the ages of backups contradict each other, the outermost path comes first.
+    left.sort_by_cached_key(|&own| {
+        Reverse((all.iter().filter(|other| all[own].encloses(other)).count(), all[own].content))
+    });
     let mut ordered: Vec<(usize, Vec<usize>)> = Vec::new();
     while !left.is_empty() {
-        let is_free = |&own: &usize| {
-            !left.iter().any(|&other| outranks(other, own) || all[own].depends_on(&all[other]))
-        };
+        let is_highest = |own: usize| !left.iter().any(|&other| outranks(other, own));
+        let is_free =
+            |own: usize| is_highest(own) && !left.iter().any(|&other| all[own].depends_on(&all[other]));
         // In a cycle, the highest replica whose data another one awaits starts without its dependencies.
-        let is_awaited = |&own: &usize| left.iter().any(|&other| outranks(own, other));
-        let next = left.iter().position(is_free).or_else(|| left.iter().position(is_awaited));
+        let is_awaited = |own: usize| left.iter().any(|&other| outranks(own, other));
+        let next = left
+            .iter()
+            .position(|&own| is_free(own))
+            .or_else(|| left.iter().position(|&own| is_awaited(own) && is_highest(own)))
+            .or_else(|| left.iter().position(|&own| is_awaited(own)));
         let index = left.remove(next.unwrap_or(0));
         let waits_for =
             |earlier: &Candidate| all[index].depends_on(earlier) || all[index].shares_data_with(earlier);
@@ -118,5 +130,23 @@ mod tests {
         let rows =
             [("logs", "", "/srv/a/logs", NEW), ("all", "", "/srv/a", OLD), ("other", "", "/srv/ab", OLD)];
         assert_eq!(plan(&rows), ["all []", "logs [0]", "other []"]);
+    }
+
+    #[test]
+    fn an_outer_host_path_does_not_precede_a_later_backup_of_a_shared_volume() {
+        for dependency in ["", "all"] {
+            let rows = [
+                ("all", "", "/srv/a v", OLD),
+                ("logs", "", "/srv/a/logs", NEW),
+                ("worker", dependency, "v", NEW),
+            ];
+            assert_eq!(plan(&rows), ["worker []", "all [0]", "logs [1]"]);
+        }
+    }
+
+    #[test]
+    fn a_host_path_that_both_replicas_mount_comes_from_its_latest_backup() {
+        let rows = [("old", "", "/srv/a", OLD), ("new", "", "/srv/a /srv/a/logs", NEW)];
+        assert_eq!(plan(&rows), ["new []", "old [0]"]);
     }
 }
