@@ -266,6 +266,9 @@ impl SimCluster {
         self.crash_master(leader);
         self.narrate("the leader crashes");
         *self.happened.entry("LeaderCrashed".to_owned()).or_default() += 1;
+        if self.raft.state.volume_tasks().active_operations().next().is_some() {
+            self.count_event("LeaderCrashedDuringOperation");
+        }
     }
 
     pub(super) fn select_machine(&self, number: usize) -> usize {

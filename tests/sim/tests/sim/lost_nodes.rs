@@ -24,13 +24,17 @@ fn restore_after(seconds: u64, then: Option<Action>) -> SimOutcome {
 
 #[test]
 fn the_restore_of_a_node_survives_the_loss_of_the_leader() {
+    let mut was_interrupted = false;
     for proposals in (1..10).step_by(stride()) {
         let outcome = restore_after(60, Some(Action::CrashLeaderAfter(proposals)));
         let happened = outcome.happened.clone();
         passed(outcome);
         let counts = ["OperationSucceeded", "VolumesRestored"].map(|event| happened.get(event).copied());
         assert_eq!(counts, [Some(1), Some(2)], "{proposals}: {happened:?}");
+        // The last crashes of the range may follow the operation's final command.
+        was_interrupted |= happened.contains_key("LeaderCrashedDuringOperation");
     }
+    assert!(was_interrupted, "the leader never crashed during the restore");
 }
 
 #[test]
