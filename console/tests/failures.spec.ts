@@ -74,6 +74,19 @@ test('slow reads are not taken for a lost quorum', async ({ page }) => {
   await expect(button(page, 'Scale shop_web')).toBeVisible();
 });
 
+test('the watch reconnects after a single failed heartbeat', async ({ page }) => {
+  await expect(button(page, 'Scale shop_web')).toBeVisible();
+  let hasFailed = false;
+  const reconnected = page.waitForRequest((request) => hasFailed && request.url().endsWith('WatchCluster'));
+  await page.route('**/ListAlerts', (route) => {
+    if (hasFailed || route.request().postDataBuffer()?.length !== 5) return route.fallback();
+    hasFailed = true;
+    return route.fulfill({ contentType: 'application/grpc-web+proto', headers: { 'grpc-status': '4' } });
+  });
+  await reconnected;
+  await expect(button(page, 'Scale shop_web')).toBeVisible();
+});
+
 test('it continues after a failover, and shows aging data without a quorum', async ({ page }) => {
   await expect(button(page, 'Scale shop_web')).toBeVisible();
   const first = await leader();

@@ -150,8 +150,8 @@ async function heartbeat(signal: AbortSignal): Promise<void> {
     cluster.status = status.value;
   }
   if (alerts.status === 'fulfilled') {
-    // The watch may still be waiting on a master that stopped responding.
-    if (cluster.connection !== 'live') currentWatch.abort();
+    // The watch may still be waiting on a master that stopped responding, even if the failures were tolerated.
+    if (failures > 0 || cluster.connection !== 'live') currentWatch.abort();
     cluster.alerts = alerts.value.alerts;
     cluster.connection = 'live';
     cluster.confirmedAt = Date.now();
