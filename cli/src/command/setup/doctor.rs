@@ -25,6 +25,7 @@ use crate::{
         unit::{Installation, PackagedUnit},
     },
     masters::DEFAULT_PORT,
+    target,
 };
 
 /// The timeout of API calls. A diagnosis should not wait long for a cluster that is down.
@@ -32,8 +33,8 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Check this machine and the cluster, and show how to fix problems
 ///
-/// Checks Docker and disk space, and as root the clock, the firewall, the package's units and name resolution in
-/// containers. On a master or with a login, also checks the masters, the nodes, the connections between them,
+/// Checks Docker, disk space, the open file limit and the clock, and as root the firewall, the package's units and name
+/// resolution in containers. On a master or with a login, also checks the masters, the nodes, the connections between them,
 /// whether data is backed up, split or left behind, and whether alerts have a receiver. Exits with code 1 if a check fails;
 /// warnings do not affect the exit code.
 #[derive(Debug, clap::Args)]
@@ -51,9 +52,11 @@ pub async fn run(app: &App) -> Result<(), Failure> {
         results.iter().filter(is_shown).try_for_each(|result| app.report(&format!("{result}\n")))
     };
     let is_default = app.api.masters.addresses() == [format!("127.0.0.1:{DEFAULT_PORT}")];
-    let is_packaged = Installation::exists() && checks::is_root();
+    let can_check_units = Installation::exists() && checks::is_root();
+    let is_manual = can_check_units && runs_without_units();
+    let is_packaged = can_check_units && !is_manual;
     let mut results =
-        if is_packaged { machine(!is_default).await } else { unpackaged(app, is_default).await };
+        if is_packaged { machine(!is_default).await } else { unpackaged(app, is_default, is_manual).await };
     print(&results)?;
     let printed = results.len();
     match cluster::check(app).await {
@@ -75,10 +78,34 @@ pub async fn run(app: &App) -> Result<(), Failure> {
     }
 }
 
+/// Whether a master was started by hand although the package is installed. It may use the package's data directory,
+/// so advice to start the units would apply other settings to its data.
+fn runs_without_units() -> bool {
+    // A socket is chosen only if it accepts a connection.
+    let responds = target::this_machine().addresses.iter().any(|address| is_socket(address));
+    Installation::read().is_ok_and(|host| {
+        is_manual_setup(
+            responds,
+            [&host.master, &host.agent].map(|unit| (is_enabled(unit), unit.is_active())),
+        )
+    })
+}
+
+/// `units` has whether each unit is enabled, and whether it is active.
+fn is_manual_setup(socket_responds: bool, units: [(bool, bool); 2]) -> bool {
+    socket_responds && units.into_iter().all(|(enabled, active)| !enabled && !active)
+}
+
+fn is_enabled(unit: &PackagedUnit) -> bool {
+    unit.property("UnitFileState") == "enabled"
+}
+
 /// Checks a machine for `skein up` or the manual setup, unless it is only the client of a cluster elsewhere.
-async fn unpackaged(app: &App, has_no_login: bool) -> Vec<CheckResult> {
-    let has_master = app.api.masters.addresses().iter().any(|address| is_socket(address));
-    let mut results = vec![if Installation::exists() {
+async fn unpackaged(app: &App, has_no_login: bool, is_manual: bool) -> Vec<CheckResult> {
+    let has_master = is_manual || app.api.masters.addresses().iter().any(|address| is_socket(address));
+    let mut results = vec![if is_manual {
+        Skipped.of("machine", "Skein runs here without the package's units", "")
+    } else if Installation::exists() {
         Skipped.of("machine", "checking the package's units requires root", "sudo skein doctor")
     } else {
         Skipped.of("machine", "the Skein package is not installed here", "")
@@ -101,7 +128,6 @@ async fn machine(is_client: bool) -> Vec<CheckResult> {
         Ok(host) => host,
         Err(failure) => return vec![Failed.of("settings", failure.to_string(), "correct the file")],
     };
-    let is_enabled = |unit: &PackagedUnit| unit.property("UnitFileState") == "enabled";
     let roles = MachineRoles {
         master: host.has_master() || is_enabled(&host.master),
         node: host.has_node() || is_enabled(&host.agent),
@@ -142,4 +168,20 @@ async fn machine(is_client: bool) -> Vec<CheckResult> {
         results.push(Skipped.of("units", "this machine has no agent and runs no containers", remedy));
     }
     results
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_master_without_units_is_a_manual_setup() {
+        let unused = (false, false);
+        assert!(is_manual_setup(true, [unused, unused]));
+        assert!(!is_manual_setup(false, [unused, unused]));
+        for used in [(true, false), (false, true)] {
+            assert!(!is_manual_setup(true, [used, unused]));
+            assert!(!is_manual_setup(true, [unused, used]));
+        }
+    }
 }
