@@ -78,6 +78,9 @@ test('a pasted file becomes a project, which keeps its data and containers', asy
   const web = { ...SAMPLE, deploy: { update_config: { order: 'start-first', monitor: '1s' } } };
   await visit(page, 'deploy');
   await page.getByLabel('Compose file').fill(JSON.stringify({ name: 'notes', services: { seed, db, web } }));
+  await expect(region(page, 'Findings')).toContainText('an upload cannot send ./data');
+  await expect(button(page, 'Apply')).toBeHidden();
+  await page.getByLabel('Start ./data as an empty directory').check();
   await expect(region(page, 'Findings')).toContainText('./data is stored in the volume notes_project.data');
   await expect(region(page, 'Plan')).toContainText('skein compose -p notes -f compose.yaml up -d');
   await button(page, 'Apply').click();

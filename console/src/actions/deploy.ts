@@ -31,6 +31,7 @@ export interface Upload {
   stack: string;
   variables: Record<string, string>;
   preferProject: boolean;
+  emptyDirectories: string[];
 }
 
 export interface StackPlan {

@@ -32,6 +32,12 @@ export function warning(text: string): Finding {
   return finding(false, position, message);
 }
 
+/** The paths that the masters accept only if the request lists them in `empty_directories`. */
+export function unconfirmedDirectories(findings: Finding[]): string[] {
+  const pattern = /^an upload cannot send (.+): if it is a directory that may start empty/s;
+  return findings.flatMap(({ message }) => pattern.exec(message)?.[1] ?? []);
+}
+
 export interface ObjectChange {
   name: string;
   result: string;

@@ -9,6 +9,7 @@
   } from '../actions/deploy';
   import { cluster } from '../api/cluster.svelte';
   import { messageOf } from '../api/rpc.svelte';
+  import { unconfirmedDirectories } from '../model/deployment';
   import { link } from '../shell/route.svelte';
   import Command from '../ui/Command.svelte';
   import Diff from '../ui/Diff.svelte';
@@ -29,6 +30,7 @@
   let picker = $state<HTMLInputElement>();
   const plan = $derived(review?.plan);
   const findings = $derived(review?.findings ?? []);
+  const directories = $derived([...new Set([...unconfirmedDirectories(findings), ...draft.emptyDirectories])].sort());
 
   $effect(() => {
     const [upload, prune, isEmpty] = [draft.upload(), draft.prune, !draft.text.trim()];
@@ -58,6 +60,7 @@
       const { number } = await apply({ message: draft.message, rollbackOnFailure: draft.rollbackOnFailure });
       if (draft.origin) draft.clear();
       draft.message = '';
+      draft.emptyDirectories = [];
       location.hash = link('stacks', stack, { deployment: String(number) });
     } catch (cause) {
       failure = { message: describeApplyError(cause) };
@@ -157,6 +160,27 @@
         {failure.message}
       </p>{/if}
     {#if error}<p class="callout" data-tone="bad" role="alert">{error}</p>{/if}
+    {#if directories.length > 0}
+      <Section title="Empty directories">
+        <ul class="list">
+          <li>
+            The console cannot send your files. Confirm each path that is a directory and may start empty. If a service
+            needs what you have there, use <code>skein compose up</code> instead.
+          </li>
+          {#each directories as path (path)}
+            <li>
+              <label class="row">
+                <input
+                  type="checkbox"
+                  checked={draft.emptyDirectories.includes(path)}
+                  onchange={(event) => draft.setEmpty(path, event.currentTarget.checked)}
+                />Start {path} as an empty directory
+              </label>
+            </li>
+          {/each}
+        </ul>
+      </Section>
+    {/if}
     {#if findings.length > 0}
       <Section title="Findings" note={String(findings.length)}>
         <ul class="list" aria-live="polite">

@@ -8,6 +8,8 @@ class Draft {
   stack = $state('');
   variables = $state('');
   asSwarm = $state(false);
+  /** The mounted paths that the user has allowed to start empty. */
+  emptyDirectories = $state.raw<string[]>([]);
   prune = $state(false);
   message = $state('');
   rollbackOnFailure = $state(false);
@@ -26,7 +28,13 @@ class Draft {
       if (isCompose && !hasMain) [this.name, this.text, hasMain] = [file.name, text, true];
       else this.attachments.push({ path: file.name, content, overrides: isCompose });
     }
+    if (hasMain) this.emptyDirectories = [];
     if (hasMain && this.origin) Object.assign(this, { origin: undefined, stack: '', prune: false });
+  }
+
+  setEmpty(path: string, isEmpty: boolean): void {
+    const others = this.emptyDirectories.filter((other) => other !== path);
+    this.emptyDirectories = isEmpty ? [...others, path] : others;
   }
 
   upload(): Upload {
@@ -38,6 +46,7 @@ class Draft {
       composeFiles: [this.name, ...this.attachments.filter(({ overrides }) => overrides).map(({ path }) => path)],
       stack: this.stack.trim(),
       preferProject: !this.asSwarm,
+      emptyDirectories: this.emptyDirectories,
       variables: Object.fromEntries(
         [...this.variables.matchAll(/^\s*([A-Za-z_]\w*)=(.*)$/gm)].map(([, name, value]) => [name, value]),
       ),
@@ -66,6 +75,7 @@ class Draft {
 
   clear(): void {
     Object.assign(this, { name: 'compose.yaml', text: '', stack: '', variables: '', attachments: [] });
+    this.emptyDirectories = [];
     Object.assign(this, { asSwarm: false, prune: false, message: '', rollbackOnFailure: false, origin: undefined });
   }
 }

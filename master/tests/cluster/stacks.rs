@@ -237,22 +237,31 @@ async fn only_a_new_stack_is_read_as_a_project_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upload_mounts_only_the_paths_that_can_start_empty() {
+async fn an_upload_mounts_only_the_paths_that_it_lists_as_empty() {
     let cluster = SecuredCluster::start().await;
     let admin = log_in(&cluster, v1::Role::Admin).await;
-    let read = async |mounts: &str| {
+    let read = async |mounts: &str, empty: &str| {
         let file = format!("name: shop\nservices: {{ web: {{ <<: *a, volumes: ['{mounts}'] }} }}");
-        let request = in_dialect(v1::ComposeDialect::Project, &file).compose.unwrap();
+        let mut request = in_dialect(v1::ComposeDialect::Project, &file).compose.unwrap();
+        request.empty_directories = empty.split(' ').map(str::to_owned).collect();
         let response = ConsoleServiceClient::new(admin.clone()).read_compose(request).await.unwrap();
-        response.into_inner().findings.into_iter().map(|one| one.message).collect::<String>()
+        let errors = response.into_inner().findings.into_iter().filter(|one| one.is_error);
+        errors.map(|one| one.message).collect::<String>()
     };
-    let accepted = read("./data:/d").await;
-    assert!(accepted.contains("./data is stored in the volume shop_project.data"), "{accepted}");
-    for mounts in ["./data:/d:ro", "./init.sql:/i", ".:/app", "../data:/d", "./a:/a', './a/b:/b"] {
-        assert!(read(mounts).await.contains("cannot send a path"), "{mounts}");
+    for path in ["./data", "./pg.data", "./Caddyfile", "./.env", "./initdb"] {
+        let mount = format!("{path}:/d");
+        let errors = read(&mount, "./other").await;
+        let expected = format!("an upload cannot send {path}: if it is a directory that may start empty");
+        assert!(errors.starts_with(&expected) && errors.contains("empty_directories"), "{errors}");
+        assert_eq!(read(&mount, path).await, "");
+    }
+    assert_eq!(read("./data:/d", "data/").await, "");
+    for mounts in ["./data:/d:ro", "./password.txt:/p", ".:/app", "../data:/d", "./a:/a', './a/b:/b"] {
+        let errors = read(mounts, "./data ./password.txt . ../data ./a ./a/b").await;
+        assert!(errors.contains("cannot send a path"), "{mounts}: {errors}");
     }
     deploy(&admin, web("")).await.unwrap();
-    assert!(read("./data:/d").await.contains("cannot send a path"));
+    assert!(read("./data:/d", "./data").await.contains("cannot mount ./data"));
     cluster.stop().await;
 }
 

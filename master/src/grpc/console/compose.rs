@@ -33,6 +33,14 @@ const MAX_COMPOSE_FILES: usize = 16;
 /// Anchors let a small file expand to many megabytes, so only a few are read at a time.
 static COMPOSE_READERS: Semaphore = Semaphore::const_new(2);
 
+struct PreparedUpload {
+    stack: Stack,
+    /// The specs that the stack has in the cluster.
+    deployed: DeployedSpecs,
+    /// The paths that could start empty, but are not in `empty_directories`.
+    unlisted: Vec<ProjectPath>,
+}
+
 /// Returns the stack with its images pinned, or the errors in the files.
 pub(in crate::grpc) async fn read(
     api: &Api,
@@ -41,12 +49,12 @@ pub(in crate::grpc) async fn read(
     let permit = COMPOSE_READERS.acquire().await;
     let state = api.linearizable_state().await?;
     let (prepared, _permit) = blocking::run(move || (parse_and_prepare(&request, &state), permit)).await;
-    let (mut stack, deployed) = match prepared {
+    let PreparedUpload { mut stack, deployed, unlisted } = match prepared {
         Ok(prepared) => prepared,
         Err(findings) => return Ok(Err(findings)),
     };
     let mut errors = pin_images(api, &mut stack, &deployed).await?;
-    errors.extend(stack.services.iter().flat_map(|service| needs_client(&stack, service)));
+    errors.extend(stack.services.iter().flat_map(|service| needs_client(&stack, service, &unlisted)));
     errors.extend(stack.unbuilt_services());
     Ok(if errors.is_empty() { Ok(stack) } else { Err(errors) })
 }
@@ -55,11 +63,10 @@ pub(super) fn rejected(findings: &[Diagnostic]) -> ReadComposeResponse {
     ReadComposeResponse { findings: findings.iter().map(finding).collect(), ..Default::default() }
 }
 
-/// Also returns the specs that the stack has in the cluster.
 fn parse_and_prepare(
     request: &ReadComposeRequest,
     state: &ClusterState,
-) -> Result<(Stack, DeployedSpecs), Vec<Diagnostic>> {
+) -> Result<PreparedUpload, Vec<Diagnostic>> {
     let mut stack = parse(request, state)?;
     let proxies = stack.unplaced_proxies();
     if !proxies.is_empty() && state.node_count() > 1 && state.volumes().project_home(&stack.name).is_none() {
@@ -70,12 +77,17 @@ fn parse_and_prepare(
     if request.dialect() == ComposeDialect::Unspecified && !stack.is_project && facts.deployed.is_empty() {
         warnings.extend(restart_warning(&stack));
     }
-    if !has_checkout(state, &stack.name) {
-        warnings.extend(accept_empty_directories(&mut stack, request));
-    }
+    let lacks_checkout = !has_checkout(state, &stack.name);
+    let (listed, unlisted): (Vec<_>, Vec<_>) = stack
+        .paths
+        .iter()
+        .filter(|path| lacks_checkout && can_start_empty(path, &stack, request))
+        .cloned()
+        .partition(|path| is_listed_as_empty(path, request));
+    warnings.extend(accept_empty_directories(&mut stack, listed));
     stack.prepare(&facts, &mut warnings)?;
     stack.warnings.extend(warnings);
-    Ok((stack, facts.deployed))
+    Ok(PreparedUpload { stack, deployed: facts.deployed, unlisted })
 }
 
 /// Files that were written for `docker compose` often have a command that must run only once.
@@ -104,9 +116,7 @@ fn has_checkout(state: &ClusterState, stack: &str) -> bool {
 }
 
 /// Treats writable directories as `skein compose up` does if the checkout lacks them. Returns a warning for each mount.
-fn accept_empty_directories(stack: &mut Stack, request: &ReadComposeRequest) -> Vec<Diagnostic> {
-    let empty: Vec<_> =
-        stack.paths.iter().filter(|path| has_nothing_to_send(path, stack, request)).cloned().collect();
+fn accept_empty_directories(stack: &mut Stack, empty: Vec<ProjectPath>) -> Vec<Diagnostic> {
     let mut warnings = Vec::new();
     for ProjectPath { key, name, .. } in empty {
         stack.set_files(&name, "");
@@ -123,15 +133,19 @@ fn accept_empty_directories(stack: &mut Stack, request: &ReadComposeRequest) -> 
     warnings
 }
 
+/// Only the caller knows whether a path is a data directory, or a file or script that the service needs.
+fn is_listed_as_empty(path: &ProjectPath, request: &ReadComposeRequest) -> bool {
+    let mut listed = request.empty_directories.iter().filter(|one| !one.is_empty());
+    listed.any(|one| Path::new(".").join(one) == Path::new(&path.key))
+}
+
 /// Nested paths need their mount points sent, and a path outside the project may be shared with another one.
-fn has_nothing_to_send(path: &ProjectPath, stack: &Stack, request: &ReadComposeRequest) -> bool {
+fn can_start_empty(path: &ProjectPath, stack: &Stack, request: &ReadComposeRequest) -> bool {
     let uploaded = request.files.keys().map(|name| Path::new(UPLOAD).join(name));
     let mounted = stack.paths.iter().filter(|other| other.name != path.name).map(|other| other.local.clone());
     let overlaps =
         uploaded.chain(mounted).any(|other| other.starts_with(&path.local) || path.local.starts_with(&other));
-    // A database would initialize itself without a script that is mounted as an empty directory.
-    let may_be_file = path.local.extension().is_some();
-    path.reference.is_none() && path.holds_data && !may_be_file && path.key.starts_with("./") && !overlaps
+    path.reference.is_none() && path.holds_data && path.key.starts_with("./") && !overlaps
 }
 
 fn deployment_facts(state: &ClusterState, stack: &str) -> DeploymentFacts {
@@ -295,20 +309,33 @@ pub(super) fn prepare(stack: &Stack, state: &ClusterState) -> Result<ReadCompose
 }
 
 /// Errors for settings that depend on the user's computer.
-fn needs_client(stack: &Stack, service: &StackService) -> Vec<Diagnostic> {
-    let mounts = service.spec.container.mounts.iter().enumerate();
-    let is_unsent = |name: &str| stack.paths.iter().any(|path| path.name == name && path.reference.is_none());
-    let relative = mounts.filter(|(_, mount)| {
-        (mount.storage().is_host_path() && mount.source.starts_with(UPLOAD)) || is_unsent(&mount.source)
-    });
-    let message = if stack.is_project {
-        "an upload cannot send a path of the project: run skein compose up, or use a config or a named volume. The \
-         stack's exported file can keep the paths that it already mounts"
-    } else {
-        "an uploaded file has no directory to mount from: use a config, or an absolute path on the nodes"
-    };
-    let fields = relative.map(|(index, _)| format!("spec.container.mounts[{index}]"));
-    fields.map(|field| stack.diagnostic_for_field(service, &field, message.to_owned())).collect()
+fn needs_client(stack: &Stack, service: &StackService, unlisted: &[ProjectPath]) -> Vec<Diagnostic> {
+    let mut errors = Vec::new();
+    for (index, mount) in service.spec.container.mounts.iter().enumerate() {
+        let unsent = stack.paths.iter().find(|path| path.name == mount.source && path.reference.is_none());
+        let source = match unsent {
+            Some(path) => &path.key,
+            None if mount.storage().is_host_path() && mount.source.starts_with(UPLOAD) => &mount.source,
+            None => continue,
+        };
+        let message = if unlisted.iter().any(|path| path.name == mount.source) {
+            // The console takes the path from this message (console/src/model/deployment.ts).
+            format!(
+                "an upload cannot send {source}: if it is a directory that may start empty, confirm that in the \
+                 console or list it in empty_directories. Otherwise run skein compose up, or use a config"
+            )
+        } else if stack.is_project {
+            format!(
+                "cannot mount {source}, because an upload cannot send a path of the project: run skein compose up, or \
+                 use a config or a named volume. The stack's exported file can keep the paths that it already mounts"
+            )
+        } else {
+            "an uploaded file has no directory to mount from: use a config, or an absolute path on the nodes"
+                .to_owned()
+        };
+        errors.push(stack.diagnostic_for_field(service, &format!("spec.container.mounts[{index}]"), message));
+    }
+    errors
 }
 
 fn service(stack: &Stack, service: &StackService, missing: &MissingFiles) -> v1::ComposeService {

@@ -232,9 +232,16 @@ fn check_secrets(secrets: &[ConfigSpec], found: &mut Violations) {
 
 /// Identifies uploaded files and how they are read. They may contain secrets, so the result must not be stored.
 pub(super) fn upload_digest(upload: &v1::ReadComposeRequest) -> Digest {
-    // A retry may reach a master of 0.6, which does not know `prefer_project`.
-    let v1::ReadComposeRequest { files, compose_files, stack, variables, dialect, prefer_project: _ } =
-        upload;
+    // A retry may reach a master of 0.6, which does not know the last two fields.
+    let v1::ReadComposeRequest {
+        files,
+        compose_files,
+        stack,
+        variables,
+        dialect,
+        prefer_project: _,
+        empty_directories: _,
+    } = upload;
     let files: BTreeMap<_, _> = files.iter().map(|(name, content)| (name, digest(content))).collect();
     let variables: BTreeMap<_, _> = variables.iter().collect();
     digest(&rmp_serde::to_vec(&(files, compose_files, stack, variables, dialect)).unwrap_or_default())
