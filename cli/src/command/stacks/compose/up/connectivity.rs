@@ -28,9 +28,7 @@ pub async fn warn(app: &App, stack: &Stack, known: &[Service]) {
     let unprivileged = conditions.iter().filter(|one| one.r#type == "Unprivileged").count();
     let nodes = app.api.nodes().await.map_or(0, |nodes| nodes.len());
     let has_aliases = stack.services.iter().any(|one| has_own_aliases(&one.spec));
-    let portless = stack.services.iter().filter(|one| one.spec.ports.is_empty() && !one.spec.mode.is_job());
-    let portless: Vec<_> = portless.map(|one| one.key.as_str()).collect();
-    for warning in warnings(nodes, unprivileged, has_aliases, &portless) {
+    for warning in warnings(nodes, unprivileged, has_aliases) {
         app.terminal.note(&warning);
     }
 }
@@ -41,7 +39,7 @@ fn has_own_aliases(spec: &ServiceSpec) -> bool {
 }
 
 /// On a node whose agent lacks root, containers connect directly, so they reach every port.
-fn warnings(nodes: usize, unprivileged: usize, has_aliases: bool, portless: &[&str]) -> Vec<String> {
+fn warnings(nodes: usize, unprivileged: usize, has_aliases: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     if unprivileged > 0 && (nodes > 1 || has_aliases) {
         warnings.push(
@@ -50,12 +48,13 @@ fn warnings(nodes: usize, unprivileged: usize, has_aliases: bool, portless: &[&s
                 .to_owned(),
         );
     }
-    if unprivileged < nodes && !portless.is_empty() {
-        warnings.push(format!(
-            "warning: this cluster uses host ports, so other services reach {} only on ports that the image \
-             declares\nnext: list any other ports under expose, or use routed networks (docs/operate/network-switch.md)",
-            printable(&portless.join(", "))
-        ));
+    // A file does not show on which ports its services call each other.
+    if unprivileged < nodes {
+        warnings.push(
+            "warning: this cluster uses host ports, so services reach each other only on declared ports\nnext: list \
+             any others under expose, or use routed networks (docs/operate/network-switch.md)"
+                .to_owned(),
+        );
     }
     warnings
 }
@@ -66,10 +65,10 @@ mod tests {
 
     #[test]
     fn only_limits_that_can_affect_the_project_are_reported() {
-        assert!(warnings(1, 0, true, &[]).is_empty());
-        assert!(warnings(1, 1, false, &["api"]).is_empty());
-        assert!(warnings(1, 0, false, &["api"])[0].contains("reach api only"));
-        assert!(warnings(1, 1, true, &[])[0].contains("without root"));
-        assert_eq!(warnings(2, 1, false, &["api"]).len(), 2);
+        assert!(warnings(1, 1, false).is_empty());
+        assert!(warnings(1, 0, false)[0].contains("only on declared ports"));
+        assert_eq!(warnings(1, 0, true).len(), 1);
+        assert!(warnings(1, 1, true)[0].contains("without root"));
+        assert_eq!(warnings(2, 1, false).len(), 2);
     }
 }
