@@ -4,6 +4,7 @@
 
 use std::{fs, net::TcpListener, path::Path, time::Duration};
 
+use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 use skein_output::{
     check::{
@@ -49,6 +50,7 @@ pub async fn prerequisites(host: &Installation, roles: MachineRoles) -> Vec<Chec
     }
     results.extend(roles.units(host).map(|unit| disk(&unit.data_dir())));
     results.extend(roles.units(host).filter_map(open_files));
+    results.push(time_sync());
     results.extend(surroundings(host, roles));
     results
 }
@@ -64,11 +66,16 @@ pub async fn unpackaged(host: &Installation) -> Result<Vec<CheckResult>, CheckRe
         _ => result,
     };
     let mut results = engine(host, roles).await.map_err(soften)?;
-    results.push(disk(&host.agent.data_dir()));
+    results.extend(unpackaged_basics(&host.agent.data_dir()));
     if is_root() {
         results.extend(surroundings(host, roles));
     }
     Ok(results.into_iter().map(soften).collect())
+}
+
+/// The checks that need neither Docker nor root.
+fn unpackaged_basics(data_dir: &Path) -> [CheckResult; 3] {
+    [disk(data_dir), inherited_open_files(getrlimit(Resource::Nofile).maximum), time_sync()]
 }
 
 /// What an agent that this user starts cannot do.
@@ -107,7 +114,7 @@ async fn engine(host: &Installation, roles: MachineRoles) -> Result<Vec<CheckRes
 fn surroundings(host: &Installation, roles: MachineRoles) -> Vec<CheckResult> {
     let firewall = firewall(roles);
     let filters_input = firewall.status == Warning;
-    let mut results = vec![time_sync(), firewall];
+    let mut results = vec![firewall];
     if roles.node {
         results.extend(conflicts::checks(host, filters_input));
     }
@@ -213,6 +220,16 @@ fn open_files(unit: &PackagedUnit) -> Option<CheckResult> {
     ))
 }
 
+/// An agent inherits the hard limit of its shell, and raises its soft limit to it. `None` = unlimited.
+fn inherited_open_files(hard_limit: Option<u64>) -> CheckResult {
+    let count = hard_limit.map_or_else(|| "any number of".to_owned(), |limit| limit.to_string());
+    Warning.when(hard_limit.is_some_and(|limit| limit < MIN_OPEN_FILES)).of(
+        "open-files",
+        format!("an agent that is started from this shell can open {count} files"),
+        "raise the hard limit (ulimit -Hn) in /etc/security/limits.conf; in a container, raise the container's limit",
+    )
+}
+
 fn time_sync() -> CheckResult {
     match execute("timedatectl", &["show", "--value", "--property", "NTPSynchronized"]).as_deref() {
         Ok("yes") => CheckStatus::Ok.of("clock", "synchronized", ""),
@@ -290,6 +307,15 @@ mod tests {
             std::fs::write(file, "").unwrap();
             assert_eq!(kernel_and_updates(root.path()).len(), warnings);
         }
+    }
+
+    #[test]
+    fn open_files_and_the_clock_are_checked_without_the_package_and_root() {
+        let checks = unpackaged_basics(Path::new("/")).map(|result| result.check);
+        assert_eq!(checks, ["disk", "open-files", "clock"]);
+        let statuses =
+            [Some(4096), Some(MIN_OPEN_FILES), None].map(|limit| inherited_open_files(limit).status);
+        assert_eq!(statuses, [Warning, CheckStatus::Ok, CheckStatus::Ok]);
     }
 
     #[test]
