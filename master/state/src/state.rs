@@ -57,6 +57,7 @@ use skein_common::{
 
 pub use self::autoscale::{AutoscaleState, BUCKET, DemandHistory, MAX_BUCKETS, ManualFloor, NOT_MEASURED};
 pub use self::hold::{Hold, Wait};
+pub use self::instance_names::means_container_id;
 pub use self::volumes::{DataNeed, DataRecord, NodeData, VolumeRecord};
 pub(crate) use self::written_objects::{WrittenObject, WrittenObjects};
 pub use crate::scaling::scaling_decision::ForeseenNeed;

@@ -11,6 +11,7 @@ mod reader;
 use std::{num::ParseIntError, time::SystemTime};
 
 use clap_complete::ArgValueCompleter;
+use skein_master_state::state::means_container_id;
 use skein_output::service::name;
 use skein_proto::v1::{Service, stream_logs_request::Source};
 
@@ -118,7 +119,7 @@ pub async fn run(app: &App, args: LogsArgs) -> Result<(), Failure> {
         && service.as_ref().is_err_and(Failure::is_not_found)
         && let Ok(instance) = instance_names::find(&app.api, &target).await
         && instance.id != target
-        && !instance.observed.is_some_and(|observed| observed.container_id.starts_with(&target))
+        && !instance.observed.is_some_and(|observed| means_container_id(&target, &observed.container_id))
     {
         target = instance.name;
     }

@@ -12,6 +12,12 @@ use super::{ClusterState, Service};
 /// The length to which Docker abbreviates the ID of a container.
 const SHORT_CONTAINER_ID: usize = 12;
 
+/// Whether a reference is this container ID, or abbreviates it. A shorter prefix is a name that matches by chance.
+#[must_use]
+pub fn means_container_id(reference: &str, container_id: &str) -> bool {
+    reference.len() >= SHORT_CONTAINER_ID && container_id.starts_with(reference)
+}
+
 impl ClusterState {
     /// The instances that a reference can mean, oldest first. Successive instances share a name, and in a project also a
     /// container.
@@ -43,9 +49,7 @@ impl ClusterState {
     }
 
     fn instances_in_container(&self, reference: &str) -> Vec<&Arc<Instance>> {
-        let has_id = |one: &&Arc<Instance>| {
-            reference.len() >= SHORT_CONTAINER_ID && one.observed.container_id.starts_with(reference)
-        };
+        let has_id = |one: &&Arc<Instance>| means_container_id(reference, &one.observed.container_id);
         let mut found: Vec<_> = self.instances().filter(has_id).collect();
         if found.is_empty() {
             for service in self.services().filter(|one| one.has_container_name()) {

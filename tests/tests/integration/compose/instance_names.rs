@@ -60,6 +60,26 @@ async fn a_containers_name_covers_the_logs_of_earlier_instances() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_name_is_not_taken_for_the_container_id_that_starts_with_it() -> Result<()> {
+    let shop = Shop::up(DB).await?;
+    let container = shop.succeeds("compose ps -q db").await?;
+    let name = &container[..3];
+    shop.write(&DB.replace("store.main", &format!("'{name}'")))?;
+    shop.succeeds("compose up -d").await?;
+    let id = shop.cluster.ready("shop_db", 1).await?.remove(0).id;
+    assert!(shop.cluster.engine("n1")?.write_log_line(id.parse()?, "earlier"));
+    shop.succeeds("compose up -d --force-recreate").await?;
+    assert!(shop.succeeds("compose ps -q db").await?.starts_with(name));
+
+    assert!(shop.succeeds(&format!("logs --all {name}")).await?.contains("earlier"));
+    let api = ReflectionClient::connect(&shop.cluster.api_address(0)).await?;
+    let response = api.call("InstanceService/StreamLogs", json!({ "instance": name, "all": true })).await;
+    let response = response.map(|value| value.to_string());
+    assert!(response.as_ref().is_ok_and(|text| text.contains(&id)), "{response:?}");
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retried_restart_by_name_spares_the_successor() -> Result<()> {
     let shop = Shop::up(DB).await?;
     let api = ReflectionClient::connect(&shop.cluster.api_address(0)).await?;

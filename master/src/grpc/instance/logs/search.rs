@@ -14,7 +14,7 @@ use skein_common::{
     node::Liveness,
     service::ServiceMode,
 };
-use skein_master_state::{ClusterState, Rejection};
+use skein_master_state::{ClusterState, Rejection, state::means_container_id};
 use skein_os::log_merge::{LogMerge, MergeDelay};
 use skein_proto::v1::{self, StreamLogsResponse, start_logs::Task, stream_logs_request::Source};
 use tokio::{sync::mpsc, time::timeout};
@@ -77,7 +77,7 @@ pub(super) fn instance_target(state: &ClusterState, reference: &str) -> Result<S
     match read::instance(state, reference) {
         Ok(instance)
             if reference == instance.id.to_string()
-                || instance.observed.container_id.starts_with(reference) =>
+                || means_container_id(reference, &instance.observed.container_id) =>
         {
             Ok(instance.id.to_string())
         }
