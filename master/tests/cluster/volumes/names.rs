@@ -44,12 +44,11 @@ async fn a_container_names_its_replica_unless_a_removed_service_has_backups_unde
     }
     assert_eq!(listed("undeployed.1").await, None);
 
-    // This prepares a new service named `store`. Whether or not its volume is free, `db` must keep running.
+    // This prepares a new service named `store`. Its volume exists on the node, and `db` must keep running.
     let [replica, from_replica, node] = ["store", "db.1", "n1"].map(str::to_owned);
     let request = v1::RestoreVolumeBackupRequest { replica, from_replica, node, ..Default::default() };
-    if let Ok(mut responses) = volumes().restore_volume_backup(request).await {
-        while let Ok(Some(_)) = within_timeout("a restore", responses.get_mut().message()).await {}
-    }
+    let rejected = volumes().restore_volume_backup(request).await.map(drop).unwrap_err();
+    assert_eq!(reason(&rejected), (Code::AlreadyExists, "ALREADY_EXISTS".to_owned()), "{rejected}");
     assert!(master.store().snapshot().instance(id.parse().unwrap()).is_some_and(|one| one.is_live()));
 
     let removed = v1::VolumeBackup { service: "store".to_owned(), slot: 1, ..Default::default() };
