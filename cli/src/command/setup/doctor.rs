@@ -34,9 +34,9 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Check this machine and the cluster, and show how to fix problems
 ///
 /// Checks Docker, disk space, the open file limit and the clock, and as root the firewall, the package's units and name
-/// resolution in containers. On a master or with a login, also checks the masters, the nodes, the connections between them,
-/// whether data is backed up, split or left behind, and whether alerts have a receiver. Exits with code 1 if a check fails;
-/// warnings do not affect the exit code.
+/// resolution in containers. On a master or with a login, also checks the masters, the nodes, the connections between
+/// them, whether data is backed up, split or left behind, and whether alerts have a receiver. Exits with code 1 if a
+/// check fails; warnings do not affect the exit code.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  skein doctor\n  skein doctor -o json")]
 pub struct DoctorArgs {}
