@@ -6,6 +6,7 @@
 //! See `instance` for the observed state, and `master/compose` for the Compose syntax.
 
 mod autoscale;
+mod availability;
 mod backup;
 mod balance;
 mod command_run;
@@ -47,6 +48,7 @@ pub use self::autoscale::{
     ForecastPolicy, MetricCombination, MetricGroup, MetricSource, MetricTarget, READINESS_DELAY, RateAmount,
     RatePolicy, RateSelect, ScaleRules, ScheduledFloor,
 };
+pub use self::availability::ServiceAvailability;
 pub use self::backup::{BackupKeep, BackupMethod, BackupPolicy, NodeLossRestore};
 pub use self::balance::{
     ActiveCheck, BalanceLimits, BalanceMode, BalancePolicy, BalanceTimeouts, BalancingAlgorithm,
@@ -184,6 +186,9 @@ pub struct ServiceSpec {
     /// `None` = instances keep the declared resources. Changing it does not restart instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizing: Option<Box<SizingPolicy>>,
+    /// Changing it does not restart instances.
+    #[serde(default, skip_serializing_if = "ServiceAvailability::is_standard")]
+    pub availability: ServiceAvailability,
 }
 
 /// How many instances run, and where.
@@ -576,6 +581,7 @@ impl ServiceSpec {
             backup: None,
             data: None,
             sizing: None,
+            availability: ServiceAvailability::Standard,
         }
     }
 
@@ -635,6 +641,7 @@ impl ServiceSpec {
             container, resources, restart, placement, ports, mode, pre_start,
             name: _, labels: _, update: _, rollback: _, disruption: _, job: _, schedule: _, depends_on: _, balance: _,
             routes: _, autoscale: _, aliases: _, monitoring_interval: _, backup: _, networking: _, data: _, sizing: _,
+            availability: _,
         } = self;
         *container == other.container
             && *resources == other.resources

@@ -88,7 +88,12 @@ impl ServiceSpec {
     fn host_tie(&self) -> Option<HomeTie<'_>> {
         let container = &self.container;
         // This includes system paths: they hold no data, but a service may exist to watch this machine.
-        let is_on_host = |one: &&Mount| self.storage_of(one).is_host_path();
+        // High availability gives that up for those that it only reads. A socket still leads to a process of the home.
+        let is_on_host = |one: &&Mount| {
+            let storage = self.storage_of(one);
+            let may_leave = self.is_highly_available() && one.read_only && !one.is_socket();
+            if may_leave { storage.is_user_path() } else { storage.is_host_path() }
+        };
         if self.mode.is_per_node() || self.placement.selects_nodes() {
             None
         } else if self.networking.host {

@@ -236,6 +236,10 @@ impl Mount {
         }
     }
 
+    pub(super) fn is_socket(&self) -> bool {
+        is_socket(&self.source) || is_socket(&self.target)
+    }
+
     #[must_use]
     pub fn is_anonymous_volume(&self) -> bool {
         self.source.is_empty() && self.storage().is_volume()

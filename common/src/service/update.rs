@@ -49,6 +49,8 @@ pub enum UpdateOrder {
     /// The new instance is Ready before the old one stops. Services that publish a port in host mode always use
     /// stop-first.
     StartFirst,
+    /// Start-first where two instances can overlap, otherwise stop-first. The default with high availability.
+    Automatic,
 }
 
 /// What happens when a rollout fails.

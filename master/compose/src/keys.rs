@@ -86,7 +86,10 @@ pub const TOP: KeyTable = &[
     ("secrets", Read),
     ("include", Read),
     ("models", Refused(AS_SERVICE)),
+    ("x-skein", Read),
 ];
+/// Keys of the top-level `x-skein`.
+pub const TOP_EXTENSION: KeyTable = &[("availability", Read)];
 
 pub const SERVICE: KeyTable = &[
     ("annotations", Ignored("ignored: use labels")),
@@ -495,6 +498,7 @@ pub const ATTACHMENT: KeyTable = &[
 /// Reports every key of a map that is not simply read. Extensions (`x-*`) are skipped, except `x-skein`, which must not
 /// be ignored.
 pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut DiagnosticReport) {
+    let is_top_extension = path == "x-skein";
     for entry in entries {
         let at = entry.key_at;
         let path = path_of_key(path, &entry.key);
@@ -507,6 +511,9 @@ pub fn check(entries: &[YamlEntry], path: &str, keys: KeyTable, report: &mut Dia
                 report.error(at, &path, "x-skein is not allowed here: move it into a service");
             }
             None if entry.key.starts_with("x-") => {}
+            None if is_top_extension && support(EXTENSION, &entry.key).is_some() => {
+                report.error(at, &path, "not allowed at the top level: move it into a service");
+            }
             None => report.error(at, &path, unknown(&entry.key, keys)),
         }
     }

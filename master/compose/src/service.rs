@@ -30,7 +30,7 @@ use skein_common::{
     FieldViolation, placeholder,
     service::{
         ContainerSpec, DEFAULT_STOP_GRACE, HealthTest, Healthcheck, MountKind, MountOptions,
-        REPLICA_PORTS_LABEL, RestartCondition, ServiceSpec, image_reference_error,
+        REPLICA_PORTS_LABEL, RestartCondition, ServiceAvailability, ServiceSpec, image_reference_error,
     },
 };
 
@@ -55,6 +55,7 @@ pub struct StackContext<'a> {
     pub volumes: &'a DeclaredVolumes,
     pub configs: &'a ConfigsAndSecrets,
     pub networks: &'a DeclaredNetworks,
+    pub availability: ServiceAvailability,
 }
 
 /// Keys that have a reader of their own, and the fields of the container spec that they set.
@@ -96,6 +97,7 @@ pub fn read(
         networks::warn_of_mode(&section, report);
     }
     networks::read(key, &section, around.networks, &mut spec, &mut origins, report);
+    (spec.availability, spec.update.order) = (around.availability, around.availability.default_order());
     let deploy = section.get("deploy");
     let roles = deploy.map(|field| deploy::read(&field, &mut spec, &mut origins, report)).unwrap_or_default();
     restart(&section, is_project, &mut spec, report);

@@ -24,6 +24,8 @@ use std::{
     path::Path,
 };
 
+use skein_common::service::ServiceAvailability;
+
 use self::{home::HomeDeclarations, project_paths::ProjectPath, relations::Relations};
 use super::{
     diagnostic::{Diagnostic, DiagnosticReport, Severity, SourcePosition},
@@ -249,6 +251,10 @@ fn read_into(
         volumes: &volumes,
         configs: &configs,
         networks: &networks,
+        availability: section
+            .get("x-skein")
+            .and_then(|field| availability(&field, report))
+            .unwrap_or_default(),
     };
     let mut services: Vec<StackService> = services
         .all()
@@ -287,6 +293,11 @@ fn read_into(
         inactive: inactive.keys().cloned().collect(),
         ..Stack::default()
     })
+}
+
+fn availability(extension: &Field<'_>, report: &mut DiagnosticReport) -> Option<ServiceAvailability> {
+    let choices = [("standard", ServiceAvailability::Standard), ("high", ServiceAvailability::High)];
+    extension.section(keys::TOP_EXTENSION, report)?.get("availability")?.choice(&choices, report)
 }
 
 pub(crate) fn stack_name(

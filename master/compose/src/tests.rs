@@ -3,6 +3,7 @@
 mod accepted;
 mod arbitrary;
 mod autoscale;
+mod availability;
 mod compose_dialect;
 mod document;
 mod errors;

@@ -90,7 +90,14 @@ impl ServiceService for Api {
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let request = request.into_inner();
+        let mut request = request.into_inner();
+        if !request.etag.is_empty()
+            && request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty())
+            && let Some(spec) = &mut request.spec
+            && let Ok(present) = read::service(&read::snapshot(&self.store), &request.service)
+        {
+            keep_availability(&present.spec, spec);
+        }
         // A caller with an etag has read the spec, and one with the mask "*" intends to replace it.
         let is_blind =
             request.etag.is_empty() && request.update_mask.as_ref().is_none_or(|mask| mask.paths.is_empty());
@@ -112,7 +119,14 @@ impl ServiceService for Api {
         // A client that sends rules, even empty ones, has not dropped them as an unknown field.
         let knows_rules =
             request.get_ref().spec.iter().flat_map(|spec| &spec.routes).any(|route| route.rules.is_some());
-        let (spec, expected, write) = decode::apply_service(request.into_inner()).map_err(CallError::from)?;
+        let mut request = request.into_inner();
+        if !request.etag.is_empty()
+            && let Some(spec) = &mut request.spec
+            && let Some(present) = read::snapshot(&self.store).service_by_name(&spec.name)
+        {
+            keep_availability(&present.spec, spec);
+        }
+        let (spec, expected, write) = decode::apply_service(request).map_err(CallError::from)?;
         let before =
             if expected.is_some() { self.linearizable_state().await? } else { read::snapshot(&self.store) };
         let is_retry = write.original_outcome(&self.store.snapshot()).is_some();
@@ -371,6 +385,14 @@ fn deleting(before: &Service, revision: Revision) -> Arc<Service> {
     let mut service = before.clone();
     (service.deleting, service.modified_revision) = (true, revision);
     Arc::new(service)
+}
+
+/// A client with older protos writes a spec back without its availability.
+fn keep_availability(present: &ServiceSpec, given: &mut v1::ServiceSpec) {
+    if present.is_highly_available() && given.availability == i32::from(v1::ServiceAvailability::Unspecified)
+    {
+        given.set_availability(v1::ServiceAvailability::High);
+    }
 }
 
 fn reset_warning(given: &v1::ServiceSpec, before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {

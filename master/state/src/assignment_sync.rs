@@ -285,7 +285,8 @@ fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) 
     let tcp = spec.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     let ports: Vec<u16> = tcp.map(|port| port.container_port).collect();
     let is_scaled = spec.autoscale.is_some() && !ports.is_empty();
-    if is_move || is_scaled {
+    let takes_over = predecessor.is_some() && spec.is_highly_available() && !ports.is_empty();
+    if is_move || is_scaled || takes_over {
         return Some(ports);
     }
     let is_starting = instance.is_live() && instance.observed.progress.phase < InstancePhase::Ready;

@@ -20,8 +20,8 @@ use skein_common::{
     service::{
         ContainerOptions, ContainerSpec, DEFAULT_REPLICAS, DEFAULT_STOP_GRACE, DataPolicy, DisruptionBudget,
         HealthTest, Healthcheck, HostAccess, LoggingConfig, Mount, MountKind, MountOptions, PortPublishing,
-        PortSpec, Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy, ServiceMode,
-        ServiceSpec, SizingPolicy, Ulimit,
+        PortSpec, Protocol, PullPolicy, ResourceRequirements, RestartCondition, RestartPolicy,
+        ServiceAvailability, ServiceMode, ServiceSpec, SizingPolicy, Ulimit, UpdatePolicy,
     },
 };
 
@@ -39,6 +39,15 @@ mirror_enum!(PullPolicy <=> v1::PullPolicy { ByTag as Unspecified, Always, Missi
 mirror_enum!(MountKind <=> v1::MountKind { Bind, Volume, Tmpfs, Files });
 mirror_enum!(RestartCondition <=> v1::RestartCondition { Any, OnFailure, None });
 
+fn availability(reader: &mut FieldReader<'_>, number: i32) -> ServiceAvailability {
+    match reader.known("spec.availability", number, v1::ServiceAvailability::try_from(number)) {
+        Some(v1::ServiceAvailability::High) => ServiceAvailability::High,
+        Some(v1::ServiceAvailability::Standard | v1::ServiceAvailability::Unspecified) | None => {
+            ServiceAvailability::Standard
+        }
+    }
+}
+
 impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = Violations;
 
@@ -51,6 +60,8 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         if mode.is_job() && restart_policy.condition == i32::from(v1::RestartCondition::Unspecified) {
             restart_policy.condition = v1::RestartCondition::OnFailure.into();
         }
+        let availability = availability(&mut reader, wire.availability);
+        let order = availability.default_order();
         let spec = Self {
             name: wire.name,
             labels: wire.labels.into_iter().collect(),
@@ -65,8 +76,11 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 .enumerate()
                 .map(|(position, port)| port_spec(&mut reader, position, port))
                 .collect(),
-            update: wire.update.map(|wire| update_policy(&mut reader, "update", wire)).unwrap_or_default(),
-            rollback: wire.rollback.map(|wire| update_policy(&mut reader, "rollback", *wire)),
+            update: wire.update.map_or_else(
+                || UpdatePolicy { order, ..UpdatePolicy::default() },
+                |wire| update_policy(&mut reader, "update", wire, order),
+            ),
+            rollback: wire.rollback.map(|wire| update_policy(&mut reader, "rollback", *wire, order)),
             disruption: wire.disruption.map(DisruptionBudget::from),
             job: wire.job_policy.map(|wire| job_policy(&mut reader, wire)).unwrap_or_default(),
             schedule: wire.schedule.map(|wire| schedule::schedule(&mut reader, wire)),
@@ -89,6 +103,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 })
             }),
             backup: wire.backup.map(|wire| Box::new(backup_policy(&mut reader, *wire))),
+            availability,
         };
         if let Some(autoscale) = &spec.autoscale {
             autoscale.check_times("spec.autoscale", &mut found);
@@ -312,6 +327,10 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
                 failover_after: data.failover_after.map(duration_to_wire),
             }),
             backup: spec.backup.as_deref().map(|policy| Box::new(policy.into())),
+            availability: match spec.availability {
+                ServiceAvailability::Standard => v1::ServiceAvailability::Unspecified.into(),
+                ServiceAvailability::High => v1::ServiceAvailability::High.into(),
+            },
         }
     }
 }

@@ -52,6 +52,28 @@ pub async fn traffic_follows_deployments_and_their_rollbacks() -> Result<()> {
     ensure!(unchanged == "shop_blue unchanged\n", "{unchanged}");
     cluster.skein(&["stack", "diff", "shop"]).await?;
     cluster.skein(&["stack", "logs", "shop"]).await?;
+
+    // Without an order or a check, only the key protects the requests.
+    let highly_available = |command: &str, version: u32| {
+        format!(
+            "x-skein: {{ availability: high }}
+services:
+  blue:
+    image: skein-sample:v1
+    command: [{command}]
+    environment: {{ PORT: 81, RELEASE: {version} }}
+    ports: ['8080:81']
+    healthcheck: {{ disable: true }}"
+        )
+    };
+    let shape = TrafficShape { kept: 0, per_second: 0, fresh_per_second: 100 };
+    let traffic = Traffic::start(&cluster.published(8080).await?, shape);
+    deploy(highly_available("", 1)).await?;
+    ensure!(deploy(highly_available("--no-such-flag", 2)).await.is_err());
+    let requests = traffic.stop().await;
+    ensure!(requests.failed == 0, "of {} requests: {:#?}", requests.answered, requests.reasons);
+    let exported = cluster.skein(&["stack", "export", "shop"]).await?;
+    ensure!(exported.contains("availability"), "{exported}");
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.finish(&[]).await
 }

@@ -57,11 +57,11 @@ pub fn read(
     }
     if let Some(field) = section.get("update_config") {
         origins.add("spec.update", &field.path, field.node.at);
-        spec.update = rollout::read(&field, false, report);
+        spec.update = rollout::read(&field, false, spec.availability, report);
     }
     if let Some(field) = section.get("rollback_config") {
         origins.add("spec.rollback", &field.path, field.node.at);
-        spec.rollback = Some(rollout::read(&field, true, report));
+        spec.rollback = Some(rollout::read(&field, true, spec.availability, report));
     }
     roles
 }

@@ -15,7 +15,7 @@ use skein_common::{
     placement::{
         Affinity, AffinityKind, GenericRequest, PlacementStrategy, TopologyKey, TopologySpread, WHOLE_MILLIS,
     },
-    service::{DataPolicy, DisruptionBudget, ServiceMode, ServiceSpec, SizingPolicy, UpdateOrder},
+    service::{DataPolicy, DisruptionBudget, ServiceMode, ServiceSpec, SizingPolicy},
 };
 
 use super::{placement::topology, volumes::DeclaredVolumes};
@@ -299,7 +299,7 @@ fn disruption(field: &Field<'_>, report: &mut DiagnosticReport) -> Option<Disrup
 fn blocks_updates(spec: &ServiceSpec) -> Option<String> {
     let ServiceMode::Replicated { replicas } = spec.mode else { return None };
     let Some(DisruptionBudget::MinAvailable(least)) = spec.disruption else { return None };
-    let is_blocked = replicas > 0 && least >= replicas && spec.update.order == UpdateOrder::StopFirst;
+    let is_blocked = replicas > 0 && least >= replicas && !spec.starts_first();
     is_blocked.then(|| {
         format!(
             "all {replicas} replicas must stay available, so updates and drains cannot replace any of them: use \

@@ -1,8 +1,8 @@
 //! Reads `update_config` and `rollback_config`, which control how instances are replaced.
 //!
-//! Invariant: a missing key gets Swarm's default.
+//! Invariant: a missing key gets Swarm's default, except for the order of a highly available service.
 
-use skein_common::service::{FailureAction, UpdateOrder, UpdatePolicy};
+use skein_common::service::{FailureAction, ServiceAvailability, UpdateOrder, UpdatePolicy};
 
 use crate::{diagnostic::DiagnosticReport, field::Field, keys};
 
@@ -14,8 +14,13 @@ const ACTIONS: [(&str, FailureAction); 3] = [
     ("rollback", FailureAction::Rollback),
 ];
 
-pub fn read(field: &Field<'_>, is_rollback: bool, report: &mut DiagnosticReport) -> UpdatePolicy {
-    let mut policy = UpdatePolicy::default();
+pub fn read(
+    field: &Field<'_>,
+    is_rollback: bool,
+    availability: ServiceAvailability,
+    report: &mut DiagnosticReport,
+) -> UpdatePolicy {
+    let mut policy = UpdatePolicy { order: availability.default_order(), ..UpdatePolicy::default() };
     let Some(section) = field.section(keys::UPDATE, report) else { return policy };
     if let Some(parallelism) = section.get("parallelism").and_then(|field| field.count(0, report)) {
         policy.parallelism = parallelism;

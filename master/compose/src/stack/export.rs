@@ -23,7 +23,7 @@ impl Stack {
     pub fn export(&self) -> String {
         let mut document = self.document();
         let Some(top) = document.as_object_mut() else { return String::new() };
-        top.retain(|key, _| !key.starts_with("x-"));
+        top.retain(|key, _| key == "x-skein" || !key.starts_with("x-"));
         top.insert("name".to_owned(), json!(self.name));
         if let Some(secrets) = top.get_mut("secrets").and_then(Json::as_object_mut) {
             secrets.retain(|key, _| !self.build_secrets.exclusive.contains(key));

@@ -144,7 +144,8 @@ fn generated_key_reference_is_current() {
 }
 
 /// The sections of `x-skein`, and how the reference writes their keys.
-const EXTENSION: [(&str, KeyTable); 38] = [
+const EXTENSION: [(&str, KeyTable); 39] = [
+    ("", keys::TOP_EXTENSION),
     ("", keys::EXTENSION),
     ("affinity[].", keys::AFFINITY),
     ("spread[].", keys::SPREAD),

@@ -118,6 +118,7 @@ fn extend(mut schema: Json, texts: &KeyDescriptions) -> Json {
     for (name, definition) in shared_definitions() {
         schema["definitions"][format!("x-skein-{name}")] = definition;
     }
+    schema["properties"]["x-skein"] = schema_of(&extension::TOP, "", texts);
     let mut section = schema_of(&extension::EXTENSION, "", texts);
     section["description"] = json!("Settings for Skein, which Docker ignores.");
     let service = schema["definitions"]["service"]["properties"].as_object_mut().unwrap();

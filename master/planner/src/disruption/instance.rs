@@ -5,7 +5,7 @@ use std::{borrow::Cow, time::Duration};
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, maintenance::DrainedBy},
-    service::{Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder},
+    service::{Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_state::{
     Capability,
@@ -253,7 +253,7 @@ fn declared_obstacle(latest: &ServiceSpec, own: &ServiceSpec) -> Option<(Obstacl
 
 /// Whether a user's drain stops an instance before its replacement starts.
 pub(super) fn stops_first(spec: &ServiceSpec) -> bool {
-    spec.update.order != UpdateOrder::StartFirst || spec.has_local_volumes()
+    !spec.starts_first() || spec.has_local_volumes()
 }
 
 fn is_interchangeable(spec: &ServiceSpec) -> bool {
@@ -262,9 +262,7 @@ fn is_interchangeable(spec: &ServiceSpec) -> bool {
     // Replicas with a directory each, such as `/nfs/db-{{.Task.Slot}}`, have never shared one.
     let has_own_directory =
         spec.container.mounts.iter().any(|mount| !mount.read_only && mount.source.contains("{{"));
-    runs_several && !has_own_directory
-        || spec.update.order == UpdateOrder::StartFirst
-        || spec.known_labels().movable() == Some(true)
+    runs_several && !has_own_directory || spec.starts_first() || spec.known_labels().movable() == Some(true)
 }
 
 fn no_room(why: &str) -> Finding {

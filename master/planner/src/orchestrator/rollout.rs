@@ -137,7 +137,11 @@ fn replace<'a>(
                 && most > 0
                 && draft.state.container_donor(service.id, candidate.slot, service.generation).is_some()
         };
-        if (start_first || is_move) && candidate.ready && !follows_data && !is_restart() {
+        let overlaps = || {
+            policy.order == UpdateOrder::Automatic
+                && slots.hold(candidate.slot).instance().is_some_and(|old| can_overlap(draft, service, &old))
+        };
+        if (start_first || is_move || overlaps()) && candidate.ready && !follows_data && !is_restart() {
             moving += 1;
             slots.start_successor(draft, candidate.slot, &candidate.reason);
         } else if !candidate.ready {
@@ -158,6 +162,16 @@ fn replace<'a>(
 fn starts_first(spec: &ServiceSpec, policy: &UpdatePolicy) -> bool {
     let exclusive = spec.ports.iter().any(|port| matches!(port.publish, PortPublishing::Host { .. }));
     policy.order == UpdateOrder::StartFirst && !exclusive
+}
+
+/// Whether the automatic order starts a successor alongside this instance.
+fn can_overlap(draft: &PlanDraft<'_>, service: &Service, old: &InstanceWithNode<'_>) -> bool {
+    let (state, spec) = (draft.state, &service.spec);
+    spec.is_stateless_server()
+        && state.spec_of(old).is_some_and(|own| own.is_stateless_server())
+        && old.observed.volumes.iter().all(|volume| !volume.anonymous || spec.is_disposable(&volume.target))
+        // A sidecar may be the process that listens, and it joins only one of the two containers.
+        && !state.services_of_stack(spec.stack()).any(|one| one.spec.container.options().is_sidecar_of(&spec.name))
 }
 
 /// Whether the instance is interchangeable, and is replaced only because Skein drains its node. A change of version
@@ -397,6 +411,8 @@ fn must_leave(
     misplaced(node, spec?).filter(|_| drain_ruling(draft, instance) < Some(Ruling::Stay))
 }
 
+#[cfg(test)]
+mod availability_tests;
 #[cfg(test)]
 mod pace_tests;
 #[cfg(test)]

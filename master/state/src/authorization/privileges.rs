@@ -87,7 +87,7 @@ pub(super) fn privileged_settings(spec: &ServiceSpec) -> Vec<PrivilegedSetting<'
         name: _, labels: _, routes: _, aliases: _,
         // These determine when the service's own instances start, stop and are measured.
         restart: _, update: _, rollback: _, disruption: _, schedule: _, depends_on: _, monitoring_interval: _,
-        data: _, sizing: _,
+        data: _, sizing: _, availability: _,
     } = spec;
     harmless_parts(spec);
     let mut found = Classifier(Vec::new());

@@ -7,7 +7,7 @@ use skein_common::service::{
 use super::FieldReader;
 use crate::{convert::duration_to_wire, v1};
 
-mirror_enum!(UpdateOrder <=> v1::UpdateOrder { StopFirst, StartFirst });
+mirror_enum!(UpdateOrder <=> v1::UpdateOrder { StopFirst, StartFirst, Automatic as Unspecified });
 mirror_enum!(FailureAction <=> v1::FailureAction { Pause, Continue, Rollback });
 
 /// `name` is the field of the spec: `update` or `rollback`.
@@ -15,9 +15,13 @@ pub(super) fn update_policy(
     reader: &mut FieldReader<'_>,
     name: &str,
     wire: v1::UpdatePolicy,
+    default_order: UpdateOrder,
 ) -> UpdatePolicy {
     let field = |leaf: &str| format!("spec.{name}.{leaf}");
-    let order = reader.variant(&field("order"), wire.order).unwrap_or(UpdateOrder::StopFirst);
+    let order = match reader.variant(&field("order"), wire.order) {
+        None | Some(UpdateOrder::Automatic) => default_order,
+        Some(chosen) => chosen,
+    };
     let failure_action =
         reader.variant(&field("failure_action"), wire.failure_action).unwrap_or(FailureAction::Pause);
     let defaults = UpdatePolicy::default();

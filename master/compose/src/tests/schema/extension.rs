@@ -33,6 +33,8 @@ const PORT: Syntax = Integer(1, 65_535);
 const TEXTS: Syntax = OneOrMore(&TEXT);
 const PAIRS: Syntax = Either(&Map(&TEXT), &List(&TEXT));
 
+pub const TOP: Syntax = Section(keys::TOP_EXTENSION, &[("availability", Choice("standard high"))]);
+
 pub const EXTENSION: Syntax = Section(
     keys::EXTENSION,
     &[

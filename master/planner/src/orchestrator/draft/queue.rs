@@ -320,7 +320,7 @@ impl<'a> PlanDraft<'a> {
             let spec = &run.spec;
             spec.replicas() == Some(1)
                 && spec.autoscale.is_none()
-                && spec.update.order == UpdateOrder::StopFirst
+                && spec.update.order != UpdateOrder::StartFirst
         });
         let others =
             others.into_iter().flat_map(|run| self.state.instances_of(run.id)).filter(|one| !one.is_live());

@@ -1,11 +1,15 @@
 //! Falls back to stop-first when a successor does not fit alongside its predecessor.
 //!
 //! Invariant: another replica keeps serving, and the disruption budget applies. Otherwise the successor stays pending
-//! until the rollout's progress deadline.
+//! until the rollout's progress deadline. An update with the automatic order does not need another replica, because the
+//! service could otherwise never be updated.
 
 use std::time::Duration;
 
-use skein_common::{instance::Slot, service::rollout::RolloutPhase};
+use skein_common::{
+    instance::Slot,
+    service::{UpdateOrder, rollout::RolloutPhase},
+};
 
 use super::{is_chosen_move, policy};
 use crate::orchestrator::{draft::PlanDraft, pulls, rollout_outcome, slots::ServiceSlots, stranded};
@@ -22,7 +26,7 @@ pub(super) fn of_moves<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'
         let due = successor.created_at + stranded::PLACEMENT_TIMEOUT;
         if due > draft.now {
             draft.wake(due);
-        } else if can_spare(draft, slots, slot) {
+        } else if can_spare(draft, slots, slot, 1) {
             slots.hand_over(draft, slot, "its node is drained, and its successor does not fit alongside it");
         }
     }
@@ -34,6 +38,7 @@ pub(super) fn of_update<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<
     const REASON: &str = "its successor does not fit alongside it";
     let state = draft.state;
     slots.service.rollout.as_ref().filter(|rollout| rollout.phase == RolloutPhase::Running)?;
+    let must_serve = u32::from(policy(slots.service).order != UpdateOrder::Automatic);
     for (slot, holder, successor) in slots.successions() {
         let is_stuck = successor.node.is_none()
             && successor.failures == 0
@@ -47,7 +52,7 @@ pub(super) fn of_update<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<
         let due = successor.created_at + POOL_TIMEOUT;
         if due > draft.now && state.pools().any(|pool| pool.spec.max > 0) {
             draft.wake(due);
-        } else if can_spare(draft, slots, slot)
+        } else if can_spare(draft, slots, slot, must_serve)
             && let Some(node) = draft.node_after(&holder, successor.generation)
         {
             match pulls::may_stop(draft, slots, slot, Some(node)) {
@@ -64,10 +69,10 @@ pub(super) fn of_update<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<
     None
 }
 
-fn can_spare(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot) -> bool {
+fn can_spare(draft: &PlanDraft<'_>, slots: &ServiceSlots<'_>, slot: Slot, must_serve: u32) -> bool {
     let spec = &slots.service.spec;
     let wanted = spec.replicas().unwrap_or_else(|| u32::try_from(slots.held().count()).unwrap_or(u32::MAX));
-    let least = wanted.saturating_sub(spec.max_unavailable(wanted)).max(1);
+    let least = wanted.saturating_sub(spec.max_unavailable(wanted)).max(must_serve);
     let others = slots.live().filter(|other| other.slot != slot && draft.state.is_serving(other)).count();
     others >= usize::try_from(least).unwrap_or(usize::MAX)
 }

@@ -1,0 +1,36 @@
+//! Tests of the top-level `x-skein`.
+
+use super::*;
+
+fn highly_available(body: &str) -> String {
+    format!("x-skein: {{ availability: high }}\n{}", web(body))
+}
+
+#[test]
+fn high_availability_changes_only_the_default_order() {
+    for (update, order) in [
+        ("parallelism: 2", UpdateOrder::Automatic),
+        ("order: stop-first", UpdateOrder::StopFirst),
+        ("order: start-first", UpdateOrder::StartFirst),
+    ] {
+        let body = format!("deploy: {{ update_config: {{ {update} }}, rollback_config: {{ delay: 1s }} }}");
+        let (spec, plain) = (stack(&highly_available(&body)).services.remove(0).spec, only(&body));
+        assert!(spec.is_highly_available() && !plain.is_highly_available());
+        assert_eq!(spec.update.order, order);
+        assert_eq!(spec.rollback.unwrap().order, UpdateOrder::Automatic);
+        assert!(spec.can_reuse_instances(&plain));
+    }
+    assert!(stack(&highly_available("ports: ['80:80']")).services[0].spec.starts_first());
+}
+
+#[test]
+fn mistakes_in_the_top_level_extension_are_errors() {
+    for (keys, expected) in [
+        ("availability: hihg", "is not one of standard, high"),
+        ("availabilty: high", "did you mean availability?"),
+        ("priority: 70", "move it into a service"),
+    ] {
+        let found = findings(&format!("x-skein: {{ {keys} }}\n{}", web("")));
+        assert!(found.contains(expected), "{found}");
+    }
+}
