@@ -22,8 +22,8 @@ use tokio::task;
 pub use self::{
     external_networks::create_external_networks,
     home::{
-        HomeOptions, released_paths, sent_versions, settle_home, tie_notice, warn_of_snapshots,
-        writes_in_place,
+        HomeOptions, released_paths, remote_writes_notice, sent_versions, settle_home, tie_notice,
+        warn_of_snapshots, writes_in_place,
     },
     path_checks::check_paths,
     project_images::{BuildWhen, images},

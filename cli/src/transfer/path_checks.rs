@@ -2,13 +2,13 @@
 //!
 //! Invariant: a mount that the cluster already has is never rejected. The checks run before any path is sent.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use skein_common::{
     image::with_tag,
     service::{FOREIGN_WRITERS_LABEL, Mount, ServiceSpec},
 };
-use skein_compose::{ProjectPath, Stack, StackService};
+use skein_compose::{ProjectPath, Stack, StackService, input::paths};
 use skein_output::{service::is_run, text::printable};
 use skein_project_files::{PathRole, role_of_path};
 use skein_proto::v1::{FoundStorage, Service};
@@ -55,7 +55,12 @@ pub async fn check_paths(
             && !mounts().any(|mount| mount.source == path.name && mount.storage().is_node_local())
         {
             problems.extend(omitted_user(stack, path, &deployed, prunes));
-            warnings.extend(deliberate_location(path));
+            if let Some(location) = deliberate_location(path) {
+                let nodes = app.api.nodes().await?;
+                let node = local_node::find(&nodes).and_then(|node| node.description.as_ref());
+                let node = node.map(|node| node.name.as_str());
+                warnings.push(unused_location(stack, path, &location, node, nodes.len() > 1));
+            }
             if path.local.is_symlink() && !path.local.exists() && !was_sent(app, stack, path).await? {
                 problems.push(format!(
                     "{} would start empty, because the target of this link is missing",
@@ -148,20 +153,48 @@ fn omitted_user(stack: &Stack, path: &ProjectPath, deployed: &[ServiceSpec], pru
     ))
 }
 
-/// The user may expect containers to write to such a path itself.
-fn deliberate_location(path: &ProjectPath) -> Option<String> {
+/// Where the path leads, if the user may expect containers to write to that location itself.
+fn deliberate_location(path: &ProjectPath) -> Option<PathBuf> {
     let physical = path.local.canonicalize().ok();
     let is_link = physical
         .as_ref()
         .is_some_and(|own| path.project.canonicalize().is_ok_and(|top| !own.starts_with(top)));
-    (path.is_absolute || is_link || !path.key.starts_with("./")).then(|| {
-        format!(
-            "containers use the volume {} instead of {}, which stays as it is; to mount a path on the node, set \
-             x-skein.send_files: false",
-            path.name,
-            physical.as_ref().unwrap_or(&path.local).display()
-        )
-    })
+    (path.is_absolute || is_link || !path.key.starts_with("./"))
+        .then(|| physical.unwrap_or_else(|| paths::normalize(&path.local)))
+}
+
+/// Explains how to mount `location` instead of its copy. `node` is this computer's name in the cluster.
+fn unused_location(
+    stack: &Stack,
+    path: &ProjectPath,
+    location: &Path,
+    node: Option<&str>,
+    has_other_nodes: bool,
+) -> String {
+    let (key, shown) = (&path.key, location.display());
+    // `send_files: false` also stops sending the service's code, so it is only for a path that has no other spelling.
+    let change = match node {
+        _ if location.starts_with(&path.project) => {
+            "to mount a path on the node, set x-skein.send_files: false".to_owned()
+        }
+        Some(_) => format!("to write there, replace {key} with {shown} in the Compose file"),
+        None => format!("to write to a directory of a node, replace {key} with its absolute path there"),
+    };
+    let constraint = if has_other_nodes {
+        format!(", and add the placement constraint node.hostname == {}", node.unwrap_or("NODE"))
+    } else {
+        String::new()
+    };
+    let source = writer(stack, path).map_or_else(
+        || "SERVICE:PATH".to_owned(),
+        |(service, mount)| format!("{}:{}", service.key, mount.target),
+    );
+    format!(
+        "containers use the volume {} instead of {shown}, which stays as it is; {change}{constraint}. Once they have \
+         used the volume, first stop them, fetch its files with skein compose cp {source} DESTINATION, move the new \
+         ones to that path, and add --accept-storage-change to up",
+        path.name
+    )
 }
 
 /// The masters find the original containers by the project's name, but only this computer knows the local paths.
@@ -261,6 +294,20 @@ pub(super) mod tests {
     fn a_path_outside_the_project_or_an_absolute_one_gets_a_warning() {
         let warns = |mount| deliberate_location(&project("a", mount).paths[0]).is_some();
         assert_eq!(["./data:/d", "../common:/d", "/srv/shop/data:/d"].map(warns), [false, true, true]);
+    }
+
+    #[test]
+    fn the_advice_for_a_linked_path_keeps_sending_the_other_paths() {
+        let stack = project("web", "./uploads:/u");
+        let advice =
+            |location: &str, node| unused_location(&stack, &stack.paths[0], Path::new(location), node, true);
+        let text = advice("/srv/shared/uploads", Some("n1"));
+        for part in ["replace ./uploads with /srv/shared/uploads", "node.hostname == n1", "cp web:/u "] {
+            assert!(text.contains(part), "{text}");
+        }
+        assert!(!text.contains("send_files"), "{text}");
+        assert!(advice("/srv/shared/uploads", None).contains("its absolute path there"));
+        assert!(advice("/srv/shop/uploads", Some("n1")).contains("send_files: false"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod config;
 mod containers;
 mod deploy;
 mod events;
+mod first_copy;
 mod format;
 mod inspect;
 mod lifecycle;
@@ -188,6 +189,23 @@ fn find(app: &App, selection: &ProjectArgs, effect: CommandEffect) -> Result<Pro
     Ok(project)
 }
 
+async fn cp(
+    app: &App,
+    selection: &ProjectArgs,
+    mut project: Project,
+    args: &containers::CpArgs,
+) -> Result<(), Failure> {
+    if let Some(key) = args.service(app)
+        && Box::pin(first_copy::is_needed(app, &project, key)).await?
+    {
+        // A deployment has stricter rules for the project's name and for unset variables.
+        let effect = CommandEffect::Deploys;
+        project = Box::pin(earlier_name::settle(app, find(app, selection, effect)?, effect)).await?;
+        Box::pin(first_copy::create(app, &project, key)).await?;
+    }
+    Box::pin(containers::cp(app, &project, args)).await
+}
+
 /// # Errors
 /// When the command fails.
 pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
@@ -234,7 +252,7 @@ pub async fn run(app: &App, args: ComposeArgs) -> Result<(), Failure> {
         ComposeCommand::Run(args) => Box::pin(one_off::run(app, project().await?, *args)).await,
         ComposeCommand::Exec(args) => Box::pin(containers::exec(app, &project().await?, args)).await,
         ComposeCommand::Attach(args) => Box::pin(containers::attach(app, &project().await?, &args)).await,
-        ComposeCommand::Cp(args) => Box::pin(containers::cp(app, &project().await?, &args)).await,
+        ComposeCommand::Cp(args) => Box::pin(cp(app, &selection, project().await?, &args)).await,
         ComposeCommand::Commit(args) => Box::pin(snapshot::commit(app, &project().await?, &args)).await,
         ComposeCommand::Export(args) => Box::pin(snapshot::export(app, &project().await?, &args)).await,
         ComposeCommand::Build(args) => Box::pin(build::run(app, &project().await?, &args, dry_run)).await,

@@ -1,6 +1,8 @@
 //! Tells the user where a project's data is, and what keeps a service at its home.
 
-use skein_common::service::ServiceSpec;
+use std::path::Path;
+
+use skein_common::service::{Mount, ServiceSpec};
 use skein_compose::{ProjectPath, Stack};
 use skein_output::{
     instance::{has_terminated, is_wanted},
@@ -14,6 +16,31 @@ use crate::{app::App, failure::Failure, images::spec_of};
 /// Why the service runs on only one node, and the remedy.
 pub fn tie_notice(spec: &ServiceSpec) -> Option<String> {
     Some(printable(&format!("{} stays on one node, because {}", spec.name, spec.home_tie()?)))
+}
+
+/// Where a run of the service `key` writes to the project's paths; `None` = only in this checkout, or nowhere.
+pub fn remote_writes_notice(stack: &Stack, key: &str, run: &ServiceSpec) -> Option<String> {
+    let describe = |mount: &Mount| {
+        let path = stack.paths.iter().find(|path| path.holds_data && path.name == mount.source)?;
+        let is_here = mount
+            .options
+            .home
+            .as_ref()
+            .is_some_and(|home| path.project == Path::new(&home.project.directory));
+        // `-v` can replace a mount of the service.
+        let is_written =
+            |own: &Mount| own.source == mount.source && own.target == mount.target && !own.read_only;
+        (!is_here && run.container.mounts.iter().any(is_written)).then(|| {
+            printable(&format!(
+                "writes to {0} go to the volume {1} in the cluster, not to this checkout's {2}; to fetch them, run \
+                 skein compose cp {key}:{0} DESTINATION",
+                mount.target, path.name, path.key
+            ))
+        })
+    };
+    let service = stack.services.iter().find(|one| one.key == key)?;
+    let lines: Vec<_> = service.spec.container.mounts.iter().filter_map(describe).collect();
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 /// Names the replicas to which a start or a restart has not brought the edits at home.
@@ -116,5 +143,26 @@ impl SettledHome {
             }
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_common::{placement::ProjectHome, service::HomePath};
+
+    use super::*;
+    use crate::transfer::path_checks::tests::read;
+
+    #[test]
+    fn a_run_reports_the_paths_that_it_writes_outside_the_checkout() {
+        let mut stack =
+            read("services: { app: { image: a, volumes: ['./files:/data', './conf:/c:ro'] } }".to_owned());
+        let notice = |stack: &Stack| remote_writes_notice(stack, "app", &stack.services[0].spec);
+        let text = notice(&stack).unwrap();
+        assert!(text.contains("shop_project.files") && text.contains("cp app:/data "), "{text}");
+        assert!(!text.contains("./conf"), "{text}");
+        let project = ProjectHome { directory: "/srv/shop".to_owned(), ..Default::default() };
+        stack.set_home_path("shop_project.files", &HomePath { project, ..Default::default() });
+        assert_eq!(notice(&stack), None);
     }
 }

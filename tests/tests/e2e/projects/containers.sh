@@ -345,6 +345,39 @@ END
     compose down -v --rmi local
     [ -z "$(docker images | grep shop-db)" ]
     compose create
+    CI=true generated_files
+}
+
+# A release directory whose paths are copied, as they are from a laptop.
+generated_files() {
+    mkdir -p /opt/releases/1/code /opt/shared/uploads && cd /opt/releases/1
+    ln -s /opt/shared/uploads uploads
+    echo 1 >code/version
+    cat >compose.yaml <<'END'
+name: chat
+x-box: &box { image: box:1, pull_policy: never, init: true, command: sh -c 'touch /data/started; exec sleep 9999' }
+services:
+  app: { <<: *box, volumes: ["./files:/data", "./code:/code:ro", "./uploads:/uploads"] }
+  tool: { <<: *box, volumes: ["./keys:/data"], profiles: [tool] }
+END
+    compose run --rm -T app sh -c 'echo generated >/data/server.yaml' 2>said
+    grep 'volume chat_project.files .* skein compose cp app:/data ' said
+    grep 'replace ./uploads with /opt/shared/uploads' said
+    [ "$(compose cp app:/data/server.yaml - | tar -xO)" = generated ]
+    echo edited >server.yaml
+    for service in app tool; do
+        compose cp server.yaml "$service:/data"
+        compose cp "$service:/data" "$service"
+        [ "$(cat "$service/server.yaml")" = edited ]
+        [ ! -e "$service/started" ]
+    done
+    [ -z "$(docker ps -q --filter name=chat)" ]
+
+    sed -i 's,"./uploads:,"/opt/shared/uploads:,' compose.yaml
+    cp -a . ../2 && cd ../2 && echo 2 >code/version
+    compose up -d --accept-storage-change
+    compose exec -T app sh -c 'cat /code/version /data/server.yaml >/uploads/seen'
+    [ "$(xargs </opt/shared/uploads/seen)" = '2 edited' ]
 }
 
 releases() {

@@ -102,6 +102,20 @@ impl ReplicaArgs {
     }
 }
 
+impl CpArgs {
+    /// The service that the copy reads or writes; `None` = the arguments are invalid.
+    pub fn service(&self, app: &App) -> Option<&str> {
+        match (CopyLocation::parse(&self.source), CopyLocation::parse(&self.destination)) {
+            (CopyLocation::Container { .. }, CopyLocation::Container { .. }) => None,
+            (CopyLocation::Local(source), _) if !app.folder.join(source).exists() => None,
+            (CopyLocation::Container { target, path }, _) | (_, CopyLocation::Container { target, path }) => {
+                (!path.is_empty()).then_some(target)
+            }
+            _ => None,
+        }
+    }
+}
+
 impl TerminalArgs {
     pub fn connect(&self, process: &mut exec::ProcessArgs) {
         process.interactive = true;

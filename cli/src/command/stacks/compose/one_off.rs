@@ -142,6 +142,8 @@ struct PreparedRun {
     spec: ServiceSpec,
     external_volumes: Vec<String>,
     has_new_secrets: bool,
+    /// Where the command writes, if that is not in this checkout.
+    note: Option<String>,
 }
 
 pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<(), Failure> {
@@ -168,15 +170,22 @@ pub async fn run(app: &App, project: Project, mut args: OneOffArgs) -> Result<()
     };
     // Standard output belongs to the command.
     app.report_to_stderr();
-    let prepared = tokio::select! {
+    let mut prepared = tokio::select! {
         prepared = Box::pin(prepare(app, project, &args)) => prepared?,
         Ok(()) = tokio::signal::ctrl_c() => return Err(Failure::Command(130)),
     };
+    let note = prepared.note.take();
     let job = Box::pin(start(app, prepared, request)).await?;
-    if args.options.detach {
-        return Ok(app.terminal.print_line(name(&job))?);
+    let result = if args.options.detach {
+        app.terminal.print_line(name(&job)).map_err(Failure::from)
+    } else {
+        Box::pin(run::follow(app, &job, &args.options)).await
+    };
+    // A command that exits with an error may also have written files.
+    if let Some(note) = note.filter(|_| matches!(result, Ok(()) | Err(Failure::Command(_)))) {
+        app.terminal.note(&note);
     }
-    Box::pin(run::follow(app, &job, &args.options)).await
+    result
 }
 
 /// Adds the file's variables that are not yet among the `NAME=VALUE` pairs.
@@ -296,12 +305,13 @@ async fn prepare(app: &App, project: Project, args: &OneOffArgs) -> Result<Prepa
     if let Some(started) = started {
         apply::wait(app, &part, &started, &options).await?;
     }
-    Ok(PreparedRun { spec, external_volumes: part.external_volumes, has_new_secrets })
+    let note = transfer::remote_writes_notice(&stack, &args.words[0], &spec);
+    Ok(PreparedRun { spec, external_volumes: part.external_volumes, has_new_secrets, note })
 }
 
 /// Stores the configs and secrets that the deployment of `stack` does not, and takes from it the secrets that it would
 /// roll out to other services. Returns whether those still have an earlier version.
-async fn send_files(
+pub(super) async fn send_files(
     app: &App,
     stack: &mut Stack,
     run: &ServiceSpec,
@@ -323,7 +333,7 @@ async fn send_files(
 }
 
 async fn start(app: &App, prepared: PreparedRun, request: RunOneOffRequest) -> Result<Service, Failure> {
-    let PreparedRun { spec, external_volumes, has_new_secrets } = prepared;
+    let PreparedRun { spec, external_volumes, has_new_secrets, .. } = prepared;
     let own = RunOneOffRequest { spec: Some((&spec).into()), external_volumes, ..request.clone() };
     match run::start(app, own).await {
         Err(Failure::Refused(why))
