@@ -240,6 +240,7 @@ impl Session {
             runs_image_tasks: true,
             runs_volume_tasks: true,
             extended_volume_tasks: true,
+            moves_volumes: true,
             surveys_storage: true,
             serves_logs: true,
         }

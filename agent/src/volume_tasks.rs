@@ -1,4 +1,4 @@
-//! Runs volume tasks for a master: backup, restore, copy and list. Each task has its own connection.
+//! Runs volume tasks for a master: backup, restore, copy, move and list. Each task has its own connection.
 //!
 //! Invariant: if the stream closes before the task finishes, the task is cancelled: its process is killed, paused
 //! containers are resumed, and no existing volume content is lost.
@@ -12,6 +12,7 @@ mod directories;
 mod home_volumes;
 mod journal;
 mod load;
+mod moves;
 mod on_drop;
 mod open;
 mod pause;
@@ -45,7 +46,9 @@ use tonic::{Streaming, transport::Channel};
 
 pub(crate) use self::journal::complete_interrupted_restore;
 pub use self::staging::thaw_abandoned;
-use self::{journal::RestoreJournal, pause::PausedContainers, queue::TaskQueues, relay::FileRelay};
+use self::{
+    journal::RestoreJournal, moves::LeaderLink, pause::PausedContainers, queue::TaskQueues, relay::FileRelay,
+};
 use crate::{
     connection::{
         MasterTarget,
@@ -219,15 +222,20 @@ async fn run(
         Err(reason) => return Some(Err(reason.into())),
     };
     let access = relay.as_ref().map(|relay| relay.access.clone());
+    let (forward, incoming) = mpsc::channel(QUEUE);
+    let mut link = LeaderLink { outgoing: messages, incoming };
     let closed = async {
         match &relay {
             Some(relay) => _ = relay.run(orders).await,
-            // The task is the only message.
-            None => _ = orders.message().await,
+            None => {
+                while let Ok(Some(order)) = orders.message().await {
+                    let _ = forward.send(order).await;
+                }
+            }
         }
     };
     tokio::select! {
-        done = Box::pin(perform(node, task, access, &progress)) => Some(done),
+        done = Box::pin(perform(node, task, access, &mut link, &progress)) => Some(done),
         () = report(&progress, messages) => None,
         () = closed => None,
     }
@@ -254,6 +262,7 @@ async fn perform(
     node: &Arc<VolumeTaskContext>,
     task: v1::VolumeTask,
     relay: Option<RelayAccess>,
+    leader: &mut LeaderLink<'_>,
     progress: &watch::Sender<TransferProgress>,
 ) -> Result<v1::VolumeTaskResult, TaskFailure> {
     const UNKNOWN: &str = "the master requested a task that this agent does not support: upgrade the agent";
@@ -263,9 +272,7 @@ async fn perform(
     let task = task.ok_or_else(|| UNKNOWN.to_owned())?;
     let repository = match repository {
         Some(repository) => process::repository(repository, relay)?,
-        None if matches!(task, Task::ListVolumes(_) | Task::RemoveVolume(_) | Task::Survey(_)) => {
-            process::no_repository()
-        }
+        None if !uses_repository(&task) => process::no_repository(),
         None => return Err("the task does not specify a repository".to_owned().into()),
     };
     let permit = node.queues.wait(&task).await;
@@ -299,6 +306,8 @@ async fn perform(
             copy::restore(node, repository, task, progress).await?;
             return Ok(v1::VolumeTaskResult::default());
         }
+        Task::SendVolumes(task) => return Ok(moves::send(node, task, leader, progress).await?),
+        Task::ReceiveVolumes(task) => return moves::receive(node, task, permit, leader, progress).await,
         Task::DeleteCopy(v1::DeleteVolumeCopy { backup_id }) => {
             RepositoryOperation::DeleteCopy { backup: backup_id }
         }
@@ -318,6 +327,11 @@ async fn perform(
     };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     Ok(result_with_backups(output.finish(progress).await?))
+}
+
+const fn uses_repository(task: &Task) -> bool {
+    use Task::{ListVolumes, ReceiveVolumes, RemoveVolume, SendVolumes, Survey};
+    !matches!(task, ListVolumes(_) | RemoveVolume(_) | Survey(_) | SendVolumes(_) | ReceiveVolumes(_))
 }
 
 fn prune_operation(

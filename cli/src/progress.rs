@@ -5,6 +5,7 @@
 mod convergence;
 pub mod deployment;
 pub mod leaving;
+pub mod moves;
 pub mod poll;
 pub mod replacements;
 

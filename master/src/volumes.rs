@@ -6,6 +6,7 @@
 mod agent_task;
 mod driver;
 mod locations;
+mod moves;
 mod relay;
 mod removals;
 mod repository;
@@ -29,8 +30,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::driver::{AgentCall, TaskNews};
 pub use self::{agent_task::VolumeStreams, driver::TaskOutcome, relay::HolderLinks, step::snapshot};
+use self::{
+    driver::{AgentCall, TaskNews},
+    moves::MoveStreams,
+};
 pub use crate::status::VolumeError;
 use crate::{legacy, security::Security};
 
@@ -50,14 +54,16 @@ pub struct LeaderVolumes {
     deciding: tokio::sync::Mutex<()>,
     tasks: Mutex<VolumeLoop<AgentCall>>,
     followers: Mutex<BTreeMap<VolumeTaskId, mpsc::UnboundedSender<TaskNews>>>,
+    /// The moves that are between their two passes.
+    moves: Mutex<BTreeMap<VolumeTaskId, MoveStreams>>,
     wake: Notify,
 }
 
 impl LeaderVolumes {
     #[must_use]
     pub fn new(store: Store, security: Security, streams: Arc<VolumeStreams>, holders: HolderLinks) -> Self {
-        let (deciding, tasks, followers, wake) = Default::default();
-        Self { store, security, streams, holders, deciding, tasks, followers, wake }
+        let (deciding, tasks, followers, moves, wake) = Default::default();
+        Self { store, security, streams, holders, deciding, tasks, followers, moves, wake }
     }
 
     /// Checks that a backup repository is configured.

@@ -4359,6 +4359,9 @@ pub struct Node {
     /// What removing the node would abandon, so that the removal requires force. Set only by GetNode.
     #[prost(string, tag = "50")]
     pub removal_obstacle: ::prost::alloc::string::String,
+    /// Whether it stores a copy of the backups in the cluster. Only GetNode sets it.
+    #[prost(bool, tag = "70")]
+    pub holds_backups: bool,
 }
 /// Data that exists on only one node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6470,7 +6473,7 @@ impl RunState {
 /// directly. The master cancels a task, also at its deadline, by closing the stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeTask {
-    /// The backup repository. Unset only for ListNodeVolumes, RemoveNodeVolume and SurveyNodeStorage.
+    /// The backup repository. Unset for the tasks that do not use one.
     #[prost(message, optional, tag = "1")]
     pub repository: ::core::option::Option<VolumeRepository>,
     /// The paths of projects that take the place of volumes on this node.
@@ -6478,7 +6481,7 @@ pub struct VolumeTask {
     pub homes: ::prost::alloc::vec::Vec<HomeVolume>,
     #[prost(
         oneof = "volume_task::Task",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub task: ::core::option::Option<volume_task::Task>,
 }
@@ -6522,6 +6525,12 @@ pub mod volume_task {
         /// Report on volumes and directories that services are about to use.
         #[prost(message, tag = "13")]
         Survey(super::SurveyNodeStorage),
+        /// Read volumes that move to another node.
+        #[prost(message, tag = "14")]
+        SendVolumes(super::SendVolumes),
+        /// Write volumes that move to this node.
+        #[prost(message, tag = "15")]
+        ReceiveVolumes(super::ReceiveVolumes),
     }
 }
 /// A writable path at a project's home.
@@ -6980,6 +6989,27 @@ pub struct NodeVolume {
     #[prost(bool, tag = "8")]
     pub left_behind: bool,
 }
+/// Streams volumes while they are in use, and then what has changed until their users have stopped.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SendVolumes {
+    /// Names of the volumes.
+    #[prost(string, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Creates volumes from the stream of SendVolumes. They change only once the stream is complete.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ReceiveVolumes {
+    /// Names of the volumes.
+    #[prost(string, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Existing volumes are stale copies, whose content is moved aside. Otherwise they must be empty.
+    #[prost(bool, tag = "2")]
+    pub replaces: bool,
+}
 /// A service as stored by the cluster.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7228,6 +7258,10 @@ pub struct ServiceSpec {
     /// If set, instances are resized in place to their recommended reservations. Changing it does not restart instances.
     #[prost(message, optional, boxed, tag = "53")]
     pub sizing: ::core::option::Option<::prost::alloc::boxed::Box<SizingPolicy>>,
+    /// Whether Skein departs from Docker's defaults to keep the service up. Changing it does not restart instances. When
+    /// you raise it, also clear update.order, which responses fill in for a service with the standard availability.
+    #[prost(enumeration = "ServiceAvailability", tag = "73")]
+    pub availability: i32,
     /// The service mode. Default: replicated with one replica.
     #[prost(oneof = "service_spec::Mode", tags = "3, 4, 14, 15")]
     pub mode: ::core::option::Option<service_spec::Mode>,
@@ -7610,7 +7644,7 @@ pub struct UpdatePolicy {
     /// Number of instances to replace at a time; 0 replaces all of them simultaneously. Default: 1.
     #[prost(uint32, optional, tag = "1")]
     pub parallelism: ::core::option::Option<u32>,
-    /// Default: stop first.
+    /// Default: stop first, unless the service has high availability.
     #[prost(enumeration = "UpdateOrder", tag = "2")]
     pub order: i32,
     /// Delay between an instance becoming Ready and the next replacement. Default: no delay.
@@ -8968,6 +9002,41 @@ impl ReadinessState {
         }
     }
 }
+/// The availability that a user requests for a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ServiceAvailability {
+    /// Defaults to standard. A write with an etag and without an update mask keeps the current value, because an older
+    /// client drops the field.
+    Unspecified = 0,
+    /// Docker's defaults apply. Responses report it as unspecified.
+    Standard = 1,
+    /// A server without writable data starts its successor first, unless an update order is set. Read-only system files do
+    /// not tie the service to its project's home.
+    High = 2,
+}
+impl ServiceAvailability {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SERVICE_AVAILABILITY_UNSPECIFIED",
+            Self::Standard => "SERVICE_AVAILABILITY_STANDARD",
+            Self::High => "SERVICE_AVAILABILITY_HIGH",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SERVICE_AVAILABILITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "SERVICE_AVAILABILITY_STANDARD" => Some(Self::Standard),
+            "SERVICE_AVAILABILITY_HIGH" => Some(Self::High),
+            _ => None,
+        }
+    }
+}
 /// How to handle a run that falls due while an earlier run is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -9081,7 +9150,7 @@ impl DependencyCondition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum UpdateOrder {
-    /// Defaults to stop first.
+    /// Defaults to stop first. With high availability, a server without writable data starts first.
     Unspecified = 0,
     /// The old instance stops before the new one starts.
     StopFirst = 1,
@@ -14009,6 +14078,9 @@ pub struct Hello {
     /// Whether the agent supports SurveyNodeStorage.
     #[prost(bool, tag = "15")]
     pub surveys_storage: bool,
+    /// Whether the agent supports SendVolumes and ReceiveVolumes.
+    #[prost(bool, tag = "16")]
+    pub moves_volumes: bool,
     /// The oldest protocol version that the agent supports.
     #[prost(uint32, tag = "12")]
     pub oldest_protocol: u32,
@@ -14837,6 +14909,12 @@ pub struct ServeVolumeTaskRequest {
     /// Sent only if the repository's location is `cluster`. The leader relays it to the nodes that hold the repository.
     #[prost(message, optional, tag = "6")]
     pub file: ::core::option::Option<BackupFileRequest>,
+    /// The next part of the stream of SendVolumes.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub data: ::prost::bytes::Bytes,
+    /// For ReceiveVolumes: everything but the last pass is on disk.
+    #[prost(bool, tag = "8")]
+    pub caught_up: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -14848,6 +14926,12 @@ pub struct ServeVolumeTaskResponse {
     /// The response to a ServeVolumeTaskRequest.file.
     #[prost(message, optional, tag = "2")]
     pub file: ::core::option::Option<BackupFileResponse>,
+    /// The next part of the stream for ReceiveVolumes.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+    /// For SendVolumes: the users of the volumes have stopped, so the last pass can start.
+    #[prost(bool, tag = "4")]
+    pub stopped: bool,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -19228,6 +19312,10 @@ pub struct ReadComposeRequest {
     /// Without a dialect, reads a stack that has no services as a project. Masters before 0.7 ignore it.
     #[prost(bool, tag = "6")]
     pub prefer_project: bool,
+    /// Mounted paths of a project that start as empty directories, such as `./data`. An upload cannot send their content,
+    /// so other paths are rejected. Entries that no service mounts are ignored. Masters before 0.7 ignore the field.
+    #[prost(string, repeated, tag = "7")]
+    pub empty_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// If any finding is an error, only `findings` is set.
 #[derive(Debug)]
@@ -19312,7 +19400,7 @@ pub enum ComposeDialect {
     /// As `docker stack deploy` reads it.
     Swarm = 1,
     /// As `docker compose` reads it. An uploaded file can mount the relative paths that its export lists and, unless the
-    /// project has files from a checkout, writable directories that start empty.
+    /// project has files from a checkout, the writable directories in `empty_directories`.
     Project = 2,
 }
 impl ComposeDialect {
@@ -21211,10 +21299,10 @@ pub struct Operation {
     /// Unique in the cluster. Empty in a preview.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Currently always restore-node.
+    /// restore-node, move-data or drain-node.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
-    /// Name of the node.
+    /// Name of the node, or of the stack or service that moves.
     #[prost(string, tag = "3")]
     pub target: ::prost::alloc::string::String,
     /// It has succeeded if every step has succeeded or was skipped.
@@ -21233,10 +21321,10 @@ pub struct Operation {
     #[prost(message, optional, tag = "8")]
     pub finished_at: ::core::option::Option<::prost_types::Timestamp>,
 }
-/// The restore of one replica.
+/// One step of an operation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OperationStep {
-    /// Name of the replica, such as db.1.
+    /// Name of the replica that is restored, the stack or service that moves, or the node that is drained.
     #[prost(string, tag = "1")]
     pub target: ::prost::alloc::string::String,
     /// The positions, from 0, of the steps that must finish first. Their failure does not prevent this step.
@@ -21248,13 +21336,13 @@ pub struct OperationStep {
     /// Why the step did not succeed, or why a waiting step has no backup.
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
-    /// Empty if the replica has no backup. The step then fails, unless other steps restore all of its data.
+    /// For a restore. Empty if the replica has no backup. The step then fails, unless other steps restore all of its data.
     #[prost(string, tag = "5")]
     pub backup_id: ::prost::alloc::string::String,
     /// When that backup was taken. Later writes are lost.
     #[prost(message, optional, tag = "6")]
     pub backup_created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// Name of the node that receives the data. Empty until the step starts.
+    /// Name of the node that receives the data. Until the step starts, it is empty or a prediction.
     #[prost(string, tag = "7")]
     pub node: ::prost::alloc::string::String,
     /// ID of its task in ListVolumeTasks. Empty until the step starts.
@@ -21266,6 +21354,12 @@ pub struct OperationStep {
     /// Where replaced data was kept, and which files or attributes were not restored.
     #[prost(string, repeated, tag = "10")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the step does.
+    #[prost(enumeration = "OperationStepKind", tag = "20")]
+    pub kind: i32,
+    /// What its task is doing, for display. Empty unless the step is running.
+    #[prost(string, tag = "21")]
+    pub activity: ::prost::alloc::string::String,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -21300,6 +21394,71 @@ pub struct RestoreNodeResponse {
     /// One message for each other replica that has new volumes although backups of earlier ones exist.
     #[prost(string, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct MoveDataRequest {
+    /// Name of a stack or service. Required.
+    #[prost(string, tag = "1")]
+    pub target: ::prost::alloc::string::String,
+    /// Name or ID of the destination. Required.
+    #[prost(string, tag = "2")]
+    pub to_node: ::prost::alloc::string::String,
+    /// Name or ID of the source. Required if the volumes are on several nodes.
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    /// Move even though host paths are not copied.
+    #[prost(bool, tag = "4")]
+    pub accept_storage_change: bool,
+    /// Copy while the services run, and stop them for the last pass. Otherwise they must be stopped.
+    #[prost(bool, tag = "5")]
+    pub live: bool,
+    /// Idempotency key. A retry returns the same operation for as long as that is listed.
+    #[prost(string, tag = "6")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Return a preview, and change nothing. It does not check the destination's disk space or images.
+    #[prost(bool, tag = "7")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct MoveDataResponse {
+    /// The operation, or its preview.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DrainNodeRequest {
+    /// Name or ID of the node. Required.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Move the data of all services, including that at a project's home.
+    #[prost(bool, tag = "2")]
+    pub move_data: bool,
+    /// Move services even though their host paths are not copied.
+    #[prost(bool, tag = "3")]
+    pub accept_storage_change: bool,
+    /// Stop the remaining instances this long after the moves have finished. Default: no deadline.
+    #[prost(message, optional, tag = "4")]
+    pub drain_within: ::core::option::Option<::prost_types::Duration>,
+    /// Idempotency key. A retry returns the same operation for as long as that is listed.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// Return a preview, and change nothing. It does not check the destinations' disk space or images.
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DrainNodeResponse {
+    /// The operation, or its preview.
+    #[prost(message, optional, tag = "1")]
+    pub operation: ::core::option::Option<Operation>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -21345,6 +21504,43 @@ pub struct CancelOperationResponse {
     #[prost(message, optional, tag = "1")]
     pub operation: ::core::option::Option<Operation>,
 }
+/// What a step of an operation does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum OperationStepKind {
+    /// Not used.
+    Unspecified = 0,
+    /// It restores a replica from a backup.
+    Restore = 1,
+    /// It moves data to another node.
+    Move = 2,
+    /// It starts to drain a node, and does not wait for the instances to leave.
+    Drain = 3,
+}
+impl OperationStepKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "OPERATION_STEP_KIND_UNSPECIFIED",
+            Self::Restore => "OPERATION_STEP_KIND_RESTORE",
+            Self::Move => "OPERATION_STEP_KIND_MOVE",
+            Self::Drain => "OPERATION_STEP_KIND_DRAIN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "OPERATION_STEP_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "OPERATION_STEP_KIND_RESTORE" => Some(Self::Restore),
+            "OPERATION_STEP_KIND_MOVE" => Some(Self::Move),
+            "OPERATION_STEP_KIND_DRAIN" => Some(Self::Drain),
+            _ => None,
+        }
+    }
+}
 /// The state of an operation or of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -21355,7 +21551,7 @@ pub enum OperationState {
     Waiting = 1,
     /// It is in progress.
     Running = 2,
-    /// It has finished. Restored replicas may still be starting.
+    /// It has finished. Its replicas may still be starting.
     Succeeded = 3,
     /// The step was no longer necessary.
     Skipped = 4,
@@ -21478,7 +21674,8 @@ pub mod operation_service_client {
         }
         /// Restores the replicas of a lost node from their backups, dependencies first. The operation is canceled if the node
         /// returns. For a new node with the name of a lost one, it restores the replicas that still lack their data. While the
-        /// operation is running, the same request returns it, and one with other options fails with FAILED_PRECONDITION.
+        /// operation is running, a request for the same destination and backups returns it, and any other fails with
+        /// FAILED_PRECONDITION.
         pub async fn restore_node(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreNodeRequest>,
@@ -21487,6 +21684,30 @@ pub mod operation_service_client {
             tonic::Status,
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.OperationService/RestoreNode", request.into_request()).await
+        }
+        /// Moves the volumes of a stack or service to another node, along with the services that share them. After a failure,
+        /// the services continue on the source. The original volumes are kept. While the operation is running, the same request
+        /// returns it. Requires version 0.7 on both nodes.
+        pub async fn move_data(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MoveDataRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MoveDataResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/MoveData", request.into_request()).await
+        }
+        /// Moves the data of highly available services off a node, one stack at a time, and then drains it as
+        /// NodeService.UpdateNode does. If a move fails, the node is not drained. Activating the node cancels the operation.
+        /// Fails with FAILED_PRECONDITION, and stops nothing, if some of the data cannot move.
+        pub async fn drain_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainNodeResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.OperationService/DrainNode", request.into_request()).await
         }
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
         pub async fn get_operation(
@@ -21536,12 +21757,33 @@ pub mod operation_service_server {
     pub trait OperationService: std::marker::Send + std::marker::Sync + 'static {
         /// Restores the replicas of a lost node from their backups, dependencies first. The operation is canceled if the node
         /// returns. For a new node with the name of a lost one, it restores the replicas that still lack their data. While the
-        /// operation is running, the same request returns it, and one with other options fails with FAILED_PRECONDITION.
+        /// operation is running, a request for the same destination and backups returns it, and any other fails with
+        /// FAILED_PRECONDITION.
         async fn restore_node(
             &self,
             request: tonic::Request<super::RestoreNodeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RestoreNodeResponse>,
+            tonic::Status,
+        >;
+        /// Moves the volumes of a stack or service to another node, along with the services that share them. After a failure,
+        /// the services continue on the source. The original volumes are kept. While the operation is running, the same request
+        /// returns it. Requires version 0.7 on both nodes.
+        async fn move_data(
+            &self,
+            request: tonic::Request<super::MoveDataRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MoveDataResponse>,
+            tonic::Status,
+        >;
+        /// Moves the data of highly available services off a node, one stack at a time, and then drains it as
+        /// NodeService.UpdateNode does. If a move fails, the node is not drained. Activating the node cancels the operation.
+        /// Fails with FAILED_PRECONDITION, and stops nothing, if some of the data cannot move.
+        async fn drain_node(
+            &self,
+            request: tonic::Request<super::DrainNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainNodeResponse>,
             tonic::Status,
         >;
         /// Returns an operation with its progress. Poll it until `finished_at` is set.
@@ -21656,6 +21898,12 @@ pub mod operation_service_server {
             match req.uri().path() {
                 "/skein.v1.OperationService/RestoreNode" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::restore_node(it, req)))
+                }
+                "/skein.v1.OperationService/MoveData" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::move_data(it, req)))
+                }
+                "/skein.v1.OperationService/DrainNode" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::drain_node(it, req)))
                 }
                 "/skein.v1.OperationService/GetOperation" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_operation(it, req)))

@@ -481,6 +481,7 @@ prop_compose! {
             })),
             monitoring_interval: replicas.map(|replicas| Duration::from_secs(1 + u64::from(replicas % 30))),
             backup: replicas.filter(|replicas| *replicas > 0).map(|_| Box::new(backup())),
+            availability: if replicas.is_none() { ServiceAvailability::High } else { ServiceAvailability::Standard },
         }
     }
 }
@@ -720,6 +721,7 @@ fn hello_is_compatible_with_the_first_release() {
         runs_volume_tasks: false,
         extended_volume_tasks: true,
         surveys_storage: true,
+        moves_volumes: true,
         serves_logs: true,
     };
     let wire = v1::Hello::from(&hello);
@@ -804,4 +806,20 @@ fn pre_start_steps_round_trip() {
     let mut spec = ServiceSpec::new("web", ContainerSpec::new("web"));
     spec.pre_start = vec![skein_common::service::PreStartStep { image: "tools".into(), process }];
     assert_eq!(ServiceSpec::try_from(v1::ServiceSpec::from(&spec)).unwrap(), spec);
+}
+
+#[test]
+fn high_availability_makes_an_unspecified_order_automatic() {
+    for (availability, expected) in [
+        (v1::ServiceAvailability::Standard, UpdateOrder::StopFirst),
+        (v1::ServiceAvailability::High, UpdateOrder::Automatic),
+    ] {
+        let plain = v1::ServiceSpec::from(&ServiceSpec::new("web", ContainerSpec::new("web:1")));
+        for update in [None, Some(v1::UpdatePolicy::default())] {
+            let wire = v1::ServiceSpec { availability: availability.into(), update, ..plain.clone() };
+            let spec = ServiceSpec::try_from(wire).unwrap();
+            assert_eq!(spec.update.order, expected);
+            assert_eq!(ServiceSpec::try_from(v1::ServiceSpec::from(&spec)).unwrap(), spec);
+        }
+    }
 }

@@ -35,9 +35,11 @@ impl TaskQueues {
         let queue = match task {
             Task::BackUp(task) if matches!(task.consistency, Some(Consistency::Stage(_))) => &self.staged,
             Task::BackUp(_) | Task::SaveCopy(_) | Task::RestoreCopy(_) => &self.transfers,
-            Task::Restore(_) => &self.restores,
+            Task::Restore(_) | Task::ReceiveVolumes(_) => &self.restores,
             Task::Prune(_) | Task::Verify(_) => &self.maintenance,
-            Task::Open(_)
+            // The masters limit moves by their target, which must not wait for a source that is queued.
+            Task::SendVolumes(_)
+            | Task::Open(_)
             | Task::ListBackups(_)
             | Task::ListVolumes(_)
             | Task::Survey(_)

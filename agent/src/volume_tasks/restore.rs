@@ -71,25 +71,58 @@ pub(super) async fn restore(
     if !restore_id.is_empty() && latest.restore_id == restore_id {
         return Ok(latest);
     }
-    copy::recover_once(node).await?;
-    let known = check_all(node, &names, only_new).await?;
-    let mut targets = Vec::new();
-    for name in &names {
-        targets.push(prepare(node, name, &known, permit.clone()).await?);
-    }
-    let folders = volumes.into_iter().zip(&targets);
-    let volumes = folders
-        .map(|(name, target)| VolumeDirectory { name, folder: target.staging.join(CONTENT) })
-        .collect();
+    let staged = StagedRestore::prepare(node, names, only_new, permit).await?;
+    let volumes = staged.directories(volumes);
     let options = RestoreOptions { path: path.clone(), waits_for_start: false };
     let work = RepositoryOperation::Restore { backup: backup_id, volumes, options };
     let (_input, mut output) = process::start(&node.program, repository, work).await?;
     let journal =
         RestoreJournal { restore_id, backups: output.finish(progress).await?, ..RestoreJournal::default() };
-    // A container may have started in the meantime.
-    let known = check_all(node, &names, only_new).await?;
-    let committed = node.tracker.spawn(commit(Arc::clone(node), journal, targets, path, known));
-    committed.await.unwrap_or_else(|panicked| Err(panicked.into()))
+    staged.commit(node, journal, path).await
+}
+
+/// Empty directories for the next content of some volumes. Dropping it leaves the volumes as they were.
+pub(super) struct StagedRestore {
+    names: Vec<String>,
+    only_new: bool,
+    targets: Vec<RestoreTarget>,
+}
+
+impl StagedRestore {
+    pub(super) async fn prepare(
+        node: &VolumeTaskContext,
+        names: Vec<String>,
+        only_new: bool,
+        permit: TaskPermit,
+    ) -> Result<Self, TaskFailure> {
+        // The commit overwrites the journal, so an interrupted one must be completed first.
+        with_journal(node, RestoreJournal::recover).await?;
+        copy::recover_once(node).await?;
+        let known = check_all(node, &names, only_new).await?;
+        let mut targets = Vec::new();
+        for name in &names {
+            targets.push(prepare(node, name, &known, permit.clone()).await?);
+        }
+        Ok(Self { names, only_new, targets })
+    }
+
+    /// Where to write the content, which has these names at its source.
+    pub(super) fn directories(&self, sources: Vec<String>) -> Vec<VolumeDirectory> {
+        let pairs = sources.into_iter().zip(&self.targets);
+        pairs.map(|(name, target)| VolumeDirectory { name, folder: target.staging.join(CONTENT) }).collect()
+    }
+
+    pub(super) async fn commit(
+        self,
+        node: &Arc<VolumeTaskContext>,
+        journal: RestoreJournal,
+        path: Option<PathBuf>,
+    ) -> Result<RestoreJournal, TaskFailure> {
+        // A container may have started in the meantime.
+        let known = check_all(node, &self.names, self.only_new).await?;
+        let committed = node.tracker.spawn(commit(Arc::clone(node), journal, self.targets, path, known));
+        committed.await.unwrap_or_else(|panicked| Err(panicked.into()))
+    }
 }
 
 async fn with_journal(

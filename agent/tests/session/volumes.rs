@@ -86,7 +86,11 @@ impl VolumeTaskFixture {
         let repository =
             v1::VolumeRepository { location, password: repository::PASSWORD.to_owned(), s3: None };
         let task = v1::VolumeTask { repository: Some(repository), task: Some(task), homes: Vec::new() };
-        stream.orders.send(Ok(v1::ServeVolumeTaskResponse { task: Some(task), file: None })).await.unwrap();
+        stream
+            .orders
+            .send(Ok(v1::ServeVolumeTaskResponse { task: Some(task), ..Default::default() }))
+            .await
+            .unwrap();
         stream
     }
 

@@ -1,4 +1,4 @@
-//! `skein-volumes`: runs one task against a backup repository for the agent that started it.
+//! `skein-volumes`: runs one backup task, or one end of a move, for the agent that started it.
 //!
 //! Invariant: the password is passed on standard input, never in arguments or the environment. The process exits when
 //! its agent does, and the kernel kills it first when memory runs out.
@@ -27,6 +27,7 @@ mod retention;
 mod snapshots;
 mod staging;
 mod staging_file;
+mod transfer;
 mod tree_writer;
 mod verify;
 mod volume_source;
@@ -60,8 +61,6 @@ fn main() -> ExitCode {
             return WRONG_USAGE.into();
         }
     }
-    // Failures are harmless: the backup only competes more with the node's containers.
-    let _ = rustix::process::nice(NICENESS);
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     let (last, code) = match pipe::task().and_then(perform) {
         Ok(backups) => (FromProcess::Done(backups), ExitCode::SUCCESS),
@@ -71,6 +70,17 @@ fn main() -> ExitCode {
 }
 
 fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Backup>, String> {
+    match work {
+        // A stopped service waits for the last pass, so a move keeps the normal priority.
+        RepositoryOperation::Send { volumes } => transfer::sender::run(volumes).map(|()| Vec::new()),
+        RepositoryOperation::Receive { volumes } => transfer::receiver::run(volumes).map(|()| Vec::new()),
+        work => use_repository(RepositoryTask { repository, work }),
+    }
+}
+
+fn use_repository(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Backup>, String> {
+    // Failures are harmless: the backup only competes more with the node's containers.
+    let _ = rustix::process::nice(NICENESS);
     let only = |backup| vec![backup];
     let access = RepositoryOpener::new(repository)?;
     let is_stream = matches!(&work, RepositoryOperation::BackUp { volumes, .. } if volumes.is_empty());
@@ -101,6 +111,9 @@ fn perform(RepositoryTask { repository, work }: RepositoryTask) -> Result<Vec<Ba
         }
         RepositoryOperation::DeleteCopy { backup } => {
             prune::delete_copy(&access, &backup).map(|()| Vec::new())
+        }
+        RepositoryOperation::Send { .. } | RepositoryOperation::Receive { .. } => {
+            Err("a move does not use a repository".to_owned())
         }
     }
 }

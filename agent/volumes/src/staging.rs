@@ -48,7 +48,7 @@ pub(crate) struct BackupTimes {
 }
 
 /// Whether a file may have changed since `start`. `ctime` is in seconds.
-fn is_newer(ctime: i64, start: Option<Timestamp>) -> bool {
+pub(crate) fn is_newer(ctime: i64, start: Option<Timestamp>) -> bool {
     start.is_none_or(|start| ctime >= start.as_second() - TIMESTAMP_LAG_SECONDS)
 }
 

@@ -54,7 +54,7 @@ impl VolumeSource {
         Ok(Self { volumes, excludes, problems, progress, content: ContentCounter::default() })
     }
 
-    fn walk(&self) -> Walk {
+    pub(crate) fn walk(&self) -> Walk {
         let volumes = self.volumes.iter().map(|volume| (OsString::from(&volume.name), volume.folder.clone()));
         let root = Level { path: "/".into(), names: volumes.collect::<Vec<_>>().into_iter() };
         Walk { open: vec![root], excludes: self.excludes.clone() }
@@ -91,7 +91,7 @@ impl ReadSource for VolumeSource {
 }
 
 /// A depth-first walk over several directories.
-struct Walk {
+pub(crate) struct Walk {
     /// The stack of directories, from the root to the current one.
     open: Vec<Level>,
     excludes: Gitignore,

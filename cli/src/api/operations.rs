@@ -4,7 +4,7 @@ use skein_proto::v1;
 use tonic::Code;
 
 use super::{ApiClient, missing, operations, request_id};
-use crate::{failure::Failure, masters::RetrySafety};
+use crate::{failure::Failure, legacy::lacks_operations, masters::RetrySafety};
 
 impl ApiClient {
     /// Returns nothing if some masters are older than version 0.7, or if the user may restore only some stacks.
@@ -15,12 +15,8 @@ impl ApiClient {
         let request = v1::RestoreNodeRequest { validate_only: true, ..request };
         // An agent lists the backups, which may take longer than the timeout of a read.
         match call!(self, RetrySafety::WhenNotDone, operations.restore_node(request)) {
-            Err(Failure::Refused(why))
-                if matches!(why.code, Code::Unimplemented | Code::PermissionDenied)
-                    || why.reason == "UPGRADE_INCOMPLETE" =>
-            {
-                Ok(None)
-            }
+            Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => Ok(None),
+            Err(failure) if lacks_operations(&failure) => Ok(None),
             response => response.map(Some),
         }
     }
@@ -28,6 +24,16 @@ impl ApiClient {
     pub async fn restore_node(&self, request: v1::RestoreNodeRequest) -> Result<v1::Operation, Failure> {
         let request = v1::RestoreNodeRequest { request_id: request_id(), ..request };
         call!(self, RetrySafety::Resumable, operations.restore_node(request), operation)
+    }
+
+    pub async fn move_data(&self, request: v1::MoveDataRequest) -> Result<v1::Operation, Failure> {
+        let request = v1::MoveDataRequest { request_id: request_id(), ..request };
+        call!(self, RetrySafety::Resumable, operations.move_data(request), operation)
+    }
+
+    pub async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<v1::Operation, Failure> {
+        let request = v1::DrainNodeRequest { request_id: request_id(), ..request };
+        call!(self, RetrySafety::Resumable, operations.drain_node(request), operation)
     }
 
     pub async fn operation(&self, id: &str) -> Result<v1::Operation, Failure> {

@@ -23,7 +23,7 @@ use skein_output::{
 use skein_project_files::{PathRole, PhysicalPath, file_identity, role_of_path, tracked_digest};
 use skein_proto::v1::{self, LocalFile, LocateProjectRequest, Service};
 
-pub use self::notices::{tie_notice, warn_of_snapshots};
+pub use self::notices::{remote_writes_notice, tie_notice, warn_of_snapshots};
 use super::{local_node, renamed_directory};
 use crate::{app::App, failure::Failure, images::spec_of};
 
@@ -31,6 +31,8 @@ use crate::{app::App, failure::Failure, images::spec_of};
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HomeOptions {
     pub moves: bool,
+    /// Data on other nodes may move here, which a dry run must not do.
+    pub fetches: bool,
     /// The deployment updates all services, so the home may follow its directory.
     pub follows: bool,
     pub accepts_change: bool,
@@ -58,6 +60,9 @@ pub async fn settle_home(
     }
     let mut settled = SettledHome::find(app, stack, known, options.moves).await?;
     if options.moves {
+        if options.fetches && settled.fetch_data(app, stack, options.accepts_change).await? {
+            settled = SettledHome::find(app, stack, known, true).await?;
+        }
         settled.check_move(stack, known)?;
     } else if options.follows && settled.has_moved_here(app, stack) {
         let moved = SettledHome::find(app, stack, known, true).await?;

@@ -87,6 +87,10 @@ pub async fn check_paths(
         problems.extend(unbound);
     }
     Box::pin(check_no_local_writer(app, stack, new_volumes)).await?;
+    report(app, &warnings, &problems, accepts_change)
+}
+
+fn report(app: &App, warnings: &[String], problems: &[String], accepts_change: bool) -> Result<(), Failure> {
     if !(problems.is_empty() || accepts_change) {
         let lines: Vec<_> = problems.iter().map(|problem| printable(problem)).collect();
         return Err(Failure::Failed(format!(
@@ -94,7 +98,7 @@ pub async fn check_paths(
             lines.join(";\n")
         )));
     }
-    for warning in warnings.iter().chain(&problems) {
+    for warning in warnings.iter().chain(problems) {
         app.terminal.print_stderr(&printable(&format!("warning: {warning}")));
     }
     Ok(())

@@ -5,6 +5,8 @@ import { BackupService } from '$proto/backup_pb';
 import { CertificateService } from '$proto/certificate_pb';
 import type { Instance } from '$proto/instance_pb';
 import { Availability, DataKind, DataNeed, type Node, type NodeData, NodeService } from '$proto/node_pb';
+import { OperationService, OperationStepKind } from '$proto/operation_pb';
+import { ServiceAvailability } from '$proto/service_pb';
 import { cluster } from '../api/cluster.svelte';
 import { call, stream } from '../api/rpc.svelte';
 import { session } from '../api/session.svelte';
@@ -12,7 +14,7 @@ import { bytes, count, skein, sum } from '../model/format';
 import { alertName, isActive, isJob, nodeName } from '../model/objects';
 import { alertState } from '../model/state';
 import { download } from '../ui/download';
-import { type Action, offered } from './action';
+import { type Action, type Plan, offered } from './action';
 
 function effectOfDrain(instance: Instance, data: NodeData[]): string {
   const service = cluster.service(instance.serviceId);
@@ -22,6 +24,20 @@ function effectOfDrain(instance: Instance, data: NodeData[]): string {
   if (own[0]) return `${instance.name} leaves its data in ${own[0].source} behind`;
   if (service && isJob(service)) return `${instance.name} runs until it finishes`;
   return `${instance.name} ${service?.spec?.mode.case === 'global' ? 'stops' : 'moves to another node if one fits'}`;
+}
+
+const isHighlyAvailable = (id: string): boolean => cluster.service(id)?.spec?.availability === ServiceAvailability.HIGH;
+
+async function drainWithData(node: Node, summary: string): Promise<Plan> {
+  const method = OperationService.method.drainNode;
+  const { operation } = await call(method, { node: node.id, validateOnly: true });
+  const moves = operation?.steps.filter(({ kind }) => kind === OperationStepKind.MOVE) ?? [];
+  return {
+    summary,
+    details: moves.map((step) => `The data of ${step.target} first moves to ${step.node}, with a short stop`),
+    command: skein('node', 'drain', nodeName(node)),
+    apply: (requestId) => call(method, { node: node.id, requestId }),
+  };
 }
 
 function setAvailability(node: Node, label: string, availability: Availability, summary: string): Action | false {
@@ -34,6 +50,7 @@ function setAvailability(node: Node, label: string, availability: Availability, 
       async plan() {
         const { etag, data = [] } = (await call(getNode, { node: node.id })).node ?? {};
         const affected = availability === Availability.DRAINED ? cluster.instancesOn(node).filter(isActive) : [];
+        if (affected.some(({ serviceId }) => isHighlyAvailable(serviceId))) return drainWithData(node, summary);
         return {
           summary,
           details: affected.map((instance) => effectOfDrain(instance, data)),

@@ -37,15 +37,19 @@ export function restoreNode(lost: Node): Action {
   };
 }
 
-export function cancelRestore({ id, target }: Operation): Action {
+export function cancelOperation({ id, kind, target }: Operation): Action {
   const method = OperationService.method.cancelOperation;
+  const [noun, summary] =
+    kind === 'restore-node'
+      ? ['restore', 'Restored replicas stay on their new nodes, and the others keep waiting.']
+      : ['drain', 'Data that has moved stays on its new nodes, and the other services continue here.'];
   return {
     label: 'Stop',
-    caption: 'Stop restore',
-    subject: `the restore of ${target}`,
+    caption: `Stop ${noun}`,
+    subject: `the ${noun} of ${target}`,
     method,
     plan: () => ({
-      summary: 'Restored replicas stay on their new nodes, and the others keep waiting.',
+      summary,
       command: skein('operation', 'cancel', id),
       apply: () => call(method, { id }),
     }),

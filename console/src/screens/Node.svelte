@@ -4,7 +4,7 @@
   import { OperationService } from '$proto/operation_pb';
   import { offered } from '../actions/action';
   import { nodeActions } from '../actions/cluster';
-  import { cancelRestore, restoreNode } from '../actions/operation';
+  import { cancelOperation, restoreNode } from '../actions/operation';
   import { queryCauses } from '../api/causes.svelte';
   import { cluster } from '../api/cluster.svelte';
   import { query } from '../api/query.svelte';
@@ -32,9 +32,13 @@
   const causes = queryCauses(() => ({ subject: id }));
   const details = query(NodeService.method.getNode, () => ({ node: id }), 5000);
   const operations = query(OperationService.method.listOperations, () => ({}), 2000);
-  const restore = $derived(node && operations.data?.operations.find(({ target }) => target === nodeName(node)));
-  const restoreAction = $derived(
-    restore && !restore.finishedAt ? cancelRestore(restore) : node?.liveness === Liveness.DOWN && restoreNode(node),
+  const operation = $derived(
+    node && operations.data?.operations.find(({ kind, target }) => kind !== 'move-data' && target === nodeName(node)),
+  );
+  const operationAction = $derived(
+    operation && !operation.finishedAt
+      ? cancelOperation(operation)
+      : node?.liveness === Liveness.DOWN && restoreNode(node),
   );
 
   const KINDS: Record<DataKind, string> = {
@@ -58,11 +62,11 @@
   {const { address, capacity, os, arch, agentVersion, runtimeVersion, generic } = $derived(node.description)}
   {const state = $derived(nodeState(node, cluster.conditions))}
   <Heading title={nodeName(node)} {state} trail={[{ text: 'Nodes', href: link('nodes') }]}>
-    <Actions actions={[...nodeActions(node), ...offered([restoreAction])]} />
+    <Actions actions={[...nodeActions(node), ...offered([operationAction])]} />
   </Heading>
   {#if isProblem(state)}<Verdict {state} />{/if}
   <Conditions {node} />
-  {#if restore}<OperationSteps operation={restore} />{/if}
+  {#if operation}<OperationSteps {operation} />{/if}
   <Metrics {causes} charts={nodeCharts(nodeName(node))} />
   <InstanceTable instances={cluster.instancesOn(node)} />
   <Table

@@ -1,4 +1,4 @@
-<!-- @component The progress or result of a node's restore. -->
+<!-- @component The progress or result of a node's restore or drain. -->
 <script lang="ts">
   import { type Operation, OperationState, type OperationStep } from '$proto/operation_pb';
   import { bytes, millis, moment, words } from '../model/format';
@@ -14,15 +14,15 @@
   };
   const stepState = ({ target, state, message }: OperationStep): State =>
     stateOf(target)(TONES[state] ?? 'idle', words(OperationState[state]), message || 'The step reports no problem.');
-  const detailsOf = ({ progress, message, notes }: OperationStep): string =>
-    progress ? `${bytes(progress.doneBytes)} restored` : message || notes.join('; ');
+  const detailsOf = ({ progress, activity, message, notes }: OperationStep): string =>
+    progress ? `${activity}: ${bytes(progress.doneBytes)}` : activity || message || notes.join('; ');
 </script>
 
 <Table
-  title="Restore of {moment(millis(operation.createdAt))}"
+  title="{operation.kind === 'restore-node' ? 'Restore' : 'Drain'} of {moment(millis(operation.createdAt))}"
   rows={operation.steps}
   columns={[
-    { title: 'Replica', cell: (row) => row.target },
+    { title: 'Step', cell: (row) => row.target },
     { title: 'State', cell: stepState },
     { title: 'Node', cell: (row) => row.node },
     { title: 'Backup', cell: (row) => row.backupCreatedAt, minor: true },

@@ -100,7 +100,7 @@ pub(crate) fn reserve_for_stopped<'a>(
 ) {
     for (id, slot, cause) in state.volumes().stopped_slots().filter(|(.., cause)| is_selected(cause)) {
         let pinned = match cause {
-            StopCause::Restore { node, .. } => Some(*node),
+            StopCause::Restore { node, .. } | StopCause::Move { node } => Some(*node),
             StopCause::Backup => state.volumes().data_node(id, slot),
         };
         let is_counted = state.instances_in(id, slot).any(|one| one.occupies() == pinned && !one.lost);

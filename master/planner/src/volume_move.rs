@@ -1,19 +1,19 @@
 //! Decides which replicas and volumes move together to another node.
 //!
-//! Invariant: only stopped replicas move, so that the copies contain every write.
+//! Invariant: every instance that could write to the volumes is reported as a user, so that it can be stopped first.
 
 use std::collections::BTreeSet;
 
 use skein_common::{
     NodeId, ServiceId,
-    instance::Slot,
+    instance::{Instance, Slot},
     node::Availability,
     service::{Mount, Storage, sources_overlap},
 };
 use skein_master_state::{
     AgentCapabilities, AgentCapability, Capability, ClusterState,
     state::{DataKind, DataNeed, NodeData, Service, volumes::LocationQuery},
-    storage::data_locations::VolumeMove,
+    storage::{data_locations::VolumeMove, volume_backups::StopCause},
 };
 
 use crate::data_placement::has_project_data;
@@ -29,9 +29,34 @@ pub struct MoveRequest<'a> {
     pub accepts_change: bool,
 }
 
+/// A move through the backup repository, which earlier clients and agents need. It stops nothing.
+///
+/// # Errors
+/// As for [`survey`], or if the volumes are in use.
+pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove, String> {
+    let (change, users) = survey(state, request)?;
+    users.first().map_or(Ok(change), |user| {
+        let name = state.instance_name(user);
+        Err(format!(
+            "{name} is using the volumes: stop it first, with skein compose stop or skein service scale"
+        ))
+    })
+}
+
+/// The services that have data on the node, or would leave it behind.
+pub fn services_with_data(state: &ClusterState, node: NodeId) -> impl Iterator<Item = &Service> {
+    let deployed = state.services().map(AsRef::as_ref).filter(|one: &&Service| !one.deleting);
+    deployed.filter(move |one| replica_nodes(state, one, node).any(|(_, own)| own == node))
+}
+
+/// Returns what moves, and the instances that must stop before the copies are complete.
+///
 /// # Errors
 /// Why the move would lose data or leave a service unable to start, and what the user can do.
-pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove, String> {
+pub fn survey<'a>(
+    state: &'a ClusterState,
+    request: MoveRequest<'_>,
+) -> Result<(VolumeMove, Vec<&'a Instance>), String> {
     let MoveRequest { target, to, .. } = request;
     let deployed = || state.services().map(AsRef::as_ref).filter(|one: &&Service| !one.deleting);
     let mut group: Vec<_> =
@@ -61,13 +86,13 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
     }) {
         group.push(other);
     }
-    let (mut replicas, mut volumes, mut user) = (Vec::new(), BTreeSet::new(), None);
+    let (mut replicas, mut volumes, mut users) = (Vec::new(), BTreeSet::new(), Vec::new());
     for service in group {
         let own = Vec::from_iter(replica_nodes(state, service, to).filter(|(_, node)| *node == from));
-        let mut running =
+        let running =
             state.instances_of(service.id).filter(|one| one.node == Some(from) && one.occupies().is_some());
         let must_stop = has_project_data(&service.spec) || !own.is_empty();
-        user = user.or(running.next().map(AsRef::as_ref).filter(|_| must_stop));
+        users.extend(running.map(AsRef::as_ref).filter(|_| must_stop));
         check_service(state, service, from, request)?;
         let (movable, left): (Vec<_>, Vec<_>) = unnamed_data(state, service, from).partition(|data| {
             data.kind.storage().is_some_and(Storage::can_move)
@@ -89,14 +114,9 @@ pub fn plan(state: &ClusterState, request: MoveRequest<'_>) -> Result<VolumeMove
         }
     }
     let volumes = Vec::from_iter(volumes);
-    if let Some(user) = state.volumes().instance_using(from, &volumes).or(user) {
-        let name = state.instance_name(user);
-        return Err(format!(
-            "{name} is using the volumes: stop it first, with skein compose stop or skein service scale"
-        ));
-    }
+    let users = state.volumes().instances_using(from, &volumes).chain(users).collect();
     let change = VolumeMove { replicas, volumes, from, to, revision: state.revision(), time: state.time() };
-    check_destination(state, &change).map(|()| change)
+    check_destination(state, &change).map(|()| (change, users))
 }
 
 /// Call it again after the copies, which can take long.
@@ -180,7 +200,13 @@ fn check_service(
             ));
         }
         check_home_paths(state, service, request.to)?;
-        if state.volumes().lacks_data(id, slot) || state.volumes().stopped_for(id, slot).is_some() {
+        if let Some(mount) = service.spec.local_volumes().find(|mount| !mount.storage().can_move()) {
+            return Err(format!("the volume {} of {name} cannot be moved", mount.source));
+        }
+        let hold = state.volumes().stopped_for(id, slot);
+        if state.volumes().lacks_data(id, slot)
+            || hold.is_some_and(|one| *one != StopCause::Move { node: request.to })
+        {
             return Err(format!("a backup or restore of {name} has not finished: see skein volume tasks"));
         }
     }

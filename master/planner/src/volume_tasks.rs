@@ -10,6 +10,7 @@ mod backup;
 pub mod catalog;
 pub mod coverage;
 pub mod holders;
+pub mod moves;
 pub mod node_restore;
 mod operations;
 mod orphans;
@@ -123,10 +124,13 @@ impl VolumePlanner {
                 return Some(self.abort(task, TaskStep::Failed, &reason, unchanged && task.attempts <= 1));
             }
         };
-        if let Some(end) = self.interrupt(task) {
+        // A complete copy no longer depends on its source, and switching to it is as quick as resuming there.
+        let is_complete = matches!((&task.work, task.step), (VolumeWork::Move(_), TaskStep::Writing));
+        if let Some(end) = self.interrupt(task).filter(|_| !is_complete) {
             return Some(end);
         }
         let mut next = match (&task.work, task.step) {
+            (VolumeWork::Move(work), _) => self.continue_move(task, work)?,
             (VolumeWork::Backup { service, slot, fresh_start }, _) => {
                 self.continue_backup(task, (*service, *slot), *fresh_start, &snapshots)
             }
@@ -204,6 +208,10 @@ impl VolumePlanner {
             (TaskStep::Stopping, VolumeWork::Restore(restore)) => {
                 Some(self.continue_restore(task, restore, &[]))
             }
+            (TaskStep::Stopping, VolumeWork::Move(work)) => Some(self.start_last_pass(task, work)),
+            (TaskStep::Writing, VolumeWork::Move(work)) if !self.calls.contains(&task.id) => {
+                Some(self.restart_move(task, work, "the last pass was interrupted repeatedly"))
+            }
             (TaskStep::Stopping, _) => Some(self.enter(task, TaskStep::Saving, Vec::new())),
             (TaskStep::Starting, work) => {
                 self.is_ready(work.replica()?).then(|| self.enter(task, TaskStep::Loading, Vec::new()))
@@ -246,14 +254,21 @@ impl VolumePlanner {
         let awaits_boot = task.step == TaskStep::Writing
             && origin == Some(task.node)
             && self.state.node(task.node).is_some_and(|node| self.now < node.liveness_at + REBOOT);
-        if !awaits_boot && liveness(task.node).is_none_or(|liveness| liveness == Liveness::Down) {
-            return Some(format!("{} went down", self.state.node_name(task.node)));
+        let source = if let VolumeWork::Move(work) = &task.work { work.from } else { task.node };
+        if let Some(reason) = self.absent_node(&[task.node, source]).filter(|_| !awaits_boot) {
+            return Some(reason);
         }
         let VolumeWork::Restore(restore) = &task.work else { return self.expected_origins(task).err() };
         let back = restore
             .lost
             .filter(|lost| liveness(*lost) == Some(Liveness::Ready) && task.step < TaskStep::Starting);
         back.map(|node| format!("{} is back online", self.state.node_name(node)))
+    }
+
+    fn absent_node(&self, nodes: &[NodeId]) -> Option<String> {
+        let is_absent =
+            |id: &&NodeId| self.state.node(**id).is_none_or(|node| node.liveness == Liveness::Down);
+        nodes.iter().find(is_absent).map(|node| format!("{} went down", self.state.node_name(*node)))
     }
 
     /// Why the backups of the service with this name must not be deleted.
@@ -284,6 +299,7 @@ impl VolumePlanner {
                 self.enter(task, TaskStep::Writing, Vec::new())
             }
             VolumeWork::Copy(_) => self.enter(task, TaskStep::Opening, Vec::new()),
+            VolumeWork::Move(_) => self.enter(task, TaskStep::Copying, Vec::new()),
             VolumeWork::Prune { .. } | VolumeWork::Forget { .. } => {
                 self.enter(task, TaskStep::Deleting, Vec::new())
             }
@@ -305,6 +321,7 @@ impl VolumePlanner {
                 VolumeChange::BackupFailed { reason: shortened(reason) },
             ),
             (VolumeWork::Restore(restore), _) => self.abort_restore(&failed, restore, unchanged),
+            (VolumeWork::Move(work), _) => self.resume_on_source(task, work, unchanged),
             (VolumeWork::Copy(copy), TaskStep::Writing) if outcome == TaskStep::Failed => {
                 return self.enter(&VolumeTask { node: copy.from, ..failed }, TaskStep::Deleting, Vec::new());
             }
@@ -389,7 +406,9 @@ impl VolumePlanner {
             }
             TaskStep::Starting => Duration::from_hours(1),
             TaskStep::Deleting | TaskStep::Verifying => Duration::from_hours(12),
-            TaskStep::Queued | TaskStep::Writing | TaskStep::Loading => Duration::from_hours(48),
+            TaskStep::Queued | TaskStep::Copying | TaskStep::Writing | TaskStep::Loading => {
+                Duration::from_hours(48)
+            }
             TaskStep::Succeeded | TaskStep::Failed | TaskStep::Canceled => Duration::ZERO,
         }
     }
@@ -414,6 +433,11 @@ impl VolumePlanner {
 
 const fn is_restore(task: &VolumeTask) -> bool {
     matches!(task.work, VolumeWork::Restore(_) | VolumeWork::Extract { .. })
+}
+
+/// An agent runs one of these at a time.
+const fn replaces_volumes(task: &VolumeTask) -> bool {
+    is_restore(task) || matches!(task.work, VolumeWork::Move(_))
 }
 
 /// An effect on the backup record of a replica.

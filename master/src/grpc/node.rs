@@ -2,11 +2,15 @@
 
 mod maintenance;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
-use skein_common::{NodeId, node::Node};
+use skein_common::{
+    NodeId,
+    node::{Availability, Liveness, Node},
+};
 use skein_master_consensus::store::ChangeBatch;
+use skein_master_planner::volume_tasks::moves::requests::services_to_move;
 use skein_master_state::{
     ClusterState, CommandKind, CommandOutcome, Rejection,
     command::Precondition,
@@ -67,6 +71,9 @@ impl NodeService for Api {
         let look = |state: &ClusterState| read::node(state, &reference).map(|node| node.id);
         let written = |outcome| if let CommandOutcome::Node(id) = outcome { Some(id) } else { None };
         let id = write.target(&self.store, look, written).await?;
+        if availability == Some(Availability::Drained) && drain_within != Some(Duration::ZERO) {
+            check_no_available_data(&self.store.snapshot(), id)?;
+        }
         let kind = CommandKind::UpdateNode { id, expected, availability, labels, drain_within };
         let written = write.run(&self.store, kind).await?;
         let node = read::node(&written.state, &id.to_string()).map_err(CallError::from)?;
@@ -142,9 +149,28 @@ impl NodeService for Api {
 fn check_no_data(state: &ClusterState, node: &Node) -> Result<(), CallError> {
     let Some(obstacle) = view::removal_obstacle(state, node) else { return Ok(()) };
     let name = &node.description.name;
+    // A backup is older than the data on a working disk.
+    let remedy = match node.liveness {
+        Liveness::Ready => format!("Run skein node retire {name} to move it first"),
+        _ => format!(
+            "If the node still works, start its agent and run skein node retire {name}. If it is lost and has backups, \
+             first run skein volume restore --node {name}"
+        ),
+    };
     let message = format!(
-        "node {name} {obstacle}; keep the node, or run skein node rm \
-         {name} --force to abandon it. If there are backups, first run skein volume restore --node {name}"
+        "node {name} {obstacle}; keep the node, or run skein node rm {name} --force to abandon it. {remedy}"
+    );
+    Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
+}
+
+/// A plain drain would leave these services down.
+fn check_no_available_data(state: &ClusterState, id: NodeId) -> Result<(), CallError> {
+    let Some(service) = services_to_move(state, id, false).next() else { return Ok(()) };
+    let name = state.node_name(id);
+    let message = format!(
+        "{name} has the data of {}, which is highly available: to move it first, run skein node drain {name} with \
+         version 0.7 or later, or call OperationService.DrainNode",
+        service.spec.name
     );
     Err(Rejection::FailedPrecondition { message, precondition: Precondition::InUse }.into())
 }

@@ -10,6 +10,7 @@ mod copy;
 mod forget;
 mod list;
 mod locate;
+mod moves;
 mod operations;
 mod replica;
 mod restore;

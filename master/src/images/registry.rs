@@ -201,7 +201,7 @@ impl LeaderImages {
         }
     }
 
-    async fn pull_with_retries(&self, node: NodeId, container: &ContainerSpec) -> Result<(), ImageError> {
+    pub async fn pull_with_retries(&self, node: NodeId, container: &ContainerSpec) -> Result<(), ImageError> {
         for delay in RETRY_DELAYS {
             match self.pull_once(node, container).await {
                 Err(ImageError::Failed { .. } | ImageError::Unreachable { .. }) => sleep(delay).await,

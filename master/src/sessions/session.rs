@@ -153,6 +153,7 @@ impl<'a> Session<'a> {
             .with(AgentCapability::ImageTasks, hello.runs_image_tasks)
             .with(AgentCapability::VolumeTasks, hello.runs_volume_tasks)
             .with(AgentCapability::ExtendedVolumeTasks, hello.extended_volume_tasks)
+            .with(AgentCapability::VolumeMoves, hello.moves_volumes)
             .with(AgentCapability::StorageSurveys, hello.surveys_storage)
             .with(AgentCapability::MultiplexedLogs, hello.serves_logs);
         let mailbox = Arc::new(mailbox);

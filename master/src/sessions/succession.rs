@@ -73,6 +73,7 @@ mod tests {
             runs_volume_tasks: true,
             extended_volume_tasks: true,
             surveys_storage: true,
+            moves_volumes: true,
             serves_logs: true,
             protocols: skein_proto::ProtocolRange::OURS,
             cluster_id: None,

@@ -35,7 +35,28 @@ pub type OnProgress<'a> = &'a (dyn Fn(v1::VolumeProgress) + Send + Sync);
 #[derive(Debug)]
 pub struct AgentTask {
     said: Streaming<v1::ServeVolumeTaskRequest>,
-    orders: mpsc::Sender<VolumeTaskMessage>,
+    pub(super) orders: mpsc::Sender<VolumeTaskMessage>,
+    /// The name of the node.
+    node: String,
+}
+
+impl AgentTask {
+    /// This fails only if the agent has disconnected, which the next read detects.
+    pub(super) async fn send(&mut self, order: v1::ServeVolumeTaskResponse) {
+        let _ = self.orders.send(Ok(order)).await;
+    }
+
+    /// The next message, unless the task has failed.
+    pub(super) async fn next(&mut self) -> Result<v1::ServeVolumeTaskRequest, VolumeError> {
+        let message = timeout(SILENT, self.said.message()).await.ok().and_then(Result::ok).flatten();
+        match message {
+            Some(message) if message.error.is_empty() => Ok(message),
+            Some(v1::ServeVolumeTaskRequest { error: reason, unchanged, .. }) => {
+                Err(VolumeError::Failed { node: self.node.clone(), reason, unchanged })
+            }
+            None => Err(VolumeError::Lost { node: self.node.clone() }),
+        }
+    }
 }
 
 /// The volume tasks that the leader assigns to agents.
@@ -50,7 +71,7 @@ impl VolumeStreams {
         let first = timeout(SAID_WITHIN, said.message()).await;
         let id = first.ok().and_then(Result::ok).flatten().map(|first| first.stream_id).unwrap_or_default();
         let (orders, stream) = mpsc::channel(1);
-        self.deliver(&id, AgentTask { said, orders })?;
+        self.deliver(&id, AgentTask { said, orders, node: String::new() })?;
         Ok(ReceiverStream::new(stream))
     }
 
@@ -89,6 +110,24 @@ impl VolumeStreams {
         }
     }
 
+    /// Assigns the task to the node. `name` is the node's name.
+    pub(super) async fn assign(
+        self: &Arc<Self>,
+        node: NodeId,
+        name: &str,
+        task: v1::VolumeTask,
+    ) -> Result<AgentTask, VolumeError> {
+        let unreachable = |why: StreamOpenError| {
+            let (node, why) = (name.to_owned(), why.to_string());
+            VolumeError::Unreachable { node, why }
+        };
+        let ask = |session: &Mailbox, stream_id| session.ask_volume_task(v1::StartVolumeTask { stream_id });
+        let requested = self.request(Some(node), ask).map_err(unreachable)?;
+        let mut agent = AgentTask { node: name.to_owned(), ..requested.opened().await.map_err(unreachable)? };
+        agent.send(v1::ServeVolumeTaskResponse { task: Some(task), ..Default::default() }).await;
+        Ok(agent)
+    }
+
     async fn follow(
         self: &Arc<Self>,
         node: NodeId,
@@ -97,34 +136,21 @@ impl VolumeStreams {
         relay: Option<&Relay>,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
-        let unreachable = |why: StreamOpenError| {
-            let (node, why) = (name.to_owned(), why.to_string());
-            VolumeError::Unreachable { node, why }
-        };
-        let ask = |session: &Mailbox, stream_id| session.ask_volume_task(v1::StartVolumeTask { stream_id });
-        let requested = self.request(Some(node), ask).map_err(unreachable)?;
-        let opened = requested.opened().await.map_err(unreachable)?;
-        let AgentTask { mut said, orders } = opened;
-        // The queue is empty, so this fails only if the agent has disconnected, which the next read detects.
-        let _ = orders.send(Ok(v1::ServeVolumeTaskResponse { task: Some(task), file: None })).await;
-        let (mut relayed, orders) = (FuturesUnordered::new(), &orders);
+        let mut agent = self.assign(node, name, task).await?;
+        let orders = &agent.orders.clone();
+        let mut relayed = FuturesUnordered::new();
         let lost = || VolumeError::Lost { node: name.to_owned() };
         loop {
             let message = tokio::select! {
-                message = timeout(SILENT, said.message()), if relayed.len() < FILE_REQUESTS => message,
+                message = agent.next(), if relayed.len() < FILE_REQUESTS => message?,
                 Some(is_sent) = relayed.next() => if is_sent { continue } else { return Err(lost()) },
             };
-            let message = message.ok().and_then(Result::ok).flatten().ok_or_else(lost)?;
             if let Some((relay, request)) = relay.zip(message.file) {
                 relayed.push(async move {
-                    let response =
-                        v1::ServeVolumeTaskResponse { task: None, file: Some(relay.serve(request).await) };
+                    let file = Some(relay.serve(request).await);
+                    let response = v1::ServeVolumeTaskResponse { file, ..Default::default() };
                     orders.send_timeout(Ok(response), SILENT).await.is_ok()
                 });
-            }
-            if !message.error.is_empty() {
-                let (reason, unchanged) = (message.error, message.unchanged);
-                return Err(VolumeError::Failed { node: name.to_owned(), reason, unchanged });
             }
             if let Some(result) = message.result {
                 return Ok(result);

@@ -149,6 +149,7 @@ impl LeaderVolumes {
     /// Cancels outdated calls, and notifies the followers of finished tasks.
     fn close_finished(&self) {
         let tasks = self.tasks.lock().close_outdated_calls(&self.store.snapshot());
+        self.moves.lock().retain(|id, _| tasks.get(*id).is_some_and(|task| task.is_active()));
         self.followers.lock().retain(|id, follower| match tasks.get(*id).filter(|task| !task.is_active()) {
             Some(task) => {
                 let _gone = follower.send(TaskNews::Finished(task.clone()));
@@ -227,7 +228,7 @@ fn log_outcome(task: &VolumeTask, node: &str) {
             tracing::info!(replica, node, "volumes backed up");
         }
         // Only users start these, and they receive the error.
-        (_, VolumeWork::Copy(_) | VolumeWork::Extract { .. }) => {}
+        (_, VolumeWork::Copy(_) | VolumeWork::Move(_) | VolumeWork::Extract { .. }) => {}
         (TaskStep::Failed, work) => {
             tracing::warn!(subject = replica, task = work.name(), error, "a volume task failed");
         }

@@ -31,7 +31,7 @@ const CONCURRENT_LISTINGS: usize = 16;
 #[derive(Debug)]
 pub struct HolderLinks {
     /// Its pooled streams also carry the files of backups.
-    images: Arc<LeaderImages>,
+    pub(super) images: Arc<LeaderImages>,
     turns: Mutex<BackupTurns>,
 }
 

@@ -77,6 +77,9 @@ impl LeaderVolumes {
         task: &VolumeTask,
         on_progress: OnProgress<'_>,
     ) -> Result<v1::VolumeTaskResult, VolumeError> {
+        if let VolumeWork::Move(work) = &task.work {
+            return Box::pin(self.perform_move(task, work, on_progress)).await;
+        }
         if task.step != TaskStep::Opening {
             let (request, paths) = {
                 let planner = self.planner();
@@ -205,8 +208,8 @@ fn request(planner: &VolumePlanner, task: &VolumeTask) -> Result<Task, VolumeErr
             let scope = scope(state, Some(planner.now));
             Task::Prune(v1::PruneVolumeBackups { service, scope, forget: true, ..Default::default() })
         }
-        (VolumeWork::Replicate, _) => {
-            return Err(VolumeError::Rejected("only the leader replicates backups".to_owned()));
+        (VolumeWork::Replicate | VolumeWork::Move(_), _) => {
+            return Err(VolumeError::Rejected("the task takes more than one agent".to_owned()));
         }
         (VolumeWork::Verify, _) => {
             Task::Verify(v1::VerifyVolumeBackups { scope: scope(state, None), sample_bytes: SAMPLE_BYTES })

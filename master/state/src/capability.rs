@@ -236,6 +236,8 @@ pub enum AgentCapability {
     AnonymousVolumeCopies,
     /// It stores and uses the backup repository in the cluster.
     ClusterRepository,
+    /// It sends and receives the volumes of a move.
+    VolumeMoves,
 }
 
 /// The capabilities that were released without a flag in `Hello`, and the releases 0.x that count as lacking them.

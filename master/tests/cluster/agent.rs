@@ -50,6 +50,7 @@ pub fn hello(number: u64) -> Hello {
         extended_volume_tasks: true,
         surveys_storage: false,
         serves_logs: false,
+        moves_volumes: false,
     }
 }
 

@@ -199,7 +199,9 @@ impl FakeBackupRepository {
             Task::Restore(v1::RestoreVolumes { volumes, .. }) => {
                 result.moved_aside = volumes.iter().map(|name| format!("{name}.before")).collect();
             }
-            Task::Survey(_) => unreachable!("these agents do not announce it"),
+            Task::Survey(_) | Task::SendVolumes(_) | Task::ReceiveVolumes(_) => {
+                unreachable!("these agents do not announce it")
+            }
             Task::ListVolumes(_) if self.removed.iter().any(|removed| removed == node) => {}
             Task::ListVolumes(v1::ListNodeVolumes { name, .. }) if !["", "data"].contains(&name.as_str()) => {
             }
@@ -237,6 +239,7 @@ fn kind(task: &v1::VolumeTask) -> &'static str {
         Task::SaveCopy(_) => "save copy",
         Task::RestoreCopy(_) => "restore copy",
         Task::DeleteCopy(_) => "delete copy",
+        Task::SendVolumes(_) | Task::ReceiveVolumes(_) => "move",
     }
 }
 

@@ -36,12 +36,13 @@ pub struct Hello {
     pub extended_volume_tasks: bool,
     pub surveys_storage: bool,
     pub serves_logs: bool,
+    pub moves_volumes: bool,
 }
 
 mirror_checked! {
     Hello <=> v1::Hello {
         node_id, incarnation, term, instances, joins_parts, network, takes_token, runs_image_tasks,
-        runs_volume_tasks, extended_volume_tasks, surveys_storage, serves_logs,
+        runs_volume_tasks, extended_volume_tasks, surveys_storage, serves_logs, moves_volumes,
     }
     to_wire(hello) {
         protocol: AGENT_PROTOCOL,

@@ -111,9 +111,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
         if let Some(schedule) = &spec.schedule {
             schedule.check_times(&mut found);
         }
-        if let Some(backup) = &spec.backup {
-            backup.check_times(&mut found);
-        }
+        spec.backup.iter().for_each(|backup| backup.check_times(&mut found));
         skein_common::placeholder::check_growth(&spec, &mut found);
         if has_container {
             found.0.extend(spec.violations().0);

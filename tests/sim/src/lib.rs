@@ -22,6 +22,6 @@ pub use self::{
     rng::SimRng,
     routing::PlainRouting,
     shrink::shrink,
-    story::{Action, Conditions, Defect, Release, StackControl, Step, StoredStory, Story},
+    story::{Action, Conditions, Defect, NodeAction, Release, StackControl, Step, StoredStory, Story},
     workload::{Survey, Workload},
 };

@@ -88,6 +88,8 @@ pub enum Action {
     EnableBackups,
     /// `skein volume restore --node` for the first node that is down.
     RestoreLostNode,
+    /// `skein node drain --move-data` for the selected machine.
+    DrainWithData(usize),
     /// The selected machine is destroyed, and the user removes its node by force.
     RemoveMachine(usize),
     Snapshot {

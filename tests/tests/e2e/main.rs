@@ -28,6 +28,7 @@ mod images;
 mod install;
 mod manual;
 mod metrics;
+mod moves;
 mod network;
 mod node_surroundings;
 mod outages;
@@ -184,6 +185,8 @@ fn data_tests() -> Vec<MachineTest> {
         existing_data::a_project_follows_its_volume_and_never_shares_it_with_docker_compose,
         data::a_lost_node_treats_mounts_as_documented,
         data::backups_cover_all_writers_and_notice_a_deleted_volume,
+        moves::servers_are_drained_and_retired_without_losing_a_write,
+        moves::a_move_that_loses_a_machine_or_the_leader_loses_no_write,
         postgres::a_database_fails_over_with_all_rows_of_its_backup,
         postgres::a_dependent_waits_until_the_database_has_initialized,
         backup_holders::backups_survive_full_disks_and_a_deleted_copy,

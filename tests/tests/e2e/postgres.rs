@@ -34,10 +34,10 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 const MANUAL: &str = include_str!("../../../docs/operate/volume-backups.md");
 
 /// A connection in PostgreSQL's own protocol, which is simple without a password.
-struct PostgresConnection(TcpStream);
+pub struct PostgresConnection(TcpStream);
 
 impl PostgresConnection {
-    async fn open(address: &str) -> Result<Self> {
+    pub async fn open(address: &str) -> Result<Self> {
         let mut session = Self(TcpStream::connect(address).await?);
         // Version 3.0 of the protocol.
         session.send(b"\0\x03\0\0user\0postgres\0database\0shop\0\0").await?;
@@ -46,7 +46,7 @@ impl PostgresConnection {
     }
 
     /// Returns the first value of the last row.
-    async fn ask(&mut self, statement: &str) -> Result<String> {
+    pub async fn ask(&mut self, statement: &str) -> Result<String> {
         self.0.write_u8(b'Q').await?;
         self.send(format!("{statement}\0").as_bytes()).await?;
         self.answer().await.with_context(|| statement.to_owned())
@@ -133,7 +133,7 @@ async fn deploy(cluster: &Deployment) -> Result<()> {
     cluster.skein(&["stack", "deploy", "-c", "compose.yaml", "shop"]).await.map(drop)
 }
 
-async fn connect(address: &str) -> Result<PostgresConnection> {
+pub async fn connect(address: &str) -> Result<PostgresConnection> {
     wait::until("the database answers", LIMIT, async || {
         PostgresConnection::open(address).await.map_err(|error| format!("{error:#}"))
     })

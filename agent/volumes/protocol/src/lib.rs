@@ -110,6 +110,12 @@ pub enum RepositoryOperation {
     SaveCopy { node: String, volumes: Vec<VolumeDirectory> },
     /// Deletes what `SaveCopy` has saved.
     DeleteCopy { backup: String },
+    /// Sends the directories as `Data`, without a repository. After [`FromProcess::Opened`] and
+    /// [`ToProcess::Start`], it sends what has changed since.
+    Send { volumes: Vec<VolumeDirectory> },
+    /// Writes the `Data` of `Send` into directories that do not exist yet. [`FromProcess::Copied`] reports that only
+    /// the last pass remains.
+    Receive { volumes: Vec<VolumeDirectory> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

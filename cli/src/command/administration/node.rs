@@ -1,6 +1,7 @@
 //! `skein node`: manages the machines that run containers.
 
 mod reboot;
+mod retire;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -9,18 +10,22 @@ use std::{
 
 use clap_complete::ArgValueCompleter;
 use skein_output::node::{describe_data, name, needed_data};
-use skein_proto::v1::{Availability, DataKind, DataNeed, Node};
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{Availability, DataKind, DataNeed, DrainNodeRequest, Node},
+};
 
 use crate::{
     app::App,
     command::{each, resources::volume::undeployed::suggest_restores},
     completion,
     failure::Failure,
-    progress::{self, WaitArgs, WaitGoal, leaving, replacements},
+    legacy::lacks_operations,
+    progress::{self, WaitArgs, WaitGoal, leaving, moves, replacements},
     watch::live::{self, RefreshTrigger},
 };
 
-/// List, inspect, drain, reboot, label and remove nodes
+/// List, inspect, drain, reboot, label, retire and remove nodes
 #[derive(Debug, clap::Subcommand)]
 pub enum NodeCommand {
     Ls(LsArgs),
@@ -31,6 +36,7 @@ pub enum NodeCommand {
     Pause(PauseArgs),
     Reboot(reboot::RebootArgs),
     Label(LabelArgs),
+    Retire(retire::RetireArgs),
     Rm(RmArgs),
 }
 
@@ -76,12 +82,14 @@ pub struct NodesArgs {
 
 /// Move all instances off nodes and stop placing new ones on them
 ///
-/// Instances are replaced only as fast as each service's disruption limits allow. Jobs are allowed to finish. Use skein
-/// node activate to stop draining.
+/// Instances are replaced only as fast as each service's disruption limits allow. Jobs are allowed to finish. The data
+/// of highly available projects moves first. Other services with volumes stay down, unless you pass --move-data. Use
+/// skein node activate to stop draining.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein node drain n2
+  skein node drain n2 --move-data        also move all volumes
   skein node drain n2 --deadline 10m     stop remaining instances, including jobs, after 10 minutes
   skein node drain n2 --force            stop all instances immediately
   skein node drain n2 --traffic          also take it out of external load balancers
@@ -98,6 +106,12 @@ pub struct DrainArgs {
     /// First make /ready fail until the node is activated, and wait for its open requests
     #[arg(long)]
     pub traffic: bool,
+    /// First move the data of all services to other nodes, each stack with a short stop
+    #[arg(long, conflicts_with = "force")]
+    pub move_data: bool,
+    /// Move services even though their host paths are not copied
+    #[arg(long, conflicts_with = "force")]
+    pub accept_storage_change: bool,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
@@ -146,8 +160,10 @@ pub struct LabelArgs {
     visible_alias = "remove",
     after_help = "\
 Examples:
-  skein node drain n2 && ssh n2 systemctl stop skein-agent && skein node rm n2
-  skein node rm n3 --force                 remove a node that has failed permanently"
+  skein node rm n2                         remove a node that is down and has no data
+  skein node rm n3 --force                 remove a node that has failed permanently
+
+To remove a node that works, use skein node retire."
 )]
 pub struct RmArgs {
     #[command(flatten)]
@@ -205,6 +221,7 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
             set(app, &args.nodes, Availability::Paused, None, "paused").await.map(|_| ())
         }
         NodeCommand::Reboot(args) => reboot::run(app, args).await,
+        NodeCommand::Retire(args) => Box::pin(retire::run(app, args)).await,
         NodeCommand::Label(args) => label(app, &args).await,
         NodeCommand::Rm(args) => {
             each(app, &args.nodes.nodes, |node| async move {
@@ -222,8 +239,16 @@ pub async fn run(app: &App, command: NodeCommand) -> Result<(), Failure> {
 
 async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
     let within = if args.force { Some(Duration::ZERO) } else { args.deadline };
+    let mut moved = Vec::new();
+    for node in args.nodes.nodes.iter().filter(|_| !args.force && !args.wait.detach) {
+        // The drain itself reports a node that cannot be read.
+        moved.extend(app.api.instances("", node).await.unwrap_or_default());
+    }
+    let plain = &NodesArgs { nodes: move_data(app, args, within).await? };
     for node in &args.nodes.nodes {
-        warn_of_data_left_behind(app, node).await;
+        if plain.nodes.contains(node) {
+            warn_of_data_left_behind(app, node).await;
+        }
         if args.traffic {
             app.api.leave_traffic(node).await?;
         }
@@ -233,14 +258,49 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
             leaving::wait(app, node, args.wait.wait_timeout).await?;
         }
     }
-    let (mut moved, started) = (Vec::new(), Instant::now());
-    for node in args.nodes.nodes.iter().filter(|_| !args.force && !args.wait.detach) {
-        // The drain itself reports a node that cannot be read.
-        moved.extend(app.api.instances("", node).await.unwrap_or_default());
-    }
-    let drained = set(app, &args.nodes, Availability::Drained, within, "draining").await?;
+    let started = Instant::now();
+    let drained = set(app, plain, Availability::Drained, within, "draining").await?;
     progress::wait(app, drained, &args.wait).await?;
     replacements::wait(app, moved, args.wait.wait_timeout.saturating_sub(started.elapsed())).await
+}
+
+/// Moves the data that must leave before the drain. Returns the nodes that the masters will not drain on their own.
+async fn move_data(app: &App, args: &DrainArgs, within: Option<Duration>) -> Result<Vec<String>, Failure> {
+    let (mut plain, mut requests) = (args.nodes.nodes.clone(), Vec::new());
+    // If the data of one node cannot move, nothing is stopped on any of them.
+    for node in args.nodes.nodes.iter().filter(|_| within != Some(Duration::ZERO)) {
+        let request = DrainNodeRequest {
+            node: node.clone(),
+            move_data: args.move_data,
+            accept_storage_change: args.accept_storage_change,
+            drain_within: within.map(duration_to_wire),
+            ..Default::default()
+        };
+        match app.api.drain_node(DrainNodeRequest { validate_only: true, ..request.clone() }).await {
+            Ok(preview) => requests.extend(moves::moves(&preview).next().map(|_| request)),
+            // The drain itself reports an unknown node, and rejects one whose data must move.
+            Err(failure) if !args.move_data && !is_obstacle(&failure) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    for request in requests {
+        let (node, operation) = (request.node.clone(), app.api.drain_node(request).await?);
+        if args.wait.detach {
+            app.print_done(
+                &operation,
+                &format!("{node} is drained once operation {} has moved its data", operation.id),
+            )?;
+            plain.retain(|other| *other != node);
+        } else {
+            moves::follow(app, operation).await?;
+        }
+    }
+    Ok(plain)
+}
+
+fn is_obstacle(failure: &Failure) -> bool {
+    !lacks_operations(failure)
+        && matches!(failure, Failure::Refused(why) if why.code == tonic::Code::FailedPrecondition)
 }
 
 /// Warns of the data that existed only on a removed node, and returns it as the end of the command's report.
@@ -283,7 +343,7 @@ async fn warn_of_data_left_behind(app: &App, node: &str) {
     let bound = all.iter().filter(|data| (data.need(), data.kind()) == (DataNeed::InUse, DataKind::Volume));
     for replica in BTreeSet::from_iter(bound.map(|data| &data.owner)) {
         app.terminal.print_stderr(&format!(
-            "warning: {replica} stays down until you activate {node}, which has its data"
+            "warning: {replica} stays down until you activate {node}, which has its data; to move it, add --move-data"
         ));
     }
     for data in all {

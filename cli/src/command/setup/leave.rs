@@ -157,11 +157,12 @@ fn remedies(node: &Node) -> String {
             let paths =
                 Vec::from_iter(node.data.iter().filter(is_path).map(|one| text::printable(&one.source)));
             let command = format!("run skein volume move {service} --node {name} --to NODE");
-            let action = match paths.join(", ").as_str() {
-                "" => command,
-                paths => format!("copy {paths} to NODE, {command} --accept-storage-change"),
-            };
-            Some(format!("stop {service}, {action}, and start it again"))
+            Some(match paths.join(", ").as_str() {
+                "" => format!("{command} --live"),
+                paths => format!(
+                    "stop {service}, copy {paths} to NODE, {command} --accept-storage-change, and start it again"
+                ),
+            })
         }
         _ => None,
     });

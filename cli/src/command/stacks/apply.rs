@@ -82,8 +82,7 @@ pub async fn deploy(
     let mut stack =
         Box::pin(compose_files::read_in_deployed_dialect(app, files, stack, &options.profiles)).await?;
     let known = adapt(app, &mut stack).await?;
-    let flags =
-        transfer::HomeOptions { moves: false, follows: false, accepts_change: options.accept_storage_change };
+    let flags = transfer::HomeOptions { accepts_change: options.accept_storage_change, ..Default::default() };
     let home = Box::pin(transfer::settle_home(app, &mut stack, &known, flags)).await?;
     Box::pin(transfer::check_paths(app, &stack, &known, options.prune, options.accept_storage_change))
         .await?;

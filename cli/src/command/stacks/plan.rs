@@ -81,7 +81,7 @@ async fn plan(app: &App, args: &PlanArgs) -> Result<StackPlan, Failure> {
     ))
     .await?;
     let known = apply::adapt(app, &mut stack).await?;
-    let flags = transfer::HomeOptions { moves: false, follows: false, accepts_change: true };
+    let flags = transfer::HomeOptions { accepts_change: true, ..Default::default() };
     let home = Box::pin(transfer::settle_home(app, &mut stack, &known, flags)).await?;
     Box::pin(transfer::preview_files(app, &mut stack)).await?;
     home.keep_unchanged(&mut stack);

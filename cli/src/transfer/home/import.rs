@@ -4,6 +4,7 @@
 //! move can therefore be repeated.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     process::Command,
@@ -15,12 +16,13 @@ use skein_output::{
     text::{self, printable},
 };
 use skein_project_files::{HomeRestore, Rename, SINGLE_FILE, file_identity};
-use skein_proto::v1::{Service, StopStackRequest};
+use skein_proto::v1::{Liveness, MoveDataRequest, Service, StopStackRequest};
 
 use super::{HomeFacts, PathUse, SettledHome, is_missing};
 use crate::{
     app::App,
     failure::Failure,
+    legacy::lacks_operations,
     progress::{self, WaitArgs, WaitGoal},
 };
 
@@ -65,6 +67,45 @@ pub(super) fn use_previous_home(facts: &mut HomeFacts, stack: &Stack) {
 }
 
 impl SettledHome {
+    /// Moves the project's data here from the nodes that are up. Returns whether any has moved.
+    pub(super) async fn fetch_data(
+        &self,
+        app: &App,
+        stack: &Stack,
+        accepts_change: bool,
+    ) -> Result<bool, Failure> {
+        // The import needs root, and a move that it cannot follow would be in vain.
+        let Some(home) = self.here.as_ref().filter(|_| rustix::process::geteuid().is_root()) else {
+            return Ok(false);
+        };
+        let paths = self.uses.iter().filter(|(path, how)| {
+            !stack.home.sent.contains(&path.name) && *how != (PathUse::InPlace { travels: true })
+        });
+        let elsewhere = paths
+            .map(|(path, _)| self.facts.location(path))
+            .filter(|one| !one.node.is_empty() && !one.is_local);
+        let mut has_moved = false;
+        for node in BTreeSet::from_iter(elsewhere.map(|one| one.node.clone())) {
+            if app.api.node(&node).await?.liveness() != Liveness::Ready {
+                continue;
+            }
+            let request = MoveDataRequest {
+                target: stack.name.clone(),
+                to_node: home.node.clone(),
+                node,
+                accept_storage_change: accepts_change,
+                live: true,
+                ..Default::default()
+            };
+            match app.api.move_data(request).await {
+                Err(failure) if lacks_operations(&failure) => break,
+                started => progress::moves::follow(app, started?).await?,
+            }
+            has_moved = true;
+        }
+        Ok(has_moved)
+    }
+
     /// All services must switch together, and no data may stay behind.
     pub(super) fn check_move(&self, stack: &Stack, known: &[Service]) -> Result<(), Failure> {
         let Some(home) = &self.here else {

@@ -117,7 +117,9 @@ impl RebootPlanner<'_> {
 
     fn volume_task(&self, node: &Node) -> Option<String> {
         let task = self.state.volume_tasks().active().find(|task| {
-            task.node == node.id || matches!(&task.work, VolumeWork::Copy(copy) if copy.to == node.id)
+            task.node == node.id
+                || matches!(&task.work, VolumeWork::Move(work) if work.from == node.id)
+                || matches!(&task.work, VolumeWork::Copy(copy) if copy.to == node.id)
         })?;
         Some(format!("a volume task is running: {} {}", task.work.name(), task.target))
     }

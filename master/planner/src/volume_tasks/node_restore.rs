@@ -42,7 +42,7 @@ impl VolumePlanner {
     #[must_use]
     pub fn existing_restore(&self, request: &NodeRestoreRequest<'_>) -> Option<&Operation> {
         let active = self.tasks.active_operations().find(|operation| {
-            let OperationKind::RestoreNode(restore) = operation.kind;
+            let OperationKind::RestoreNode(restore) = operation.kind else { return false };
             restore.node == request.node && operation.canceled.is_none()
         });
         self.tasks.operation(request.id).or(active)
@@ -135,11 +135,11 @@ fn is_equivalent(
     request: &NodeRestoreRequest<'_>,
     backups: &[Snapshot],
 ) -> bool {
-    let OperationKind::RestoreNode(restore) = operation.kind;
+    let OperationKind::RestoreNode(restore) = operation.kind else { return false };
     let selection =
         RestoreRequest { at: request.at, from_cluster: request.from_cluster, ..RestoreRequest::default() };
     let has_same_backup = |step: &OperationStep| {
-        let (service, slot) = step.replica();
+        let Some((service, slot)) = step.replica() else { return false };
         state.service(service).is_none_or(|service| {
             let planned = plan_step(state, &Replica::new(state, service, slot), &selection, backups);
             planned.backup().map(|backup| &backup.id) == step.backup().map(|backup| &backup.id)

@@ -2,13 +2,13 @@
 //!
 //! Invariant: a step waits only for tasks and unresponsive nodes, each with a deadline, so every operation finishes.
 //!
-//! See `node_restore` for what a step does, and `docs/design/operations.md` for the rationale.
+//! See `node_restore` and `moves` for what a step does, and `docs/design/operations.md` for the rationale.
 
 use std::sync::Arc;
 
 use skein_common::{OperationId, VolumeTaskId};
 use skein_master_state::storage::{
-    operations::{Operation, OperationKind, OperationState, OperationStep},
+    operations::{Operation, OperationKind, OperationState, OperationStep, StepWork},
     volume_tasks::{TaskStep, VolumeEffect, VolumeTask},
 };
 
@@ -22,7 +22,9 @@ pub(super) enum StepStart {
     Wait,
     /// The transition that creates its task.
     Run(Transition),
-    /// It needs no task.
+    /// It consists of these effects.
+    Done(Vec<VolumeEffect>),
+    /// It is no longer necessary.
     Skip {
         reason: String,
         effects: Vec<VolumeEffect>,
@@ -69,8 +71,13 @@ impl VolumePlanner {
         if !step.after.iter().all(|earlier| operation.steps[*earlier].is_finished()) {
             return None;
         }
-        let start = match operation.kind {
-            OperationKind::RestoreNode(restore) => self.start_restore_step(restore, step, id),
+        let start = match (&step.work, operation.kind) {
+            (StepWork::Restore { service, slot, .. }, OperationKind::RestoreNode(restore)) => {
+                self.start_restore_step(restore, step, (*service, *slot), id)
+            }
+            (StepWork::Restore { .. }, _) => Err("the operation does not restore a node".to_owned()),
+            (StepWork::Move(work), _) => self.start_move_step(&step.target, *work, id),
+            (StepWork::Drain(drain), _) => self.start_drain_step(*drain),
         };
         match start {
             Ok(StepStart::Wait) => None,
@@ -81,6 +88,7 @@ impl VolumePlanner {
                 next.update.effects.push(self.store_step(operation, position, running));
                 Some(next)
             }
+            Ok(StepStart::Done(effects)) => end(OperationState::Succeeded, "", effects),
             Ok(StepStart::Skip { reason, effects }) => end(OperationState::Skipped, &reason, effects),
             Err(reason) => end(OperationState::Failed, &reason, Vec::new()),
         }

@@ -25,6 +25,7 @@ impl VolumePlanner {
             (VolumeWork::Restore(restore), StopCause::Restore { volumes, node, .. }) => {
                 *node == task.node && !volumes.is_empty() && *volumes == restore.volumes
             }
+            (VolumeWork::Move(work), StopCause::Move { .. }) => work.replicas.contains(&replica),
             _ => false,
         };
         let held = self

@@ -65,7 +65,8 @@ impl VolumePlanner {
     pub(super) fn are_exclusive(&self, one: &VolumeTask, other: &VolumeTask) -> bool {
         let excludes =
             |a: &VolumeTask, b: &VolumeTask| is_prune(a) || (a.work == VolumeWork::Replicate && adds_data(b));
-        self.is_in_cluster() && (excludes(one, other) || excludes(other, one))
+        let is_move = [one, other].iter().any(|task| matches!(task.work, VolumeWork::Move(_)));
+        self.is_in_cluster() && !is_move && (excludes(one, other) || excludes(other, one))
     }
 
     /// Whether a queued task would fail now for lack of holders, but probably not later.

@@ -151,11 +151,14 @@ impl VolumePlanner {
         own: Option<&VolumeTask>,
     ) -> Result<(), String> {
         let others = self.tasks.active().filter(|other| own.is_none_or(|own| own.id != other.id));
-        let mut restores = others.filter(|other| matches!(other.work, VolumeWork::Restore(_)));
+        let mut restores =
+            others.filter(|other| matches!(other.work, VolumeWork::Restore(_) | VolumeWork::Move(_)));
         match restores.find(|other| self.replicas_of(other).iter().any(|one| replicas.contains(one))) {
             Some(other) => Err(format!(
-                "{} is being restored: wait, or run skein volume cancel {}",
-                other.target, other.id
+                "{} is being {}d: wait, or run skein volume cancel {}",
+                other.target,
+                other.work.name(),
+                other.id
             )),
             None => Ok(()),
         }

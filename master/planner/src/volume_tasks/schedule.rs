@@ -14,7 +14,8 @@ use skein_master_state::{
 };
 
 use super::{
-    ReplicaKey, Transition, VolumePlanner, change, holders::write_targets, is_restore, sharers, shortened,
+    ReplicaKey, Transition, VolumePlanner, change, holders::write_targets, is_restore, replaces_volumes,
+    sharers, shortened,
 };
 use crate::{node_loss::lost_replicas, volume_backups::due};
 
@@ -52,16 +53,18 @@ impl VolumePlanner {
         }
         let replicas = self.replicas_of(task);
         let peers = || {
-            running().filter(|other| !other.work.is_maintenance() && is_restore(other) == is_restore(task))
+            running().filter(|other| {
+                !other.work.is_maintenance() && replaces_volumes(other) == replaces_volumes(task)
+            })
         };
         running()
             .find(|other| self.replicas_of(other).iter().any(|one| replicas.contains(one)))
             // Opening creates a missing repository, which only one task may do.
-            .or_else(|| peers().find(|other| !is_restore(task) && other.step == TaskStep::Opening))
+            .or_else(|| peers().find(|other| !replaces_volumes(task) && other.step == TaskStep::Opening))
             .or_else(|| {
                 peers()
                     .filter(|other| other.node == task.node && other.step != TaskStep::Starting)
-                    .nth(if is_restore(task) { 0 } else { PER_NODE - 1 })
+                    .nth(if replaces_volumes(task) { 0 } else { PER_NODE - 1 })
             })
     }
 
@@ -70,6 +73,7 @@ impl VolumePlanner {
         let others = match &task.work {
             VolumeWork::Restore(restore) => sharers(&self.state, restore, task.node),
             VolumeWork::Backup { service, slot, .. } => self.other_writers((*service, *slot), task.node),
+            VolumeWork::Move(work) => work.replicas.clone(),
             VolumeWork::Copy(copy) if task.step <= TaskStep::Saving => {
                 self.state.volumes().on_node(copy.from).users(&copy.volume).to_vec()
             }

@@ -231,9 +231,9 @@ impl Simulation {
             self.close_calls(|call| call.id == task.id)?;
             if matches!(
                 (&task.work, task.step),
-                (VolumeWork::Restore(_), TaskStep::Starting | TaskStep::Succeeded)
+                (VolumeWork::Restore(_) | VolumeWork::Move(_), TaskStep::Starting | TaskStep::Succeeded)
             ) {
-                self.supersede_other_copies(task.node);
+                self.supersede_other_copies(task.node, matches!(task.work, VolumeWork::Move(_)));
             }
         }
         Ok(is_accepted)

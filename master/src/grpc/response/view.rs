@@ -267,6 +267,7 @@ pub fn node(state: &ClusterState, node: &Node) -> v1::Node {
         modified_revision: node.modified_revision.0,
         etag: etag(node.modified_revision),
         local_volumes: Vec::new(),
+        holds_backups: false,
         removal_obstacle: String::new(),
         data: Vec::new(),
     }
@@ -310,6 +311,7 @@ pub fn node_with_volumes(state: &ClusterState, one: &Node) -> v1::Node {
         volumes.into_iter().map(named)
     };
     v1::Node {
+        holds_backups: state.backup_holders().any(|holder| holder.id == one.id),
         removal_obstacle: removal_obstacle(state, one).unwrap_or_default(),
         local_volumes: state.volumes().pinned_to(one.id).into_iter().flat_map(wire).collect(),
         data: state.volumes().data_on(one.id, state.time()).into_iter().map(node_data).collect(),

@@ -14,7 +14,7 @@ use skein_master_planner::volume_tasks::{
 use skein_master_state::{
     Capability, ClusterState, Rejection,
     state::DataKind,
-    storage::operations::{Operation, OperationKind, OperationState, OperationStep},
+    storage::operations::{Operation, OperationKind, OperationState, OperationStep, StepWork},
 };
 use skein_proto::{
     convert::{timestamp_from_wire, timestamp_to_wire},
@@ -24,7 +24,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{invalid, required, tasks::consequence_for};
+use super::{invalid, moves, required, tasks::consequence_for};
 use crate::{
     current_call,
     grpc::{
@@ -50,6 +50,22 @@ impl OperationService for Api {
         let leader = on_leader!(self, OperationServiceClient::restore_node(&request));
         let state = self.present_state().await?;
         Ok(Response::new(restore_node(&leader.volumes, &state, request.into_inner()).await?))
+    }
+
+    async fn move_data(&self, request: Request<v1::MoveDataRequest>) -> RpcResult<v1::MoveDataResponse> {
+        self.store.require(Capability::Operations).await.map_err(CallError::from)?;
+        let leader = on_leader!(self, OperationServiceClient::move_data(&request));
+        let state = self.present_state().await?;
+        let operation = moves::move_data(&leader.volumes, &state, request.into_inner()).await?;
+        Ok(Response::new(v1::MoveDataResponse { operation: Some(operation) }))
+    }
+
+    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> RpcResult<v1::DrainNodeResponse> {
+        self.store.require(Capability::Operations).await.map_err(CallError::from)?;
+        let leader = on_leader!(self, OperationServiceClient::drain_node(&request));
+        let state = self.present_state().await?;
+        let operation = moves::drain_node(&leader.volumes, &state, request.into_inner()).await?;
+        Ok(Response::new(v1::DrainNodeResponse { operation: Some(operation) }))
     }
 
     async fn get_operation(
@@ -122,13 +138,8 @@ async fn restore_node(
         })
         .await?;
     let Some(operation) = planned else { return Err(VolumeError::Stopping.into()) };
-    let preview = || v1::Operation {
-        id: String::new(),
-        state: v1::OperationState::Waiting.into(),
-        ..describe(volumes, &volumes.planner(), &operation)
-    };
     Ok(v1::RestoreNodeResponse {
-        operation: Some(current(volumes, operation.id).unwrap_or_else(preview)),
+        operation: Some(current_or_preview(volumes, &operation)),
         warnings: omitted_replicas(state, &operation, &backups),
     })
 }
@@ -174,7 +185,8 @@ fn omitted_replicas(state: &ClusterState, operation: &Operation, backups: &[Snap
     let replicas = state.services().flat_map(|service| {
         state.volumes().known_slots(service.id).into_iter().map(move |slot| (service.id, slot))
     });
-    let others = replicas.filter(|replica| operation.steps.iter().all(|step| step.replica() != *replica));
+    let others =
+        replicas.filter(|replica| operation.steps.iter().all(|step| step.replica() != Some(*replica)));
     others.filter_map(|replica| unrestored(state, replica, backups)).collect()
 }
 
@@ -191,9 +203,19 @@ fn current(volumes: &LeaderVolumes, id: OperationId) -> Option<v1::Operation> {
     Some(describe(volumes, &planner, planner.tasks.operation(id)?))
 }
 
+pub(super) fn current_or_preview(volumes: &LeaderVolumes, operation: &Operation) -> v1::Operation {
+    current(volumes, operation.id).unwrap_or_else(|| v1::Operation {
+        id: String::new(),
+        state: v1::OperationState::Waiting.into(),
+        ..describe(volumes, &volumes.planner(), operation)
+    })
+}
+
 fn describe(volumes: &LeaderVolumes, planner: &VolumePlanner, operation: &Operation) -> v1::Operation {
     let kind = match operation.kind {
         OperationKind::RestoreNode(_) => "restore-node",
+        OperationKind::MoveData => "move-data",
+        OperationKind::DrainNode(_) => "drain-node",
     };
     v1::Operation {
         id: operation.id.to_string(),
@@ -213,11 +235,21 @@ fn describe_step(
     step: &OperationStep,
 ) -> v1::OperationStep {
     // Even without a task of its own, a replica stays stopped once a volume that it shares has moved.
-    let consequence = match step.state {
-        OperationState::Failed | OperationState::Canceled => consequence_for(planner, step.replica()),
+    let consequence = match (step.state, step.replica()) {
+        (OperationState::Failed | OperationState::Canceled, Some(replica)) => {
+            consequence_for(planner, replica)
+        }
         _ => "",
     };
+    let kind = match step.work {
+        StepWork::Restore { .. } => v1::OperationStepKind::Restore,
+        StepWork::Move(_) => v1::OperationStepKind::Move,
+        StepWork::Drain(_) => v1::OperationStepKind::Drain,
+    };
+    let task = step.task.and_then(|id| planner.tasks.get(id)).filter(|task| task.is_active());
     v1::OperationStep {
+        kind: kind.into(),
+        activity: task.map(|task| planner.activity(task)).unwrap_or_default(),
         target: step.target.clone(),
         after: step.after.iter().filter_map(|position| u32::try_from(*position).ok()).collect(),
         state: state_to_wire(step.state).into(),

@@ -208,6 +208,7 @@ fn level_of_volume_update(update: &VolumeUpdate) -> FeatureLevel {
         return FeatureLevel::SEVENTH;
     }
     match update.task.as_ref().map(|task| &task.work) {
+        Some(VolumeWork::Move(_)) => FeatureLevel::SEVENTH,
         Some(VolumeWork::Replicate | VolumeWork::Forget { .. }) => FeatureLevel::SIXTH,
         _ => FeatureLevel::THIRD,
     }
@@ -292,7 +293,11 @@ pub fn level_of_spec(spec: &ServiceSpec) -> FeatureLevel {
         container, ports, backup, networking, pre_start, data, sizing,
         name: _, labels: _, mode: _, resources: _, restart: _, placement: _, update: _, rollback: _, disruption: _,
         job: _, schedule: _, depends_on: _, balance: _, routes: _, autoscale: _, aliases: _, monitoring_interval: _,
+        availability: _,
     } = spec;
+    if spec.is_highly_available() {
+        return FeatureLevel::SEVENTH;
+    }
     if spec.balance.keep_client_address.is_some() || spec.restart != spec.restart.fixed_part() || spec.placement.home.is_some() {
         return FeatureLevel::SIXTH;
     }
@@ -425,6 +430,12 @@ mod tests {
         let stored = skein_msgpack::to_vec(&command).unwrap();
         assert_eq!(skein_msgpack::from_slice::<Command>(&stored).unwrap(), command);
         assert_eq!(command.for_level(FeatureLevel::FOURTH).kind, creates(|_| {}));
+    }
+
+    #[test]
+    fn high_availability_requires_the_seventh_level() {
+        let high = skein_common::service::ServiceAvailability::High;
+        assert_eq!(required(creates(|spec| spec.availability = high)), FeatureLevel::SEVENTH);
     }
 
     #[test]

@@ -193,3 +193,65 @@ fn operations_load() {
     let loaded = ClusterState::read_from(&mut bytes.as_slice()).expect("the state loads");
     assert_eq!(loaded.volume_tasks().operation(operation.id), Some(&operation));
 }
+
+#[test]
+fn moves_load() {
+    use crate::storage::{
+        data_locations::VolumeMove,
+        operations::{DataMove, NodeDrain},
+        volume_tasks::MoveWork,
+    };
+    let (service, node, slot) = (ServiceId::from_random(31), NodeId::from_random(32), Slot::Number(1));
+    let (replicas, volumes) = (vec![(service, slot)], vec!["data".to_owned()]);
+    let within = Some(std::time::Duration::from_secs(1));
+    let work = MoveWork {
+        from: node,
+        volumes: volumes.clone(),
+        replicas: replicas.clone(),
+        accepts_change: true,
+        may_stop: true,
+        stopped_at: EPOCH,
+        restarts: 1,
+    };
+    let task = VolumeTask {
+        id: VolumeTaskId::from_random(1),
+        version: 1,
+        work: VolumeWork::Move(work),
+        target: "shop".to_owned(),
+        stack: "shop".to_owned(),
+        node,
+        step: TaskStep::Copying,
+        attempts: 1,
+        created_at: EPOCH,
+        deadline: EPOCH,
+        problem: String::new(),
+    };
+    let works = [
+        StepWork::Move(DataMove { from: node, to: Some(node), accepts_change: true, may_stop: true }),
+        StepWork::Drain(NodeDrain { node, moves_all: true, within }),
+    ];
+    let changes =
+        [VolumeChange::Stop { cause: StopCause::Move { node } }, VolumeChange::CopyAbandoned { node }];
+    let mut effects =
+        Vec::from(changes.map(|change| VolumeEffect::Replica(VolumeCommand { service, slot, change })));
+    effects.extend([
+        VolumeEffect::Moved(VolumeMove {
+            replicas,
+            volumes,
+            from: node,
+            to: node,
+            revision: Default::default(),
+            time: EPOCH,
+        }),
+        VolumeEffect::Availability { node, availability: skein_common::node::Availability::Drained, within },
+    ]);
+    let kind = CommandKind::VolumeTask(VolumeUpdate { sequence: 1, task: Some(task.into()), effects });
+    let expected = (
+        vec![Command::by(Actor::User, kind)],
+        works,
+        [OperationKind::MoveData, OperationKind::DrainNode(node)],
+    );
+    assert_eq!(required_level(&expected.0[0]), FeatureLevel::SEVENTH);
+    let bytes = golden("moves", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
+}

@@ -5,6 +5,8 @@
 //!
 //! See `volume_tasks::operations` in `master/planner` for the transitions.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use skein_common::{NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
 
@@ -28,6 +30,8 @@ pub struct Operation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationKind {
     RestoreNode(NodeRestore),
+    MoveData,
+    DrainNode(NodeId),
 }
 
 /// Restores the replicas that had their data on a machine.
@@ -42,7 +46,7 @@ pub struct NodeRestore {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationStep {
-    /// The name of the replica.
+    /// The name of a replica, stack, service or node.
     pub target: String,
     pub work: StepWork,
     /// The positions of the steps that must finish first, with any outcome.
@@ -50,6 +54,7 @@ pub struct OperationStep {
     pub state: OperationState,
     /// Set once the step has started. The history of tasks may no longer contain it.
     pub task: Option<VolumeTaskId>,
+    /// The node that receives the data. For a move that has not started, it is only a prediction.
     pub node: Option<NodeId>,
     /// Why the step did not succeed, or is not expected to.
     pub message: String,
@@ -65,6 +70,28 @@ pub enum StepWork {
         /// `None` = the step fails, unless an earlier one restores all of the replica's data.
         backup: Option<BackupSource>,
     },
+    Move(DataMove),
+    Drain(NodeDrain),
+}
+
+/// Moves the data that the step's target has on one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataMove {
+    pub from: NodeId,
+    /// `None` = chosen when the step starts.
+    pub to: Option<NodeId>,
+    pub accepts_change: bool,
+    pub may_stop: bool,
+}
+
+/// Drains a node whose data has moved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeDrain {
+    pub node: NodeId,
+    /// Otherwise only the data of highly available services moves.
+    pub moves_all: bool,
+    /// The deadline for the instances that are left, from the start of this step.
+    pub within: Option<Duration>,
 }
 
 /// The state of a step, or of a whole operation.
@@ -100,7 +127,7 @@ impl Operation {
     /// The node whose data the operation gives up, so that its return cancels the operation.
     #[must_use]
     pub fn lost_node(&self) -> Option<NodeId> {
-        let OperationKind::RestoreNode(restore) = self.kind;
+        let OperationKind::RestoreNode(restore) = self.kind else { return None };
         (!restore.is_rebuilt).then_some(restore.node)
     }
 }
@@ -112,14 +139,14 @@ impl OperationStep {
     }
 
     #[must_use]
-    pub const fn replica(&self) -> (ServiceId, Slot) {
-        let StepWork::Restore { service, slot, .. } = &self.work;
-        (*service, *slot)
+    pub const fn replica(&self) -> Option<(ServiceId, Slot)> {
+        let StepWork::Restore { service, slot, .. } = &self.work else { return None };
+        Some((*service, *slot))
     }
 
     #[must_use]
     pub const fn backup(&self) -> Option<&BackupSource> {
-        let StepWork::Restore { backup, .. } = &self.work;
+        let StepWork::Restore { backup, .. } = &self.work else { return None };
         backup.as_ref()
     }
 }

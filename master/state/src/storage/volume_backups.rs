@@ -104,14 +104,18 @@ pub enum StopCause {
         /// Why it failed; empty = it is in progress, and a new leader resumes it.
         problem: String,
     },
+    /// Its volumes move to this node.
+    Move {
+        node: NodeId,
+    },
 }
 
 impl StopCause {
-    /// Whether a backup or restore is in progress.
+    /// Whether a backup, restore or move is in progress.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
         match self {
-            Self::Backup => true,
+            Self::Backup | Self::Move { .. } => true,
             Self::Restore { problem, .. } => problem.is_empty(),
         }
     }
@@ -122,6 +126,7 @@ impl fmt::Display for StopCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Backup => f.write_str("waiting for its volumes to be backed up"),
+            Self::Move { .. } => f.write_str("waiting for its volumes to be moved"),
             Self::Restore { problem, .. } if problem.is_empty() => {
                 f.write_str("waiting for its volumes to be restored")
             }
@@ -178,6 +183,10 @@ pub enum VolumeChange {
     Loaded {
         /// Why it failed; empty = it succeeded.
         problem: String,
+    },
+    /// A move that did not finish may have left a copy on this node, which is now stale.
+    CopyAbandoned {
+        node: NodeId,
     },
     /// A user has deleted the stale copy of the volumes on this node.
     FormerCopyDeleted {

@@ -1,4 +1,4 @@
-//! Volume tasks: backups, restores, copies and repository maintenance, as replicated state machines.
+//! Volume tasks: backups, restores, copies, moves and repository maintenance, as replicated state machines.
 //!
 //! Invariant: a task's step and its effects on replicas change in one command, so a leader can fail between any two
 //! commands. An update is rejected if another one was committed after it was decided.
@@ -9,10 +9,15 @@ use std::{sync::Arc, time::Duration};
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use skein_common::{NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot};
+use skein_common::{
+    NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot, node::Availability,
+};
 
 pub use crate::storage::volume_backups::BackupSource;
-use crate::storage::{backup_holders::BackupHolders, operations::Operation, volume_backups::VolumeCommand};
+use crate::storage::{
+    backup_holders::BackupHolders, data_locations::VolumeMove, operations::Operation,
+    volume_backups::VolumeCommand,
+};
 
 /// The number of finished backups, restores and copies that are kept.
 const HISTORY: usize = 100;
@@ -62,6 +67,7 @@ pub enum VolumeWork {
         path: String,
     },
     Copy(CopyWork),
+    Move(MoveWork),
     Prune {
         /// `None` = only what copies have left behind, and what exceeds the budget in the cluster.
         service: Option<ServiceId>,
@@ -103,6 +109,23 @@ pub struct CopyWork {
     pub snapshot: String,
 }
 
+/// Moves the volumes of the task's target to the task's node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveWork {
+    pub from: NodeId,
+    pub volumes: Vec<String>,
+    /// The replicas that have or use the volumes. None of them runs during the last pass.
+    pub replicas: Vec<(ServiceId, Slot)>,
+    /// Data that cannot move, such as host paths, may stay behind.
+    pub accepts_change: bool,
+    /// Otherwise the move fails if a replica is running.
+    pub may_stop: bool,
+    /// When the last pass started.
+    pub stopped_at: Timestamp,
+    /// How often the task has returned to its first copy.
+    pub restarts: u32,
+}
+
 /// A task takes a subset of these steps, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TaskStep {
@@ -110,6 +133,8 @@ pub enum TaskStep {
     /// An agent opens the repository and lists the replica's backups. For a restore whose backup is known, it instead
     /// checks that the host paths are vacant.
     Opening,
+    /// A move copies the volumes while they are in use.
+    Copying,
     /// Waits until the replicas have stopped.
     Stopping,
     Saving,
@@ -129,8 +154,8 @@ impl TaskStep {
     /// Whether an agent performs the step.
     #[must_use]
     pub const fn needs_agent(self) -> bool {
-        use TaskStep::{Deleting, Loading, Opening, Saving, Verifying, Writing};
-        matches!(self, Opening | Saving | Writing | Loading | Deleting | Verifying)
+        use TaskStep::{Copying, Deleting, Loading, Opening, Saving, Verifying, Writing};
+        matches!(self, Opening | Copying | Saving | Writing | Loading | Deleting | Verifying)
     }
 
     #[must_use]
@@ -138,6 +163,7 @@ impl TaskStep {
         match self {
             Self::Queued => "queued",
             Self::Opening => "opening",
+            Self::Copying => "copying",
             Self::Stopping => "stopping",
             Self::Saving => "saving",
             Self::Writing => "writing",
@@ -159,6 +185,7 @@ impl VolumeWork {
             Self::Backup { .. } => "backup",
             Self::Restore(_) | Self::Extract { .. } => "restore",
             Self::Copy(_) => "copy",
+            Self::Move(_) => "move",
             Self::Prune { .. } => "prune",
             Self::Verify => "verify",
             Self::Forget { .. } => "forget",
@@ -237,6 +264,14 @@ pub enum VolumeEffect {
     },
     /// Stores a new operation, or the next version of one.
     Operation(Arc<Operation>),
+    /// The replicas switch to the copies of their volumes.
+    Moved(VolumeMove),
+    /// As a user would set it. It has no effect if that would be rejected.
+    Availability {
+        node: NodeId,
+        availability: Availability,
+        within: Option<Duration>,
+    },
 }
 
 /// The active tasks and operations, and a bounded history.

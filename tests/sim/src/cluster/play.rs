@@ -154,6 +154,7 @@ impl SimCluster {
             Action::EnableBackups => self.enable_backups(),
             Action::BackUpAll => self.back_up_all()?,
             Action::RestoreLostNode => self.restore_lost_node()?,
+            Action::DrainWithData(machine) => self.drain_with_data(machine)?,
             Action::RemoveMachine(number) => self.remove_machine(number)?,
             Action::Snapshot { machine, restarts_agent } => self.take_snapshot(machine, restarts_agent)?,
             Action::RevertMachine => self.revert_machine()?,

@@ -28,7 +28,7 @@ impl Action {
             Self::ControlStack(_) => Some(Capability::StackLifecycle),
             Self::Compose(..) => Some(Capability::StorageAdmission),
             Self::EnableBackups => Some(Capability::ImplicitBackups),
-            Self::RestoreLostNode => Some(Capability::Operations),
+            Self::RestoreLostNode | Self::DrainWithData(_) => Some(Capability::Operations),
             Self::Idle { .. } => Some(Capability::VolumeRelease),
             Self::RemoveMachine(_) => Some(Capability::LostDataHolds),
             Self::Snapshot { .. } | Self::Hardship(Hardship { fault: Fault::LostCheckpoint, .. }) => {

@@ -100,8 +100,6 @@ pub async fn wordpress_is_taken_over_moved_and_handed_back() -> Result<()> {
     n2.run("cd blog && echo 2 >site/release && skein compose up -d --force-recreate").await?;
     content.extend(n2, "skein", "cloned").await?;
 
-    n1.run("mkdir /mnt/backup").await?;
-    ManualPage::open("operate/volume-backups.md")?.follow("Choose a backup location", n1).await?;
     rejects(n2, "skein volume move blog --to n3", "skein compose stop").await?;
     follow(&mut page, MOVE, n2).await?;
     follow(&mut page, MOVE, n2).await?;

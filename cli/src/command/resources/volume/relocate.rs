@@ -1,18 +1,25 @@
 //! `skein volume move`.
 
 use clap_complete::ArgValueCompleter;
-use skein_proto::v1::MoveVolumesRequest;
+use skein_proto::v1::{MoveDataRequest, MoveVolumesRequest};
 
 use super::ended_early;
-use crate::{app::App, completion, failure::Failure, terminal::meter::ProgressMeter};
+use crate::{
+    app::App,
+    completion,
+    failure::Failure,
+    legacy::lacks_operations,
+    progress::{WaitArgs, moves, replacements},
+    terminal::meter::ProgressMeter,
+};
 
-/// Move the volumes of a stopped stack or service to another node
+/// Move the volumes of a stack or service to another node
 ///
-/// Services that share the data also move, and all of them then start on that node. The data is transferred through the
-/// backup repository. The original volumes remain until you delete them with skein volume rm.
+/// Services that share the data also move, and all of them then start on that node. After a failure, they continue on
+/// the source. The original volumes remain until you delete them with skein volume rm.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  skein volume move shop --to n3\n  skein volume move shop_db --node n1 --to n3"
+    after_help = "Examples:\n  skein volume move shop --to n3 --live\n  skein volume move shop_db --node n1 --to n3"
 )]
 pub struct MoveArgs {
     /// Stack or service
@@ -27,16 +34,35 @@ pub struct MoveArgs {
     /// Move even though host paths are not copied
     #[arg(long)]
     accept_storage_change: bool,
+    /// Copy while the services run, and stop them only for the last changes; otherwise they must be stopped
+    #[arg(long)]
+    live: bool,
 }
 
 pub async fn run(app: &App, args: MoveArgs) -> Result<(), Failure> {
-    let MoveArgs { target, to, node, accept_storage_change } = args;
-    let request = MoveVolumesRequest {
-        target,
-        to_node: to.clone(),
-        node: node.unwrap_or_default(),
-        accept_storage_change,
-    };
+    let MoveArgs { target, to, node, accept_storage_change, live } = args;
+    let (to_node, node) = (to.clone(), node.unwrap_or_default());
+    let request =
+        MoveDataRequest { target, to_node, node, accept_storage_change, live, ..Default::default() };
+    let before = if live { app.api.instances("", &request.node).await? } else { Vec::new() };
+    match app.api.move_data(request.clone()).await {
+        Err(failure) if lacks_operations(&failure) && !live => return through_repository(app, request).await,
+        started => moves::follow(app, started?).await?,
+    }
+    let is_moved =
+        |name: &str| name.strip_prefix(&request.target).is_some_and(|rest| rest.starts_with(['.', '_']));
+    let before = before.into_iter().filter(|one| is_moved(&one.name)).collect();
+    replacements::wait(app, before, WaitArgs::default().wait_timeout).await?;
+    app.report(&format!("the volumes of {} are now on {to}\n", request.target))?;
+    let start = if live { "check the services" } else { "start the services, check them" };
+    app.terminal.note(&format!("next: {start}, then delete the originals with skein volume rm"));
+    Ok(())
+}
+
+/// For masters and agents before version 0.7.
+async fn through_repository(app: &App, request: MoveDataRequest) -> Result<(), Failure> {
+    let MoveDataRequest { target, to_node: to, node, accept_storage_change, .. } = request;
+    let request = MoveVolumesRequest { target, to_node: to.clone(), node, accept_storage_change };
     let mut responses = app.api.move_volumes(request).await?;
     app.on_interrupt("the move continues in the background; next: skein volume ls".to_owned());
     let mut meter = ProgressMeter::new(&app.terminal);

@@ -179,7 +179,12 @@ pub async fn prepare(
 ) -> Result<Vec<Service>, Failure> {
     let known = apply::adapt(app, stack).await?;
     let follows = args.names.is_empty() && !args.no_recreate && !args.is_for_run;
-    let options = HomeOptions { moves: args.move_home, follows, accepts_change: args.accept_storage_change };
+    let options = HomeOptions {
+        moves: args.move_home,
+        fetches: !dry_run,
+        follows,
+        accepts_change: args.accept_storage_change,
+    };
     let home = Box::pin(transfer::settle_home(app, stack, &known, options)).await?;
     Box::pin(transfer::check_paths(app, stack, &known, args.remove_orphans, args.accept_storage_change))
         .await?;

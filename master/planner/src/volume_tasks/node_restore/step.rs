@@ -32,9 +32,10 @@ impl VolumePlanner {
         &self,
         restore: NodeRestore,
         step: &OperationStep,
+        (service, slot): crate::volume_tasks::ReplicaKey,
         id: VolumeTaskId,
     ) -> Result<StepStart, String> {
-        let (state, (service, slot)) = (&*self.state, step.replica());
+        let state = &*self.state;
         let skip = |reason: String| Ok(StepStart::Skip { reason, effects: Vec::new() });
         let Some(service) = state.service(service).filter(|service| !service.deleting) else {
             return skip("its service was removed".to_owned());

@@ -147,7 +147,8 @@ impl Simulation {
         if serves && !is_loading { Err(Violation::UsedPartialData) } else { Ok(()) }
     }
 
-    pub(super) fn supersede_other_copies(&mut self, node: NodeId) {
+    pub(super) fn supersede_other_copies(&mut self, node: NodeId, is_move: bool) {
+        self.machine(node).volume.iter_mut().filter(|_| is_move).for_each(|data| data.is_stale = false);
         let others = self.machines.iter_mut().filter(|(id, _)| **id != node);
         others.filter_map(|(_, one)| one.volume.as_mut()).for_each(|data| data.is_stale = data.was_used);
     }
@@ -188,6 +189,15 @@ impl Simulation {
                 if is_partial {
                     return failed(false);
                 }
+            }
+            (VolumeWork::Move(work), TaskStep::Writing) => {
+                let source = self.machines.get(&work.from).filter(|one| one.running.is_empty());
+                let Some(data) = source.and_then(|one| one.volume) else { return failed(true) };
+                if data.is_stale {
+                    return Err(Violation::StartedOnStaleData);
+                }
+                // The source stays current until the masters have switched.
+                self.machine(task.node).volume = Some(VolumeData { is_stale: true, ..data });
             }
             (VolumeWork::Prune { service: Some(_) }, _) => {
                 self.repository.drain(..self.repository.len() - 1);

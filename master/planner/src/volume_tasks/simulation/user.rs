@@ -1,14 +1,14 @@
-//! What the simulated user does: deploys, removes, backs up, restores, cancels, and recovers the cluster state.
+//! What the simulated user does: deploys, removes, backs up, restores, moves, cancels, and recovers the cluster state.
 
 use std::time::Duration;
 
 use skein_common::{
-    NodeId, VolumeTaskId,
+    NodeId, OperationId, VolumeTaskId,
     random::SplitMix64,
     service::{BackupMethod, BackupPolicy, NodeLossRestore, ServiceSpec},
 };
 use skein_master_state::{
-    CommandKind,
+    Capability, CommandKind,
     command::{AdoptedInstance, RecoveryCommand},
     storage::volume_tasks::{CopyWork, RestoreWork, VolumeEffect, VolumeWork},
 };
@@ -16,7 +16,11 @@ use skein_master_state::{
 use super::{Checked, Machine, Safeguard, Simulation, Violation};
 use crate::{
     testing::{self, Cluster},
-    volume_tasks::tests::{SLOT, set_location, with_volumes},
+    volume_move::MoveRequest,
+    volume_tasks::{
+        moves::requests::OperationKey,
+        tests::{SLOT, set_location, with_volumes},
+    },
 };
 
 pub fn set_up(cluster: &mut Cluster, random: &mut SplitMix64) -> ServiceSpec {
@@ -49,7 +53,7 @@ impl Simulation {
             return Ok(());
         };
         let origin = state.volumes().data_node(service, SLOT).unwrap_or(node);
-        match self.random.below(14) {
+        match self.random.below(17) {
             0 | 1 => self.restore(node)?,
             2 | 3 => self.restore(origin)?,
             choice @ 4..=6 => {
@@ -66,6 +70,13 @@ impl Simulation {
                 next.map_or(Ok(()), |next| self.commit(next))?;
             }
             9 => self.accept_data()?,
+            14.. if state.supports(Capability::Operations) => {
+                let key = OperationKey { id: OperationId::from_random(self.cluster.bits()), fingerprint: 0 };
+                let request = MoveRequest { target: "db", from: None, to: node, accepts_change: false };
+                if let Ok(operation) = self.planner().plan_data_move(key, request, true) {
+                    self.commit(self.planner().start_operation(operation))?;
+                }
+            }
             // Masters of version 0.2 do not track volumes.
             _ if !self.replicates() => {}
             10 => drop(self.cluster.accept(CommandKind::DeleteService { id: service, expected: None })),

@@ -28,6 +28,7 @@ use crate::{
     },
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     state::{ClusterState, volumes},
+    storage::operations::OperationKind,
 };
 
 pub(in crate::apply) fn register(
@@ -176,6 +177,10 @@ pub(in crate::apply) fn update(
     if let Some(availability) = availability {
         if availability == Availability::Active {
             pool_nodes::check_activation(step.state, id)?;
+            step.state.volume_tasks.cancel_operations(|operation| {
+                (operation.kind == OperationKind::DrainNode(id))
+                    .then(|| format!("{} was activated", operation.target))
+            });
         }
         node.availability = availability;
         let within = drain_within.filter(|_| availability == Availability::Drained);

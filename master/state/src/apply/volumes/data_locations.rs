@@ -77,22 +77,29 @@ fn adopt(state: &mut ClusterState, found: &FoundData) {
     }
 }
 
+impl VolumeMove {
+    /// Whether the copies still have every write.
+    #[must_use]
+    pub fn is_unused(&self, state: &ClusterState) -> bool {
+        let is_moved =
+            |record: &DataRecord| record.node == self.from && self.volumes.contains(&record.source);
+        let is_unchanged = |&(id, _): &_| {
+            state.service(id).is_some_and(|one| !one.deleting && one.modified_revision <= self.revision)
+        };
+        // No spec names an anonymous volume, and a container can write to it before its first report.
+        let is_placed = |&(id, slot): &_| {
+            state.instances_in(id, slot).any(|one| one.node == Some(self.from) && one.occupies().is_some())
+        };
+        state.node(self.to).is_some()
+            && !(state.supports(Capability::AnonymousVolumeMoves) && self.replicas.iter().any(is_placed))
+            && self.replicas.iter().all(is_unchanged)
+            && state.volumes().instance_using(self.from, &self.volumes).is_none()
+            && !state.volumes().all_data().any(|(_, record)| is_moved(record) && record.used_at > self.time)
+    }
+}
+
 fn check_unused(state: &ClusterState, change: &VolumeMove) -> Result<(), Rejection> {
-    let is_moved =
-        |record: &DataRecord| record.node == change.from && change.volumes.contains(&record.source);
-    let is_unchanged = |&(id, _): &_| {
-        state.service(id).is_some_and(|one| !one.deleting && one.modified_revision <= change.revision)
-    };
-    // No spec names an anonymous volume, and a container can write to it before its first report.
-    let is_placed = |&(id, slot): &_| {
-        state.instances_in(id, slot).any(|one| one.node == Some(change.from) && one.occupies().is_some())
-    };
-    let is_safe = state.node(change.to).is_some()
-        && !(state.supports(Capability::AnonymousVolumeMoves) && change.replicas.iter().any(is_placed))
-        && change.replicas.iter().all(is_unchanged)
-        && state.volumes().instance_using(change.from, &change.volumes).is_none()
-        && !state.volumes().all_data().any(|(_, record)| is_moved(record) && record.used_at > change.time);
-    if is_safe {
+    if change.is_unused(state) {
         return Ok(());
     }
     let node = state.node_name(change.from);

@@ -93,7 +93,7 @@ fn hold(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, node: NodeId
     };
     let mut known = step.state.volumes().backups_of(service.id, slot);
     // A restore to another node continues, and holds the replica if it fails.
-    if !known.hold().is_some_and(|cause| cause.is_under_way() && *cause != StopCause::Backup) {
+    if !known.hold().is_some_and(|cause| cause.is_under_way() && matches!(cause, StopCause::Restore { .. })) {
         known.stopped_for =
             Some(StopCause::Restore { backup: String::new(), volumes, node, lost: None, problem });
     }

@@ -95,6 +95,10 @@ fn follow(
             }
             ReplicaBackups { incomplete: !problem.is_empty(), unread: None, ..known }
         }
+        VolumeChange::CopyAbandoned { node } => ReplicaBackups {
+            former_copies: known.former_copies.into_iter().chain([*node]).collect(),
+            ..known
+        },
         VolumeChange::FormerCopyDeleted { node } => {
             let former_copies = known.former_copies.into_iter().filter(|copy| copy != node).collect();
             ReplicaBackups { former_copies, ..known }
@@ -201,6 +205,7 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
     let why = match cause {
         StopCause::Backup => "its volumes are backed up",
         StopCause::Restore { .. } => "its volumes are restored",
+        StopCause::Move { .. } => "its volumes move to another node",
     };
     if let StopCause::Restore { node, lost: Some(lost), .. } = cause {
         let name = step.state.slot_name(service, slot);
@@ -215,7 +220,12 @@ fn stop(step: &mut ApplyContext<'_>, service: &Service, slot: Slot, cause: &Stop
     let has_completed = |one: &Instance| {
         step.state.supports(Capability::RunOnce) && one.observed.progress.phase == InstancePhase::Stopped
     };
-    let running: Vec<_> = running.filter(|one| !has_completed(one)).map(|instance| instance.id).collect();
+    // A move has no reason to run anything again, so it waits for jobs and leaves failed commands alone.
+    let is_spared = |one: &Instance| {
+        matches!(cause, StopCause::Move { .. }) && (service.spec.mode.is_job() || one.occupies().is_none())
+    };
+    let running: Vec<_> =
+        running.filter(|one| !has_completed(one) && !is_spared(one)).map(|instance| instance.id).collect();
     if step.state.supports(Capability::RunOnce)
         && service.purpose == Some(RunPurpose::OneOff)
         && !running.is_empty()

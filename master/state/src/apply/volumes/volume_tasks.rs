@@ -11,14 +11,15 @@ use skein_common::{
     node::{Liveness, Node},
 };
 
-use super::volume_backups;
+use super::{data_locations, volume_backups};
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, precondition},
+    apply::{ApplyCommandResult, ApplyContext, machines::node, precondition},
     capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
     state::{ClusterSettings, DataRecord, VolumeRecord},
     storage::{
         backup_holders::BackupHolders,
+        data_locations::DataCommand,
         volume_backups::ReplicaBackups,
         volume_tasks::{RestoreWork, TaskStep, VolumeEffect, VolumeTask, VolumeUpdate, VolumeWork},
     },
@@ -79,6 +80,14 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
         }
         VolumeEffect::Replicated(holders) => set_holders(step, holders.clone()),
         VolumeEffect::VolumeDeleted { node, volume } => step.state.forget_volume(*node, volume),
+        VolumeEffect::Moved(moved) => {
+            step.state.forget_origins(moved.to, &moved.volumes);
+            data_locations::apply(step, &DataCommand::Move(moved.clone()))?;
+        }
+        VolumeEffect::Availability { node: id, availability, within } => {
+            // The other effects release replicas, which must not depend on this one.
+            let _rejected = node::update(step, *id, None, Some(*availability), None, *within);
+        }
         VolumeEffect::Operation(operation) => {
             step.state.volume_tasks.put_operation(operation.clone());
             // The node may have returned after the operation was planned.

@@ -245,11 +245,22 @@ impl<'a> VolumeIndex<'a> {
     /// An instance whose container may have one of these volumes open.
     #[must_use]
     pub fn instance_using(self, node: NodeId, volumes: &[String]) -> Option<&'a Instance> {
-        self.state.instances_on(node).map(AsRef::as_ref).filter(|one| one.occupies().is_some()).find(|one| {
-            self.state.names_of(one).is_some_and(|names| {
-                names.spec.container.mounts.iter().any(|mount| volumes.contains(&names.fill(&mount.source)))
-            })
-        })
+        self.instances_using(node, volumes).next()
+    }
+
+    pub fn instances_using(self, node: NodeId, volumes: &[String]) -> impl Iterator<Item = &'a Instance> {
+        self.state.instances_on(node).map(AsRef::as_ref).filter(|one| one.occupies().is_some()).filter(
+            move |one| {
+                self.state.names_of(one).is_some_and(|names| {
+                    names
+                        .spec
+                        .container
+                        .mounts
+                        .iter()
+                        .any(|mount| volumes.contains(&names.fill(&mount.source)))
+                })
+            },
+        )
     }
 
     /// The latest data that a new instance of this generation would find again on its node.

@@ -44,7 +44,7 @@ fn resuming(state: &ClusterState, node: NodeId) -> impl Iterator<Item = (Slot, &
     state.volumes().stopped_slots().filter_map(move |(id, slot, cause)| {
         let target = match cause {
             StopCause::Backup => state.volumes().data_node(id, slot)?,
-            StopCause::Restore { node, .. } => *node,
+            StopCause::Restore { node, .. } | StopCause::Move { node } => *node,
         };
         let has_left = state.instances_in(id, slot).all(|one| one.occupies() != Some(node));
         let service = state.service(id).filter(|one| !one.is_stopped())?;

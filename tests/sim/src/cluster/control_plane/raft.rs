@@ -117,6 +117,7 @@ impl SimCluster {
             self.record_removals(&command, &applied);
             if applied.outcome.is_ok() {
                 self.check_node_restores(&command);
+                self.record_moves(&command);
             }
             self.check_stack(&before, &command);
             self.check_project(&before, &command, &applied);

@@ -3,7 +3,7 @@
 //! Invariant: the master's loop (`skein_master_leader::volumes`) makes the decisions. The planner's tests cover failures
 //! of the repository, dumps and retention.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use skein_common::access::Caller;
 use skein_common::{NodeId, OperationId, ServiceId, VolumeTaskId, instance::Slot, service::BackupMethod};
@@ -34,6 +34,10 @@ const FIRST: Slot = Slot::Number(1);
 #[derive(Debug, Default)]
 pub struct VolumeDriver {
     requests: Vec<(VolumeWork, NodeId)>,
+    /// The nodes that the user drains with their data.
+    pub(super) drains: Vec<NodeId>,
+    /// The moves that are between their two passes.
+    pub(super) streams: BTreeSet<VolumeTaskId>,
     tasks: VolumeLoop<()>,
     is_committing: bool,
     pub(super) turns: Option<BackupTurns>,
@@ -178,6 +182,9 @@ impl SimCluster {
                 let backups: Vec<_> = self.repository.iter().map(|(backup, _)| backup.clone()).collect();
                 super::operations::start(&planner, OperationId::from_random(id.get()), node, &backups)
             })
+            .or_else(|| {
+                super::moves::start(&planner, OperationId::from_random(id.get()), driver.drains.pop()?)
+            })
             .or_else(|| failed.find_map(|(service, slot, _)| planner.accept_data((service, slot)).ok()));
         driver.is_committing = next.is_some();
         next
@@ -217,6 +224,8 @@ impl SimCluster {
         let node = self.nodes.iter().position(|node| node.id == task.node && node.is_connected());
         let result = if task.work == VolumeWork::Replicate {
             self.replicate()
+        } else if let VolumeWork::Move(work) = &task.work {
+            self.perform_move((master, epoch), task, work)
         } else {
             node.map(|node| match self.perform_volume_step(node, task) {
                 Some(()) => {

@@ -81,6 +81,14 @@ impl DataLedger {
         self.rewound.insert((node, volume.to_owned()), (Excuse::Requested, BTreeSet::new()));
     }
 
+    /// Every row must be found on the other node.
+    pub fn record_move(&mut self, from: usize, to: usize, volume: &str) {
+        let moved = self.latest.values_mut().filter(|one| one.node == from && one.directory.name == volume);
+        moved.for_each(|one| one.node = to);
+        let users = self.used.iter_mut().filter(|((_, name), node)| name == volume && **node == from);
+        users.for_each(|(_, node)| *node = to);
+    }
+
     fn give_up(&mut self, excuse: Excuse, matches: impl Fn(&WrittenRow) -> bool) {
         self.latest.values_mut().filter(|one| matches(one)).for_each(|one| one.given_up = Some(excuse));
     }

@@ -37,7 +37,7 @@ pub(super) fn start(
     let request = NodeRestoreRequest { id, fingerprint: 0, node, to: None, at: None, from_cluster: "" };
     let operation = planner.plan_node_restore(&request, backups).ok()?;
     let saved = operation.steps.iter().filter(|step| step.backup().is_some());
-    let slots: BTreeSet<_> = saved.map(|step| step.replica().1).collect();
+    let slots: BTreeSet<_> = saved.filter_map(|step| Some(step.replica()?.1)).collect();
     (slots == BTreeSet::from([Slot::Number(1)])).then(|| planner.start_operation(operation))
 }
 

@@ -1,0 +1,127 @@
+//! Relays the stream of a move from its source to its destination.
+//!
+//! Invariant: both agents keep their state only while their streams are open. The streams stay open between the two
+//! passes, and close when the task no longer needs them, or when this master loses leadership.
+//!
+//! See `volume_tasks::moves` in `master/planner` for the steps.
+
+use skein_common::NodeId;
+use skein_master_state::{
+    AgentCapability,
+    storage::volume_tasks::{MoveWork, TaskStep, VolumeTask},
+};
+use skein_proto::v1::{self, volume_task::Task};
+
+use super::{
+    LeaderVolumes, VolumeError,
+    agent_task::{AgentTask, OnProgress},
+    locations::home_volumes,
+};
+
+/// The open tasks of both agents.
+#[derive(Debug)]
+pub(super) struct MoveStreams {
+    source: AgentTask,
+    destination: AgentTask,
+}
+
+impl LeaderVolumes {
+    /// Waits until the node is connected, and checks that its agent can take part in a move.
+    pub async fn check_mover(&self, node: NodeId) -> Result<(), VolumeError> {
+        self.reach(&[node]).await?;
+        let session = self.streams.sessions.of(node);
+        if session.is_some_and(|session| !session.capabilities.supports(AgentCapability::VolumeMoves)) {
+            return Err(VolumeError::NoMoves { node: self.store.snapshot().node_name(node) });
+        }
+        Ok(())
+    }
+
+    pub(super) async fn perform_move(
+        &self,
+        task: &VolumeTask,
+        work: &MoveWork,
+        on_progress: OnProgress<'_>,
+    ) -> Result<v1::VolumeTaskResult, VolumeError> {
+        let parked = self.moves.lock().remove(&task.id);
+        if task.step == TaskStep::Copying {
+            drop(parked);
+            self.pull_images(task, work).await?;
+        } else if let Some(mut streams) = parked {
+            streams.source.send(v1::ServeVolumeTaskResponse { stopped: true, ..Default::default() }).await;
+            return streams.relay(on_progress).await;
+        }
+        // With the user's consent, a service that has only host paths moves without them.
+        if work.volumes.is_empty() {
+            return Ok(v1::VolumeTaskResult::default());
+        } else if task.step != TaskStep::Copying {
+            return Err(VolumeError::Lost { node: self.store.snapshot().node_name(work.from) });
+        }
+        let (volumes, replaces) = (work.volumes.clone(), self.planner().replaces_stale_copy(task, work));
+        let receive = Task::ReceiveVolumes(v1::ReceiveVolumes { volumes: volumes.clone(), replaces });
+        let destination = self.open_end(task.node, receive).await?;
+        let source = self.open_end(work.from, Task::SendVolumes(v1::SendVolumes { volumes })).await?;
+        let mut streams = MoveStreams { source, destination };
+        let caught_up = streams.relay(on_progress).await?;
+        self.moves.lock().insert(task.id, streams);
+        Ok(caught_up)
+    }
+
+    /// Otherwise the outage would include the pulls, and a missing image would prolong it indefinitely.
+    async fn pull_images(&self, task: &VolumeTask, work: &MoveWork) -> Result<(), VolumeError> {
+        let planner = self.planner();
+        let mut wanted: Vec<_> =
+            work.replicas.iter().filter(|one| planner.is_wanted(**one)).map(|(id, _)| *id).collect();
+        wanted.dedup();
+        self.check_mover(task.node).await?;
+        for service in wanted.into_iter().filter_map(|id| planner.state.service(id)) {
+            self.holders.images.pull_with_retries(task.node, &service.spec.container).await.map_err(
+                |error| {
+                    VolumeError::Rejected(format!(
+                        "{} could not start on the new node: {error}",
+                        service.spec.name
+                    ))
+                },
+            )?;
+        }
+        Ok(())
+    }
+
+    async fn open_end(&self, node: NodeId, task: Task) -> Result<AgentTask, VolumeError> {
+        self.check_mover(node).await?;
+        let state = self.store.snapshot();
+        let task = v1::VolumeTask { repository: None, task: Some(task), homes: home_volumes(&state, node) };
+        self.streams.assign(node, &state.node_name(node), task).await
+    }
+}
+
+impl MoveStreams {
+    /// Returns when the destination has caught up, or has completed its copy.
+    async fn relay(&mut self, on_progress: OnProgress<'_>) -> Result<v1::VolumeTaskResult, VolumeError> {
+        let Self { source, destination } = self;
+        let orders = destination.orders.clone();
+        let forward = async {
+            loop {
+                let v1::ServeVolumeTaskRequest { data, progress, result, .. } = source.next().await?;
+                progress.into_iter().for_each(on_progress);
+                if result.is_some() {
+                    return std::future::pending().await;
+                } else if !data.is_empty() {
+                    // The other half detects a destination that has failed or hangs.
+                    let _ = orders.send(Ok(v1::ServeVolumeTaskResponse { data, ..Default::default() })).await;
+                }
+            }
+        };
+        let written = async {
+            loop {
+                let message = destination.next().await?;
+                if message.caught_up || message.result.is_some() {
+                    return Ok(message.result.unwrap_or_default());
+                }
+            }
+        };
+        tokio::select! {
+            failed = forward => failed,
+            done = written => done,
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Drains a node with its data while the leader, the source or the destination fails.
+
+use std::collections::BTreeSet;
+
+use skein_sim::{Action, NodeAction, SimCluster, Step, StoredStory};
+
+use super::passed;
+
+/// Two services have their volumes on the first machine, and only the second one can take them.
+const SITE: &str = r#"{"seed":1,"nodes":3,"reaches":[]}
+[{"Node":[1,"Drain"]},5]
+[{"Node":[2,"Drain"]},5]
+[{"Deploy":{"name":"db","replicas":1,"storage":"OwnVolume","route":false,"reservation":false,"probe":false,"stops_for_backups":false}},5]
+[{"Deploy":{"name":"wiki","replicas":1,"storage":"OwnVolume","route":false,"reservation":false,"probe":false,"stops_for_backups":false}},60]
+[{"Node":[1,"Activate"]},5]"#;
+
+/// Returns how often the moves have entered each of these steps.
+fn drain<const N: usize>(seconds: u64, then: Option<Action>, steps: [&str; N]) -> [u64; N] {
+    let mut story = SITE.parse::<StoredStory>().unwrap().story;
+    story.steps.push(Step { action: Action::DrainWithData(0), pause: seconds });
+    story.steps.extend(then.map(|action| Step { action, pause: 60 }));
+    let outcome = SimCluster::play(&story);
+    let counts = steps.map(|step| outcome.happened.get(format!("Move{step}").as_str()).copied().unwrap_or(0));
+    passed(outcome);
+    counts
+}
+
+#[test]
+fn a_drain_moves_the_data_of_each_service() {
+    assert_eq!(drain(60, None, ["Stopping", "Succeeded", "Failed"]), [2, 2, 0]);
+}
+
+#[test]
+fn a_move_survives_the_loss_of_the_leader_in_any_step() {
+    let stops: BTreeSet<_> = (1..12)
+        .step_by(2)
+        .map(|proposals| {
+            let [stops, moves] =
+                drain(2, Some(Action::CrashLeaderAfter(proposals)), ["Stopping", "Succeeded"]);
+            assert_eq!(moves, 2, "{proposals}");
+            stops
+        })
+        .collect();
+    assert!(stops.contains(&3), "no last pass was interrupted: {stops:?}");
+}
+
+#[test]
+fn the_data_stays_on_the_source_if_either_machine_fails() {
+    for machine in [0, 1] {
+        let outage = Action::Node(machine, NodeAction::PowerOff { seconds: 50 });
+        let outcomes = (2..11).step_by(2).map(|seconds| drain(seconds, Some(outage), ["Failed"]));
+        assert!(outcomes.flatten().sum::<u64>() > 0, "no move was interrupted on machine {machine}");
+    }
+}
