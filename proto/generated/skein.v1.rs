@@ -21451,6 +21451,9 @@ pub struct DrainNodeRequest {
     /// Return a preview, and change nothing. It does not check the destinations' disk space or images.
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
+    /// Names or IDs of nodes that must not receive data, such as those that will be drained next.
+    #[prost(string, repeated, tag = "7")]
+    pub avoid_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -60,7 +60,7 @@ pub async fn settle_home(
     }
     let mut settled = SettledHome::find(app, stack, known, options.moves).await?;
     if options.moves {
-        if options.fetches && settled.fetch_data(app, stack, options.accepts_change).await? {
+        if options.fetches && settled.fetch_data(app, stack, known, options.accepts_change).await? {
             settled = SettledHome::find(app, stack, known, true).await?;
         }
         settled.check_move(stack, known)?;

@@ -109,7 +109,7 @@ mod tests {
             |spec| spec.update.order = UpdateOrder::StopFirst,
             |spec| spec.ports.clear(),
             |spec| spec.ports[0].publish = PortPublishing::Host { port: 80 },
-            |spec| spec.networking.host = true,
+            |spec| (spec.networking.routed, spec.networking.host) = (true, true),
             |spec| spec.container.change_options(|options| options.network_of = "vpn".to_owned()),
         ];
         for obstacle in obstacles {

@@ -165,7 +165,12 @@ fn replica_nodes<'a>(
         && (service.spec.data_mounts().next().is_some()
             || (service.owner.is_none() && moves_anonymous(state, to)));
     slots.into_iter().filter(move |_| has_data).filter_map(|slot| {
-        Some(((service.id, slot), state.volumes().locate(service.id, slot, LocationQuery::LastUsed)?.node))
+        // A pin outlives the last named volume, and then says nothing about the other data.
+        let node = match service.spec.has_local_volumes() {
+            true => state.volumes().locate(service.id, slot, LocationQuery::LastUsed)?.node,
+            false => state.volumes().latest_data(service, service.generation, slot)?.node,
+        };
+        Some(((service.id, slot), node))
     })
 }
 

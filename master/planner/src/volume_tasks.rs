@@ -285,6 +285,7 @@ impl VolumePlanner {
             let reason = match other.work {
                 VolumeWork::Backup { .. } => "a restore replaces its data",
                 VolumeWork::Prune { .. } | VolumeWork::Forget { .. } => "a restore needs the repository",
+                VolumeWork::Move(_) if other.step == TaskStep::Copying => "a restore needs its destination",
                 _ => return None,
             };
             return self.cancel(other.id, reason).filter(|_| is_restore(task));

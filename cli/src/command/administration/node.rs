@@ -244,9 +244,9 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
         // The drain itself reports a node that cannot be read.
         moved.extend(app.api.instances("", node).await.unwrap_or_default());
     }
-    let plain = &NodesArgs { nodes: move_data(app, args, within).await? };
+    let requests = plan_moves(app, args, within).await?;
     for node in &args.nodes.nodes {
-        if plain.nodes.contains(node) {
+        if requests.iter().all(|request| request.node != *node) {
             warn_of_data_left_behind(app, node).await;
         }
         if args.traffic {
@@ -258,22 +258,40 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
             leaving::wait(app, node, args.wait.wait_timeout).await?;
         }
     }
+    let mut nodes = args.nodes.nodes.clone();
+    for request in requests {
+        let (node, operation) = (request.node.clone(), app.api.drain_node(request).await?);
+        if args.wait.detach {
+            app.print_done(
+                &operation,
+                &format!("{node} is drained once operation {} has moved its data", operation.id),
+            )?;
+            nodes.retain(|other| *other != node);
+        } else {
+            moves::follow(app, operation).await?;
+            warn_of_data_left_behind(app, &node).await;
+        }
+    }
     let started = Instant::now();
-    let drained = set(app, plain, Availability::Drained, within, "draining").await?;
+    let drained = set(app, &NodesArgs { nodes }, Availability::Drained, within, "draining").await?;
     progress::wait(app, drained, &args.wait).await?;
     replacements::wait(app, moved, args.wait.wait_timeout.saturating_sub(started.elapsed())).await
 }
 
-/// Moves the data that must leave before the drain. Returns the nodes that the masters will not drain on their own.
-async fn move_data(app: &App, args: &DrainArgs, within: Option<Duration>) -> Result<Vec<String>, Failure> {
-    let (mut plain, mut requests) = (args.nodes.nodes.clone(), Vec::new());
-    // If the data of one node cannot move, nothing is stopped on any of them.
+/// The requests for the nodes whose data must move first. If that of one cannot, nothing is stopped on any of them.
+async fn plan_moves(
+    app: &App,
+    args: &DrainArgs,
+    within: Option<Duration>,
+) -> Result<Vec<DrainNodeRequest>, Failure> {
+    let mut requests = Vec::new();
     for node in args.nodes.nodes.iter().filter(|_| within != Some(Duration::ZERO)) {
         let request = DrainNodeRequest {
             node: node.clone(),
             move_data: args.move_data,
             accept_storage_change: args.accept_storage_change,
             drain_within: within.map(duration_to_wire),
+            avoid_nodes: args.nodes.nodes.clone(),
             ..Default::default()
         };
         match app.api.drain_node(DrainNodeRequest { validate_only: true, ..request.clone() }).await {
@@ -283,19 +301,7 @@ async fn move_data(app: &App, args: &DrainArgs, within: Option<Duration>) -> Res
             Err(failure) => return Err(failure),
         }
     }
-    for request in requests {
-        let (node, operation) = (request.node.clone(), app.api.drain_node(request).await?);
-        if args.wait.detach {
-            app.print_done(
-                &operation,
-                &format!("{node} is drained once operation {} has moved its data", operation.id),
-            )?;
-            plain.retain(|other| *other != node);
-        } else {
-            moves::follow(app, operation).await?;
-        }
-    }
-    Ok(plain)
+    Ok(requests)
 }
 
 fn is_obstacle(failure: &Failure) -> bool {

@@ -72,6 +72,7 @@ impl SettledHome {
         &self,
         app: &App,
         stack: &Stack,
+        known: &[Service],
         accepts_change: bool,
     ) -> Result<bool, Failure> {
         // The import needs root, and a move that it cannot follow would be in vain.
@@ -89,6 +90,7 @@ impl SettledHome {
             if app.api.node(&node).await?.liveness() != Liveness::Ready {
                 continue;
             }
+            self.check(stack, known, true)?;
             let request = MoveDataRequest {
                 target: stack.name.clone(),
                 to_node: home.node.clone(),
@@ -108,6 +110,10 @@ impl SettledHome {
 
     /// All services must switch together, and no data may stay behind.
     pub(super) fn check_move(&self, stack: &Stack, known: &[Service]) -> Result<(), Failure> {
+        self.check(stack, known, false)
+    }
+
+    fn check(&self, stack: &Stack, known: &[Service], will_fetch: bool) -> Result<(), Failure> {
         let Some(home) = &self.here else {
             let obstacle = Some(self.facts.cluster.obstacle.as_str()).filter(|text| !text.is_empty());
             return Err(refusal(
@@ -127,6 +133,7 @@ impl SettledHome {
                 continue;
             }
             let (problem, next) = match how {
+                _ if !location.node.is_empty() && !location.is_local && will_fetch => continue,
                 _ if !location.node.is_empty() && !location.is_local => (
                     format!("the data of {key} is on {}", location.node),
                     format!(

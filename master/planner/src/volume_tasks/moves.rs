@@ -36,6 +36,7 @@ impl VolumePlanner {
             Err(reason) => return Some(self.abort(task, TaskStep::Failed, &reason, false)),
         };
         if current.volumes != work.volumes {
+            let work = &MoveWork { volumes: current.volumes, ..work.clone() };
             return Some(self.restart_move(task, work, "its services have changed their volumes"));
         }
         if task.step == TaskStep::Writing {

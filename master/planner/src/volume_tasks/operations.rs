@@ -76,7 +76,7 @@ impl VolumePlanner {
                 self.start_restore_step(restore, step, (*service, *slot), id)
             }
             (StepWork::Restore { .. }, _) => Err("the operation does not restore a node".to_owned()),
-            (StepWork::Move(work), _) => self.start_move_step(&step.target, *work, id),
+            (StepWork::Move(work), _) => self.start_move_step(&step.target, work, id),
             (StepWork::Drain(drain), _) => self.start_drain_step(*drain),
         };
         match start {

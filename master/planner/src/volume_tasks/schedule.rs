@@ -115,12 +115,18 @@ impl VolumePlanner {
     }
 
     fn due_backup(&self) -> Option<(VolumeWork, NodeId)> {
-        let busy = || self.tasks.active().filter(|task| !task.work.is_maintenance());
+        // A move can take hours, and delays only the backups of its own replicas.
+        let (moves, others): (Vec<_>, Vec<_>) =
+            self.tasks.active().partition(|task| matches!(task.work, VolumeWork::Move(_)));
+        let moving: Vec<_> = moves.into_iter().flat_map(|task| self.replicas_of(task)).collect();
+        let busy = || others.iter().filter(|task| !task.work.is_maintenance());
         if busy().count() >= SCHEDULED_BACKUPS {
             return None;
         }
         let is_free = |node| self.agents.contains_key(&node) && busy().all(|task| task.node != node);
-        let due = due(&self.state, self.now).into_iter().find(|due| is_free(due.node))?;
+        let due = due(&self.state, self.now)
+            .into_iter()
+            .find(|due| is_free(due.node) && !moving.contains(&(due.service, due.slot)))?;
         Some((VolumeWork::Backup { service: due.service, slot: due.slot, fresh_start: false }, due.node))
     }
 

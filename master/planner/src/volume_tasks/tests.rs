@@ -3,6 +3,7 @@
 mod holders;
 mod implicit_policy;
 mod lost_nodes;
+mod moves;
 mod origins;
 mod uncovered_data;
 

@@ -51,11 +51,17 @@ pub(super) async fn drain_node(
     let within = wire.drain_within.map(|within| duration_from_wire("drain_within", within)).transpose();
     let within = within.map_err(|_| invalid("drain_within", "is not a valid duration"))?;
     let drain = NodeDrain { node: read::node(state, &wire.node)?.id, moves_all: wire.move_data, within };
+    let avoid = wire.avoid_nodes.iter().map(|name| read::node(state, name).map(|node| node.id));
+    let avoid = avoid.collect::<Result<Vec<_>, _>>()?;
     current_call::record_changed_object(|| format!("node {}", state.node_name(drain.node)));
-    let key =
-        key(state, &wire.request_id, wire.validate_only, &("drain", drain, wire.accept_storage_change))?;
+    let key = key(
+        state,
+        &wire.request_id,
+        wire.validate_only,
+        &("drain", drain, &avoid, wire.accept_storage_change),
+    )?;
     start(volumes, key, wire.validate_only, |planner| {
-        planner.plan_drain(key, drain, wire.accept_storage_change)
+        planner.plan_drain(key, drain, wire.accept_storage_change, &avoid)
     })
     .await
 }

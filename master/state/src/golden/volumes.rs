@@ -227,7 +227,13 @@ fn moves_load() {
         problem: String::new(),
     };
     let works = [
-        StepWork::Move(DataMove { from: node, to: Some(node), accepts_change: true, may_stop: true }),
+        StepWork::Move(DataMove {
+            from: node,
+            to: Some(node),
+            avoid: vec![node],
+            accepts_change: true,
+            may_stop: true,
+        }),
         StepWork::Drain(NodeDrain { node, moves_all: true, within }),
     ];
     let changes =
@@ -246,12 +252,13 @@ fn moves_load() {
         VolumeEffect::Availability { node, availability: skein_common::node::Availability::Drained, within },
     ]);
     let kind = CommandKind::VolumeTask(VolumeUpdate { sequence: 1, task: Some(task.into()), effects });
-    let expected = (
-        vec![Command::by(Actor::User, kind)],
-        works,
-        [OperationKind::MoveData, OperationKind::DrainNode(node)],
-    );
-    assert_eq!(required_level(&expected.0[0]), FeatureLevel::SEVENTH);
-    let bytes = golden("moves", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    let abandon = VolumeCommand { service, slot, change: VolumeChange::CopyAbandoned { node } };
+    let expected =
+        Vec::from([kind, CommandKind::Volumes(abandon)].map(|kind| Command::by(Actor::User, kind)));
+    assert_eq!(required_level(&expected[0]), FeatureLevel::SEVENTH);
+    let bytes = golden("move_commands", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
+    let expected = (works, [OperationKind::MoveData, OperationKind::DrainNode(node)]);
+    let bytes = golden("move_steps", 1, &skein_msgpack::to_vec(&expected).expect("encodes"));
     assert_eq!(skein_msgpack::from_slice(&bytes).ok(), Some(expected));
 }

@@ -75,11 +75,13 @@ pub enum StepWork {
 }
 
 /// Moves the data that the step's target has on one node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataMove {
     pub from: NodeId,
     /// `None` = chosen when the step starts.
     pub to: Option<NodeId>,
+    /// The nodes that are not chosen, because the user is about to drain them.
+    pub avoid: Vec<NodeId>,
     pub accepts_change: bool,
     pub may_stop: bool,
 }

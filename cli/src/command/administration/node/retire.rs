@@ -25,7 +25,7 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// Remove a healthy server from the cluster, after moving everything off it
 ///
-/// Moves its data while the services run, takes it out of external load balancers, drains it, waits until other nodes
+/// Takes it out of external load balancers, moves its data while the services run, drains it, waits until other nodes
 /// have its backups and images, and removes its node and its master. The original volumes stay on its disk. If the
 /// command is interrupted, run it again.
 #[derive(Debug, clap::Args)]
@@ -40,6 +40,9 @@ pub struct RetireArgs {
     /// Show the plan, and change nothing
     #[arg(long)]
     pub dry_run: bool,
+    /// Move services even though their host paths are not copied
+    #[arg(long)]
+    pub accept_storage_change: bool,
     /// Do not prompt for confirmation
     #[arg(long, short)]
     pub yes: bool,
@@ -54,17 +57,25 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
     let master = master_of(&node, &members);
     check(&node, master, &members)
         .map_err(|problem| Failure::Failed(format!("cannot retire {own}: {problem}")))?;
-    let request = DrainNodeRequest { node: node.id.clone(), move_data: true, ..Default::default() };
+    let request = DrainNodeRequest {
+        node: node.id.clone(),
+        move_data: true,
+        accept_storage_change: args.accept_storage_change,
+        ..Default::default()
+    };
     let preview = app.api.drain_node(DrainNodeRequest { validate_only: true, ..request.clone() }).await?;
-    let mut plan: Vec<_> = moves::moves(&preview)
-        .map(|step| format!("move the data of {} to {}, with a short stop", step.target, step.node))
-        .collect();
-    plan.push(format!("take {own} out of load balancers, and move its other instances"));
+    let mut plan = vec![format!("take {own} out of load balancers")];
+    plan.extend(
+        moves::moves(&preview)
+            .map(|step| format!("move the data of {} to {}, with a short stop", step.target, step.node)),
+    );
+    plan.push("move its other instances".to_owned());
     plan.extend(node.holds_backups.then(|| "copy its backups to another node".to_owned()));
     plan.push(format!("remove the node {own}"));
-    plan.extend(
-        master.map(|master| format!("remove the master {}, which leaves {}", master.name, members.len() - 1)),
-    );
+    plan.push(match master {
+        Some(master) => format!("remove the master {}, which leaves {}", master.name, members.len() - 1),
+        None => format!("keep all masters, because none has the name or address of {own}"),
+    });
     app.report(
         &plan.iter().zip(1..).map(|(step, number)| format!("{number}. {step}\n")).collect::<String>(),
     )?;
@@ -75,25 +86,25 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
         return Err(Failure::Failed("nothing was changed".to_owned()));
     }
     let before = app.api.instances("", &node.id).await?;
-    // The node keeps serving its ports until its data has moved, which may fail.
-    moves::follow(app, app.api.drain_node(request).await?).await?;
-    app.on_interrupt(format!("{own} is drained, but not removed; next: skein node retire {own}"));
     app.api.leave_traffic(&node.id).await?;
+    leaving::wait(app, own, limit).await?;
+    moves::follow(app, app.api.drain_node(request).await?).await.inspect_err(|_| {
+        app.terminal.print_stderr(&format!(
+            "{own} stays out of load balancers until you run skein node activate {own}"
+        ));
+    })?;
+    app.on_interrupt(format!("{own} is drained, but not removed; next: skein node retire {own}"));
     let drained = WaitGoal::Drained { id: node.id.clone(), name: own.to_owned() };
     progress::wait(app, vec![drained], &WaitArgs { wait_timeout: limit, ..WaitArgs::default() }).await?;
     replacements::wait(app, before, limit).await?;
-    leaving::wait(app, own, limit).await?;
     wait_until_unneeded(app, &node.id, limit).await?;
     // Without force, a node that is up cannot be removed.
     app.api.delete_node(&node.id, true).await?;
     // The CLI may be talking to this very master, so it goes last.
     if let Some(master) = master {
-        app.api.remove_master(&master.name).await.inspect_err(|_| {
-            app.terminal.print_stderr(&format!(
-                "{own} is removed; next: skein cluster remove-master {}",
-                master.name
-            ));
-        })?;
+        let next = format!("{own} is removed; next: skein cluster remove-master {}", master.name);
+        app.on_interrupt(next.clone());
+        app.api.remove_master(&master.name).await.inspect_err(|_| app.terminal.print_stderr(&next))?;
     }
     app.report(&format!("{own} retired\n"))?;
     app.terminal.note(&format!(
@@ -102,14 +113,15 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The master that has the node's address. A local trial has all of them on a loopback address.
+/// The master that has the node's name or address. A local trial has all of them on a loopback address.
 fn master_of<'a>(node: &Node, members: &'a [Member]) -> Option<&'a Member> {
     let address = &node.description.as_ref()?.address;
     let is_loopback = address.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
     members.iter().filter(|_| !is_loopback).find(|member| {
         let mut hosts =
             [&member.cluster_address, &member.api_address].into_iter().filter_map(|one| one.rsplit_once(':'));
-        hosts.any(|(host, _)| host.trim_matches(['[', ']']) == address)
+        member.name == name(node)
+            || hosts.any(|(host, _)| [address.as_str(), name(node)].contains(&host.trim_matches(['[', ']'])))
     })
 }
 

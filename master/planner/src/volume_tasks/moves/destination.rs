@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use skein_common::{InstanceId, NodeId, Timestamp, instance::Slot};
 use skein_master_state::state::DataKind;
 use skein_master_state::storage::{
-    operations::DataMove,
+    operations::{DataMove, OperationKind},
     volume_tasks::{MoveWork, VolumeTask},
 };
 
@@ -26,14 +26,20 @@ impl VolumePlanner {
     pub(super) fn choose_destination(
         &self,
         target: &str,
-        step: DataMove,
+        step: &DataMove,
         planned: &[PlannedMove],
     ) -> Result<(MoveWork, NodeId), String> {
-        let DataMove { from, to, accepts_change, may_stop } = step;
+        let DataMove { from, to, accepts_change, may_stop, .. } = *step;
         let state = &*self.state;
+        let is_leaving = |id| {
+            let mut operations = self.tasks.active_operations();
+            id == from
+                || step.avoid.contains(&id)
+                || operations.any(|one| one.kind == OperationKind::DrainNode(id))
+        };
         let mut nodes: Vec<_> = state
             .nodes()
-            .filter(|node| to.map_or(node.id != from && node.takes_instances(), |to| to == node.id))
+            .filter(|node| to.map_or(!is_leaving(node.id) && node.takes_instances(), |to| to == node.id))
             .collect();
         nodes.sort_by_cached_key(|node| {
             let arriving = planned.iter().filter(|(_, to)| *to == node.id).count();
@@ -152,12 +158,9 @@ impl VolumePlanner {
             self.state.service(*id).is_some_and(|one| volumes.stale_copies(one, *slot).contains(&task.node))
         };
         // An anonymous volume has no pin, but its name is unique to its replica.
-        let mut records = volumes.all_data().map(|(_, record)| record);
-        work.replicas.iter().any(is_stale)
-            || records.any(|one| {
-                one.node == task.node
-                    && one.kind == DataKind::AnonymousVolume
-                    && work.volumes.contains(&one.source)
-            })
+        let is_anonymous = |name: &String| {
+            volumes.all_data().any(|(_, one)| one.kind == DataKind::AnonymousVolume && one.source == *name)
+        };
+        work.replicas.iter().any(is_stale) || work.volumes.iter().all(is_anonymous)
     }
 }

@@ -72,7 +72,13 @@ impl VolumePlanner {
         let (work, MoveRequest { target, to, accepts_change, .. }) =
             (self.plan_move(request, may_stop, &[])?, request);
         self.check_not_restoring(&work.replicas, None)?;
-        let work = StepWork::Move(DataMove { from: work.from, to: Some(to), accepts_change, may_stop });
+        let work = StepWork::Move(DataMove {
+            from: work.from,
+            to: Some(to),
+            avoid: Vec::new(),
+            accepts_change,
+            may_stop,
+        });
         let steps = vec![waiting(target.to_owned(), work, Vec::new(), to)];
         Ok(self.new_operation(key, OperationKind::MoveData, target.to_owned(), steps))
     }
@@ -86,17 +92,18 @@ impl VolumePlanner {
         key: OperationKey,
         drain: NodeDrain,
         accepts_change: bool,
+        avoid: &[NodeId],
     ) -> Result<Operation, String> {
         let (state, NodeDrain { node: from, moves_all, .. }) = (&*self.state, drain);
         let (name, mut steps, mut planned) = (state.node_name(from), Vec::new(), Vec::new());
         for target in BTreeSet::from_iter(services_to_move(state, from, moves_all).map(target_of)) {
-            let step = DataMove { from, to: None, accepts_change, may_stop: true };
+            let step = DataMove { from, to: None, avoid: avoid.to_vec(), accepts_change, may_stop: true };
             let mut own = services_to_move(state, from, moves_all).filter(|one| target_of(one) == target);
             // It shares a volume with an earlier stack.
             if own.all(|service| planned.iter().any(|((id, _), _)| *id == service.id)) {
                 continue;
             }
-            let (work, to) = self.choose_destination(target, step, &planned)?;
+            let (work, to) = self.choose_destination(target, &step, &planned)?;
             self.check_not_restoring(&work.replicas, None)?;
             let mut homes =
                 state.volumes().home_mounts().filter(|(_, mount, _)| work.volumes.contains(&mount.source));
@@ -140,7 +147,7 @@ impl VolumePlanner {
     pub(in crate::volume_tasks) fn start_move_step(
         &self,
         target: &str,
-        step: DataMove,
+        step: &DataMove,
         id: VolumeTaskId,
     ) -> Result<StepStart, String> {
         let mut left = volume_move::services_with_data(&self.state, step.from);

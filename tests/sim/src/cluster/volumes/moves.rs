@@ -20,7 +20,7 @@ use crate::{cluster::SimCluster, promise::Promise};
 
 pub(super) fn start(planner: &VolumePlanner, id: OperationId, node: NodeId) -> Option<Transition> {
     let drain = NodeDrain { node, moves_all: true, within: None };
-    let operation = planner.plan_drain(OperationKey { id, fingerprint: 0 }, drain, false).ok()?;
+    let operation = planner.plan_drain(OperationKey { id, fingerprint: 0 }, drain, false, &[]).ok()?;
     Some(planner.start_operation(operation))
 }
 
