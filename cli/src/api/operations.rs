@@ -4,7 +4,7 @@ use skein_proto::v1;
 use tonic::Code;
 
 use super::{ApiClient, missing, operations, request_id};
-use crate::{failure::Failure, legacy::lacks_operations, masters::RetrySafety};
+use crate::{failure::Failure, masters::RetrySafety};
 
 impl ApiClient {
     /// Returns nothing if some masters are older than version 0.7, or if the user may restore only some stacks.
@@ -16,7 +16,7 @@ impl ApiClient {
         // An agent lists the backups, which may take longer than the timeout of a read.
         match call!(self, RetrySafety::WhenNotDone, operations.restore_node(request)) {
             Err(Failure::Refused(why)) if why.code == Code::PermissionDenied => Ok(None),
-            Err(failure) if lacks_operations(&failure) => Ok(None),
+            Err(failure) if failure.lacks_operations() => Ok(None),
             response => response.map(Some),
         }
     }
@@ -49,5 +49,13 @@ impl ApiClient {
     pub async fn cancel_operation(&self, id: &str) -> Result<v1::Operation, Failure> {
         let request = v1::CancelOperationRequest { id: id.to_owned() };
         call!(self, RetrySafety::Resumable, operations.cancel_operation(request), operation)
+    }
+}
+
+impl Failure {
+    /// Whether a call was rejected because a master, or an agent that it needs, is older than version 0.7.
+    #[must_use]
+    pub fn lacks_operations(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.code == Code::Unimplemented || why.reason == "UPGRADE_INCOMPLETE")
     }
 }

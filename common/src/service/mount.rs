@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Storage, image_reference_error};
+use super::image_reference_error;
 use crate::{Violations, image::is_pushed, placement::ProjectHome};
 
 /// The kernel's kinds of mount propagation, as Docker spells them.
@@ -81,36 +81,6 @@ pub struct HomePath {
     pub travels: bool,
     /// For a path that does not travel: a digest of the files that Git tracks in it; empty = there are none.
     pub tracked: String,
-}
-
-impl Mount {
-    /// Whether the mount can expose any directory or device of the node. Volume options and other drivers can.
-    #[must_use]
-    pub fn reaches_host(&self) -> bool {
-        #[rustfmt::skip]
-        let MountOptions {
-            driver, driver_options,
-            propagation: _, no_copy: _, subpath: _, labels: _, size_bytes: _, mode: _, files: _, create: _,
-            tmpfs_flags: _,
-            // It is authorized by its path, whatever its snapshot is.
-            home: _,
-        } = &self.options;
-        match self.storage() {
-            // `Mount::storage` never returns `Unprotected`, which could be any mount.
-            Storage::HostData | Storage::HostView | Storage::SystemPath | Storage::Unprotected => true,
-            Storage::NamedVolume
-            | Storage::AnonymousVolume
-            | Storage::DeviceVolume
-            | Storage::NetworkVolume
-            | Storage::WritableCopy
-            | Storage::HomeData => !driver_options.is_empty() || !matches!(driver.as_str(), "" | "local"),
-            Storage::HomeView
-            | Storage::Snapshot
-            | Storage::ReadOnlyCopy
-            | Storage::LooseFile
-            | Storage::Memory => false,
-        }
-    }
 }
 
 /// Whether container engines accept this as the name of a volume.

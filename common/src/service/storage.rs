@@ -244,6 +244,27 @@ impl Mount {
     pub fn is_anonymous_volume(&self) -> bool {
         self.source.is_empty() && self.storage().is_volume()
     }
+
+    /// Whether the mount can expose any directory or device of the node. Volume options and other drivers can.
+    #[must_use]
+    pub fn reaches_host(&self) -> bool {
+        #[rustfmt::skip]
+        let MountOptions {
+            driver, driver_options,
+            propagation: _, no_copy: _, subpath: _, labels: _, size_bytes: _, mode: _, files: _, create: _,
+            tmpfs_flags: _,
+            // It is authorized by its path, whatever its snapshot is.
+            home: _,
+        } = &self.options;
+        match self.storage() {
+            // `Mount::storage` never returns `Unprotected`, which could be any mount.
+            HostData | HostView | SystemPath | Unprotected => true,
+            NamedVolume | AnonymousVolume | DeviceVolume | NetworkVolume | WritableCopy | HomeData => {
+                !driver_options.is_empty() || !matches!(driver.as_str(), "" | "local")
+            }
+            HomeView | Snapshot | ReadOnlyCopy | LooseFile | Memory => false,
+        }
+    }
 }
 
 impl ServiceSpec {

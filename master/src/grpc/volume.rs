@@ -10,7 +10,6 @@ mod copy;
 mod forget;
 mod list;
 mod locate;
-mod moves;
 mod operations;
 mod replica;
 mod restore;

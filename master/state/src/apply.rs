@@ -55,6 +55,7 @@ use crate::{
     capability::Capability,
     command::{Actor, Command, CommandKind, CommandOutcome, ObjectKind, Precondition, Rejection},
     state::{AppliedCommand, ClusterSettings, ClusterState, Service, StateChange},
+    storage::volume_tasks::VolumeUpdate,
 };
 
 /// Maximum number of events. The oldest are removed first.
@@ -162,8 +163,12 @@ impl ApplyContext<'_> {
             CommandKind::Recovery(command) => recovery::apply(self, command),
             CommandKind::Volumes(command) => volume_backups::apply(self, command),
             CommandKind::Data(command) => data_locations::apply(self, command),
-            CommandKind::VolumeTask(update) => volume_tasks::apply(self, update),
+            CommandKind::VolumeTask(update) => self.update_volume_task(update),
         }
+    }
+
+    fn update_volume_task(&mut self, update: &VolumeUpdate) -> ApplyCommandResult {
+        volume_tasks::apply(self, update).inspect(|_| node::follow_operation(self, update))
     }
 
     fn remove_service(&mut self, id: ServiceId, expected: Option<Revision>) -> ApplyCommandResult {

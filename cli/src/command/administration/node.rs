@@ -20,7 +20,6 @@ use crate::{
     command::{each, resources::volume::undeployed::suggest_restores},
     completion,
     failure::Failure,
-    legacy::lacks_operations,
     progress::{self, WaitArgs, WaitGoal, leaving, moves, replacements},
     watch::live::{self, RefreshTrigger},
 };
@@ -305,7 +304,7 @@ async fn plan_moves(
 }
 
 fn is_obstacle(failure: &Failure) -> bool {
-    !lacks_operations(failure)
+    !failure.lacks_operations()
         && matches!(failure, Failure::Refused(why) if why.code == tonic::Code::FailedPrecondition)
 }
 

@@ -22,7 +22,6 @@ use super::{HomeFacts, PathUse, SettledHome, is_missing};
 use crate::{
     app::App,
     failure::Failure,
-    legacy::lacks_operations,
     progress::{self, WaitArgs, WaitGoal},
 };
 
@@ -100,7 +99,7 @@ impl SettledHome {
                 ..Default::default()
             };
             match app.api.move_data(request).await {
-                Err(failure) if lacks_operations(&failure) => break,
+                Err(failure) if failure.lacks_operations() => break,
                 started => progress::moves::follow(app, started?).await?,
             }
             has_moved = true;

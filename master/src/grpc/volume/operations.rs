@@ -2,6 +2,8 @@
 //!
 //! Invariant: no call waits for a step, so an operation does not depend on its caller or on this master.
 
+mod moves;
+
 use std::{cmp::Reverse, sync::Arc};
 
 use skein_common::{NodeId, OperationId, node::Liveness};
@@ -24,7 +26,7 @@ use skein_proto::{
 };
 use tonic::{Request, Response};
 
-use super::{invalid, moves, required, tasks::consequence_for};
+use super::{invalid, required, tasks::consequence_for};
 use crate::{
     current_call,
     grpc::{
@@ -203,7 +205,7 @@ fn current(volumes: &LeaderVolumes, id: OperationId) -> Option<v1::Operation> {
     Some(describe(volumes, &planner, planner.tasks.operation(id)?))
 }
 
-pub(super) fn current_or_preview(volumes: &LeaderVolumes, operation: &Operation) -> v1::Operation {
+fn current_or_preview(volumes: &LeaderVolumes, operation: &Operation) -> v1::Operation {
     current(volumes, operation.id).unwrap_or_else(|| v1::Operation {
         id: String::new(),
         state: v1::OperationState::Waiting.into(),

@@ -49,7 +49,7 @@ async fn the_next_leader_finishes_the_restore_of_a_node_without_its_client() {
     let liveness = LivenessConfig { heartbeat, down_after, grace: down_after, ..LivenessConfig::default() };
     let (master, _folder, config) = start_at(liveness, FeatureLevel::NEWEST).await;
     let repository = SharedFakeRepository::default();
-    let survivor = lose_n1(&master, &repository).await;
+    let survivor = Box::pin(lose_n1(&master, &repository)).await;
 
     let preview =
         restore_n1(&master, v1::RestoreNodeRequest { validate_only: true, ..Default::default() }).await;

@@ -8,7 +8,6 @@ use crate::{
     app::App,
     completion,
     failure::Failure,
-    legacy::lacks_operations,
     progress::{WaitArgs, moves, replacements},
     terminal::meter::ProgressMeter,
 };
@@ -46,7 +45,7 @@ pub async fn run(app: &App, args: MoveArgs) -> Result<(), Failure> {
         MoveDataRequest { target, to_node, node, accept_storage_change, live, ..Default::default() };
     let before = if live { app.api.instances("", &request.node).await? } else { Vec::new() };
     match app.api.move_data(request.clone()).await {
-        Err(failure) if lacks_operations(&failure) && !live => return through_repository(app, request).await,
+        Err(failure) if failure.lacks_operations() && !live => return through_repository(app, request).await,
         started => moves::follow(app, started?).await?,
     }
     let is_moved =

@@ -28,7 +28,10 @@ use crate::{
     },
     command::{CommandOutcome, ObjectKind, Precondition, Rejection, validation},
     state::{ClusterState, volumes},
-    storage::operations::OperationKind,
+    storage::{
+        operations::OperationKind,
+        volume_tasks::{VolumeEffect, VolumeUpdate},
+    },
 };
 
 pub(in crate::apply) fn register(
@@ -171,16 +174,38 @@ pub(in crate::apply) fn update(
     labels: Option<&BTreeMap<String, String>>,
     drain_within: Option<Duration>,
 ) -> ApplyCommandResult {
+    let outcome = change(step, id, expected, availability, labels, drain_within)?;
+    step.state.volume_tasks.cancel_operations(|operation| {
+        let is_withdrawn =
+            availability == Some(Availability::Active) && operation.kind == OperationKind::DrainNode(id);
+        is_withdrawn.then(|| format!("{} was activated", operation.target))
+    });
+    Ok(outcome)
+}
+
+/// The other effects of the update release replicas, so they must not depend on the success of these.
+pub(in crate::apply) fn follow_operation(step: &mut ApplyContext<'_>, update: &VolumeUpdate) {
+    for effect in &update.effects {
+        if let VolumeEffect::Availability { node, availability, within } = *effect {
+            let _rejected = change(step, node, None, Some(availability), None, within);
+        }
+    }
+}
+
+fn change(
+    step: &mut ApplyContext<'_>,
+    id: NodeId,
+    expected: Option<Revision>,
+    availability: Option<Availability>,
+    labels: Option<&BTreeMap<String, String>>,
+    drain_within: Option<Duration>,
+) -> ApplyCommandResult {
     let before = step.state.nodes.get(&id).cloned().ok_or_else(|| not_found(id))?;
     check_etag(ObjectKind::Node, expected, before.modified_revision)?;
     let mut node = Node::clone(&before);
     if let Some(availability) = availability {
         if availability == Availability::Active {
             pool_nodes::check_activation(step.state, id)?;
-            step.state.volume_tasks.cancel_operations(|operation| {
-                (operation.kind == OperationKind::DrainNode(id))
-                    .then(|| format!("{} was activated", operation.target))
-            });
         }
         node.availability = availability;
         let within = drain_within.filter(|_| availability == Availability::Drained);

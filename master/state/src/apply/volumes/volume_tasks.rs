@@ -13,7 +13,7 @@ use skein_common::{
 
 use super::{data_locations, volume_backups};
 use crate::{
-    apply::{ApplyCommandResult, ApplyContext, machines::node, precondition},
+    apply::{ApplyCommandResult, ApplyContext, precondition},
     capability::Capability,
     command::{CommandOutcome, Precondition, Rejection},
     state::{ClusterSettings, DataRecord, VolumeRecord},
@@ -84,10 +84,8 @@ fn apply_effect(step: &mut ApplyContext<'_>, effect: &VolumeEffect) -> Result<()
             step.state.forget_origins(moved.to, &moved.volumes);
             data_locations::apply(step, &DataCommand::Move(moved.clone()))?;
         }
-        VolumeEffect::Availability { node: id, availability, within } => {
-            // The other effects release replicas, which must not depend on this one.
-            let _rejected = node::update(step, *id, None, Some(*availability), None, *within);
-        }
+        // See `node::follow_operation`.
+        VolumeEffect::Availability { .. } => {}
         VolumeEffect::Operation(operation) => {
             step.state.volume_tasks.put_operation(operation.clone());
             // The node may have returned after the operation was planned.

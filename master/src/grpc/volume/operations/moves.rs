@@ -16,7 +16,7 @@ use skein_master_state::{
 };
 use skein_proto::{convert::duration_from_wire, v1};
 
-use super::{invalid, operations::current_or_preview, required};
+use super::{current_or_preview, invalid, required};
 use crate::{
     current_call,
     grpc::request::{
