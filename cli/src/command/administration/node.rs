@@ -268,6 +268,7 @@ async fn drain(app: &App, args: &DrainArgs) -> Result<(), Failure> {
             nodes.retain(|other| *other != node);
         } else {
             moves::follow(app, operation).await?;
+            app.terminal.note(&format!("the original volumes remain on {node}: see skein volume ls"));
             warn_of_data_left_behind(app, &node).await;
         }
     }

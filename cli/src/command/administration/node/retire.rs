@@ -73,7 +73,10 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
     plan.extend(node.holds_backups.then(|| "copy its backups to another node".to_owned()));
     plan.push(format!("remove the node {own}"));
     plan.push(match master {
-        Some(master) => format!("remove the master {}, which leaves {}", master.name, members.len() - 1),
+        Some(master) if members.len() <= 3 => {
+            format!("remove the master {}; until you add another, no other master may fail", master.name)
+        }
+        Some(master) => format!("remove the master {}", master.name),
         None => format!("keep all masters, because none has the name or address of {own}"),
     });
     app.report(

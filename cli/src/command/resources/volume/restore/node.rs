@@ -26,6 +26,8 @@ pub(super) async fn restore_node(app: &App, args: &RestoreArgs, name: &str) -> R
         return Box::pin(legacy::restore_node(app, args, name)).await;
     };
     warn(app, &preview.warnings);
+    // A node that has just failed may be marked as down during the preview, which then discards its writes.
+    let node = app.api.node(&node.id).await?;
     let (mut operation, is_lost) =
         (preview.operation.unwrap_or_default(), node.liveness() != Liveness::Ready);
     // With an ID, it is not a preview: an earlier command has started it.
