@@ -186,7 +186,6 @@ fn data_tests() -> Vec<MachineTest> {
         data::a_lost_node_treats_mounts_as_documented,
         data::backups_cover_all_writers_and_notice_a_deleted_volume,
         moves::servers_are_drained_and_retired_without_losing_a_write,
-        moves::a_move_that_loses_a_machine_or_the_leader_loses_no_write,
         postgres::a_database_fails_over_with_all_rows_of_its_backup,
         postgres::a_dependent_waits_until_the_database_has_initialized,
         backup_holders::backups_survive_full_disks_and_a_deleted_copy,
@@ -230,6 +229,7 @@ fn slow_project_tests() -> Vec<MachineTest> {
 fn slow_tests() -> Vec<MachineTest> {
     let mut tests = tests![
         backup_holders::backups_survive_the_death_of_one_holder_after_the_other,
+        moves::a_move_that_loses_a_machine_or_the_leader_loses_no_write,
         outages::clustered::etcd_keeps_its_members_through_short_outages,
         outages::clustered::galera_keeps_its_members_through_short_outages,
         manual::api::grpcurl_deploys_stops_and_removes_a_project,

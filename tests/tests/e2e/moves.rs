@@ -71,9 +71,7 @@ impl Customer {
                 let opened = tokio::time::timeout(Duration::from_secs(1), PostgresConnection::open(address));
                 let Ok(Ok(mut database)) = opened.await else { continue };
                 for number in numbers.by_ref().take_while(|_| !stop.load(Relaxed)) {
-                    let upload = format!(
-                        "COPY (SELECT {number}) TO PROGRAM 'dd of=/tmp/{number} conv=fsync; sync /tmp'"
-                    );
+                    let upload = format!("COPY (SELECT {number}) TO '/tmp/{number}'");
                     if database.ask(&format!("{upload}; INSERT INTO orders VALUES ({number})")).await.is_err()
                     {
                         break;
@@ -181,6 +179,8 @@ pub async fn a_move_that_loses_a_machine_or_the_leader_loses_no_write() -> Resul
     source.run(GATE_LAST_PASS).await?;
     for (name, lost) in [(to, destination), (from.as_str(), source)] {
         reach_last_pass().await?;
+        // Like most applications, the database does not sync uploads.
+        source.run("sync").await?;
         lost.power_off().await?;
         shows(third, "skein operation ls | head -2", &format!("{name} went down")).await?;
         lost.boot().await?;
