@@ -199,5 +199,9 @@ pub async fn a_move_that_loses_a_machine_or_the_leader_loses_no_write() -> Resul
     customer.check(&address_of(&cluster, to)?).await?;
     cluster.skein(&["stack", "rm", "shop"]).await?;
     cluster.no_containers(LIMIT).await?;
-    cluster.finish(&[warnings::STOPPED_MASTERS, warnings::KILLED_INSTANCE, warnings::TORN_WRITE]).await
+    // The destination has lost power with an unfinished copy.
+    let leftover = &["removing an incomplete copy left by a previous agent process"];
+    cluster
+        .finish(&[warnings::STOPPED_MASTERS, warnings::KILLED_INSTANCE, warnings::TORN_WRITE, leftover])
+        .await
 }
