@@ -55,6 +55,7 @@ inputs:
       - skein.v1.NodeService.UpdateNode
       - skein.v1.OperationService.CancelOperation
       - skein.v1.OperationService.ListOperations
+      - skein.v1.OperationService.DrainNode
       - skein.v1.OperationService.RestoreNode
       - skein.v1.PoolService.ListPoolHistory
       - skein.v1.PoolService.ListPools
