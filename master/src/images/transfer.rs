@@ -7,7 +7,10 @@ use std::{collections::BTreeSet, time::Duration};
 use rand::seq::SliceRandom as _;
 use skein_common::{NodeId, image::ImageManifest, node::Liveness};
 use skein_master_planner::pushed_images::{self, COPIES, StoredBlob};
-use skein_master_state::workloads::images::{ImageCommand, ImageSpec};
+use skein_master_state::{
+    storage::volume_tasks::VolumeWork,
+    workloads::images::{ImageCommand, ImageSpec},
+};
 use skein_proto::v1::{self, serve_image_tasks_response::Task};
 use tokio::time::Instant;
 
@@ -73,8 +76,14 @@ impl LeaderImages {
     #[must_use]
     pub fn may_fetch(&self, node: NodeId, reference: &str) -> bool {
         let state = self.store.snapshot();
-        let mut specs = state.instances_on(node).filter_map(|instance| state.spec_of(instance));
-        specs.any(|spec| spec.pushed_references().any(|own| own == reference))
+        let placed = state.instances_on(node).filter_map(|instance| state.spec_of(instance));
+        let tasks = state.volume_tasks().active().filter(|task| task.node == node);
+        let arriving = tasks.flat_map(|task| match &task.work {
+            VolumeWork::Move(work) => &work.replicas[..],
+            _ => &[],
+        });
+        let arriving = arriving.filter_map(|(id, _)| Some(&state.service(*id)?.spec));
+        placed.chain(arriving).any(|spec| spec.pushed_references().any(|own| own == reference))
             || self.pulling.lock().contains(&(node, reference.to_owned()))
     }
 
