@@ -17,8 +17,8 @@ use base64::{
 };
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use skein_agent::runtime::{
-    ContainerConfig, ContainerIdentity, ContainerResolver, ContainerRuntime, LogQuery, Owner, RuntimeError,
-    RuntimeEvent,
+    ContainerConfig, ContainerIdentity, ContainerResolver, ContainerRuntime, ContainerStatus, LogQuery,
+    Owner, RuntimeError, RuntimeEvent,
     docker::{DockerCredentialStore, DockerRuntime, EngineTimeouts},
 };
 use skein_common::{
@@ -597,4 +597,43 @@ async fn log_stream_tolerates_a_truncated_frame() {
     let rest: Result<Vec<_>, _> = daemon.runtime().logs(ID, LogQuery::default()).try_collect().await;
     // The daemon exited in the middle of a frame. The partial frame is not lost, and nothing panics.
     assert!(rest.is_ok_and(|lines| lines.len() <= 1));
+}
+
+/// Docker 20.10 never sets `OOMKilled` if containerd reports the exit first.
+#[tokio::test]
+async fn an_oom_event_after_the_exit_still_counts() {
+    const STARTED: u64 = 1_700_000_000;
+    for (event_at, expected) in [(STARTED + 60, true), (STARTED - 60, false)] {
+        let daemon = healthy_but(move |request| {
+            let ContainerIdentity { instance, service, .. } = config().identity;
+            let container = serde_json::json!({
+                "Id": ID,
+                "State": {
+                    "Status": "exited", "ExitCode": 137, "OOMKilled": false,
+                    "StartedAt": "2023-11-14T22:13:20Z", "FinishedAt": "2023-11-14T22:14:20Z",
+                },
+                "Config": { "Labels": {
+                    "io.skein.cluster": owner().cluster.to_string(), "io.skein.node": owner().node.to_string(),
+                    "io.skein.instance": instance.to_string(), "io.skein.service": service.to_string(),
+                    "io.skein.service-name": "web", "io.skein.slot": "1", "io.skein.attempt": "1",
+                    "io.skein.generation": "1",
+                } },
+            });
+            match request {
+                events if events.contains("/events") && events.contains("oom") => {
+                    json(&format!("{{\"Action\":\"oom\",\"timeNano\":{event_at}000000000}}\n"))
+                }
+                events if events.contains("/events") => json(""),
+                network if network.contains("/networks/") => json(r#"{"Created":"2023-01-01T00:00:00Z"}"#),
+                _ => json(&container.to_string()),
+            }
+        });
+        let runtime = daemon.runtime();
+        for look in ["first", "second"] {
+            let status = runtime.inspect(owner(), ID).await.expect("a response").expect("a container").status;
+            let is_right =
+                matches!(status, ContainerStatus::Exited { oom_killed, .. } if oom_killed == expected);
+            assert!(is_right, "{look} look: {status:?}");
+        }
+    }
 }

@@ -150,7 +150,7 @@ async fn oom_kill_is_distinguished_from_other_kills() {
     let id = sandbox.run(&config).await;
     wait_for_http_ok(port, "/").await;
     assert_eq!(try_http_get(port, "/fill?mib=128"), None);
-    // The engine records the exit first and the OOM kill afterwards.
+    // The engine may learn of the exit first, and of the OOM kill afterwards.
     let end = super::sandbox::wait_for("the reason of its end", || async {
         let end = sandbox.wait_for_exit(&id).await;
         end.1.then_some(end)

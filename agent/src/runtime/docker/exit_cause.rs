@@ -5,7 +5,7 @@
 //! uptime. See `earlier_runs` for an exit before that start.
 //!
 //! Invariant: no conclusion is drawn while the engine is unresponsive. The verdict for a given exit never changes,
-//! except that a stop becomes a shutdown when the engine restarts.
+//! except that a stop becomes a shutdown when the engine restarts, and that an OOM kill may be reported late.
 //!
 //! See `agent_core::interruption` for how these facts are interpreted.
 
@@ -50,6 +50,8 @@ enum CachedExitCause {
     Ours,
     /// The time of the exit (a container can be started again), and its cause.
     Known(Timestamp, Option<Interruption>),
+    /// The exit at this time was an OOM kill, which the container's state does not show.
+    OutOfMemory(Timestamp),
 }
 
 impl ExitCauseCache {
@@ -84,12 +86,17 @@ impl DockerRuntime {
         stop_signal: Signal,
         declares_signal: bool,
     ) -> Result<(), RuntimeError> {
-        let was_killed =
-            matches!(view.status, ContainerStatus::Exited { exit_code: 137, oom_killed: false, .. });
-        let ContainerStatus::Exited { exit_code, finished_at, interruption, .. } = &mut view.status else {
+        let ContainerStatus::Exited { exit_code, oom_killed, finished_at, interruption, .. } =
+            &mut view.status
+        else {
             return Ok(());
         };
-        let known = self.ends.lock().get(&view.id).copied();
+        let (was_killed, known) =
+            (*exit_code == 137 && !*oom_killed, self.ends.lock().get(&view.id).copied());
+        if was_killed && Box::pin(self.has_oom_event(&view.id, started_at, *finished_at)).await? {
+            *oom_killed = true;
+            return Ok(());
+        }
         *interruption = match known {
             Some(CachedExitCause::Ours) => None,
             Some(CachedExitCause::Known(
@@ -101,9 +108,10 @@ impl DockerRuntime {
                 Some(if has_restarted { Interruption::Shutdown } else { stop })
             }
             Some(CachedExitCause::Known(at, verdict)) if at == *finished_at => verdict,
-            Some(CachedExitCause::Known(..)) | None => {
+            Some(CachedExitCause::Known(..) | CachedExitCause::OutOfMemory(_)) | None => {
                 let engine_started_at = engine_started_at(&self.connection).await?;
-                let mut signals = sent_signals(&self.connection, &view.id).await?;
+                let kills = past_events(&self.connection, &view.id, "kill").await?;
+                let mut signals: Vec<_> = kills.iter().filter_map(catchable_signal).collect();
                 signals.retain(|(_, at)| *at >= started_at);
                 let end = ExitEvidence {
                     finished_at: *finished_at,
@@ -136,6 +144,30 @@ impl DockerRuntime {
         Ok(())
     }
 
+    /// containerd reports an OOM kill and the exit in either order. If the exit comes first, Docker 20.10 never sets
+    /// `OOMKilled`, but still logs the event. That may be on its way, so a negative result is not cached.
+    async fn has_oom_event(
+        &self,
+        id: &str,
+        started_at: Timestamp,
+        finished_at: Timestamp,
+    ) -> Result<bool, RuntimeError> {
+        let known = self.ends.lock().get(id).copied();
+        match known {
+            Some(CachedExitCause::OutOfMemory(at)) if at == finished_at => return Ok(true),
+            Some(CachedExitCause::Ours) => return Ok(false),
+            Some(CachedExitCause::Known(at, Some(_))) if at == finished_at => return Ok(false),
+            _ => {}
+        }
+        let events = past_events(&self.connection, id, "oom").await?;
+        // An earlier run of the same container may have left an event.
+        let has_event = events.iter().filter_map(time_of).any(|at| at >= started_at);
+        if has_event {
+            self.ends.lock().insert(id.to_owned(), CachedExitCause::OutOfMemory(finished_at));
+        }
+        Ok(has_event)
+    }
+
     /// Whether the container had exited on its own before a local engine restarted.
     async fn had_exited(&self, id: &str, end: ExitEvidence) -> Result<bool, RuntimeError> {
         Ok(self.connection.daemon_started_at().is_some()
@@ -163,11 +195,12 @@ async fn started_without_bridge(connection: &EngineConnection) -> Result<Option<
     Ok(daemon.max(connection.machine_started_at()))
 }
 
-/// The signals that the engine has sent to this container, except SIGKILL.
-async fn sent_signals(
+/// The container's events with this action.
+async fn past_events(
     connection: &EngineConnection,
     id: &str,
-) -> Result<Vec<(Signal, Timestamp)>, RuntimeError> {
+    action: &str,
+) -> Result<Vec<EventMessage>, RuntimeError> {
     let filter = |name: &str, value: &str| (name.to_owned(), vec![value.to_owned()]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let options = EventsOptions {
@@ -177,26 +210,28 @@ async fn sent_signals(
         filters: Some(HashMap::from([
             filter("type", "container"),
             filter("container", id),
-            filter("event", "kill"),
+            filter("event", action),
         ])),
     };
     let answer = connection
         .call(connection.limits.read, |docker| async move {
-            let mut signals = Vec::new();
+            let mut events = Vec::new();
             let mut past = docker.events(Some(options)).boxed();
             while let Ok(Some(event)) = time::timeout(PAST_WITHIN, past.next()).await {
-                signals.push(event?);
+                events.push(event?);
             }
-            Ok(signals)
+            Ok(events)
         })
         .await;
-    let signals = answer.map_err(|error| error.on_read(id))?;
-    Ok(signals.iter().filter_map(catchable_signal).collect())
+    answer.map_err(|error| error.on_read(id))
+}
+
+fn time_of(event: &EventMessage) -> Option<Timestamp> {
+    u64::try_from(event.time_nano? / 1_000_000).ok().map(Timestamp::from_unix_ms)
 }
 
 /// After SIGKILL, the restart policy decides. As an interruption, it would repeat a script that a user has killed.
 fn catchable_signal(event: &EventMessage) -> Option<(Signal, Timestamp)> {
     let signal = event.actor.as_ref()?.attributes.as_ref()?.get("signal")?;
-    let millis = u64::try_from(event.time_nano? / 1_000_000).ok()?;
-    Some((Signal::parse(signal).filter(|one| *one != Signal::KILL)?, Timestamp::from_unix_ms(millis)))
+    Some((Signal::parse(signal).filter(|one| *one != Signal::KILL)?, time_of(event)?))
 }
