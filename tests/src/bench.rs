@@ -16,6 +16,7 @@ mod footprint;
 mod instance_watch;
 mod instances;
 pub mod load;
+mod moves;
 mod network;
 mod process_usage;
 pub mod results;
@@ -79,6 +80,8 @@ pub enum BenchmarkKind {
     Continuity,
     /// The pause, CPU time and disk growth of repeated backups of PostgreSQL.
     Backups,
+    /// The outage of PostgreSQL in a drain that moves its data, beside a restart.
+    Moves,
 }
 
 /// The size and duration of the benchmarks.
@@ -139,6 +142,7 @@ impl BenchmarkKind {
             Self::Rollout => Box::pin(deploy::rollouts(plan)).await,
             Self::Autoscale => return Box::pin(autoscale::measure(plan)).await,
             Self::Backups => Box::pin(backups::measure(plan)).await,
+            Self::Moves => Box::pin(moves::measure(plan)).await,
             Self::Scale => Box::pin(scale::measure(plan)).await,
             Self::LargeScale => {
                 let (nodes, instances) = (plan.nodes * 5, plan.instances * 3 / 2);

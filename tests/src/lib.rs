@@ -18,6 +18,8 @@ pub mod http;
 #[cfg(feature = "machines")]
 pub mod machines;
 pub mod ports;
+#[cfg(feature = "machines")]
+pub mod postgres;
 pub mod process;
 #[cfg(feature = "machines")]
 pub mod soak;

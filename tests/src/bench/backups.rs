@@ -23,10 +23,10 @@ volumes:
 ";
 const IN_DATABASE: &str = "docker exec $(docker ps -q)";
 /// Rows take about 230 bytes with their index. Half of each is random, whereas pgbench's own compress to almost nothing.
-const FILL: &str =
+pub(super) const FILL: &str =
     "CREATE TABLE orders AS SELECT id, 0 AS total, repeat(encode(sha512(int4send(id)), 'base64'), 2) AS note
     FROM generate_series(1, ROWS) id; CREATE UNIQUE INDEX ON orders (id)";
-const ROWS_PER_MEGABYTE: usize = 4_150;
+pub(super) const ROWS_PER_MEGABYTE: usize = 4_150;
 /// Between two backups, 1,000 random rows are updated.
 const CHANGE: &str = "UPDATE orders SET total = total + 1 WHERE id = ANY (ARRAY(SELECT (random() * ROWS)::int FROM generate_series(1, 1000)))";
 /// The worst case for the pause: the table's file changes during every backup.

@@ -230,6 +230,7 @@ fn slow_tests() -> Vec<MachineTest> {
     let mut tests = tests![
         backup_holders::backups_survive_the_death_of_one_holder_after_the_other,
         moves::a_move_that_loses_a_machine_or_the_leader_loses_no_write,
+        moves::all_servers_are_replaced_in_turn_without_losing_a_write,
         outages::clustered::etcd_keeps_its_members_through_short_outages,
         outages::clustered::galera_keeps_its_members_through_short_outages,
         manual::api::grpcurl_deploys_stops_and_removes_a_project,

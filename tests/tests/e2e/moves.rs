@@ -14,13 +14,14 @@ use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
-    machines::Machine,
+    machines::{Machine, join_token, voters},
+    postgres::PostgresConnection,
     process::warnings,
     wait,
 };
 use tokio::task::JoinHandle;
 
-use crate::postgres::{PostgresConnection, connect};
+use crate::postgres::connect;
 
 const LIMIT: Duration = Duration::from_secs(90);
 /// The database writes the uploads, so that one acknowledgment covers a row and a file in another volume.
@@ -108,11 +109,18 @@ impl Customer {
 
 async fn open_shop(masters: usize, agents: usize) -> Result<(Deployment, Customer)> {
     let cluster = Deployment::start(masters, agents, &DeploymentSetup::default()).await?;
-    try_join_all(cluster.agents.iter().map(|agent| agent.machine.load_images("postgres"))).await?;
+    let customer = deploy_shop(&cluster, &[]).await?;
+    Ok((cluster, customer))
+}
+
+/// The customer also tries the `future` servers.
+async fn deploy_shop(cluster: &Deployment, future: &[Machine]) -> Result<Customer> {
+    let servers = Vec::from_iter(cluster.agents.iter().map(|agent| &agent.machine).chain(future));
+    try_join_all(servers.iter().map(|server| server.load_images("postgres"))).await?;
     cluster.deploy("shop", SHOP).await?;
-    let addresses = Vec::from_iter(cluster.ingresses().iter().map(|host| format!("{host}:5432")));
+    let addresses = Vec::from_iter(servers.iter().map(|server| format!("{}:5432", server.address())));
     connect(&addresses[0]).await?.ask("CREATE TABLE orders (number int PRIMARY KEY)").await?;
-    Ok((cluster, Customer::start(addresses)))
+    Ok(Customer::start(addresses))
 }
 
 /// Waits until the customer has placed another order, and returns the node of the database.
@@ -120,15 +128,19 @@ async fn serving_node(cluster: &Deployment) -> Result<String> {
     let node = cluster.ready("shop_db", 1, LIMIT).await?.first().context("an instance")?.node_name.clone();
     let web = cluster.ready("shop_web", 1, LIMIT).await?;
     ensure!(web.iter().all(|one| one.node_name == node), "web is not next to its uploads on {node}");
-    let mut database = connect(&address_of(cluster, &node)?).await?;
+    another_order(&address_of(cluster, &node)?).await?;
+    Ok(node)
+}
+
+async fn another_order(address: &str) -> Result<()> {
+    let mut database = connect(address).await?;
     let before = database.ask("SELECT count(*) FROM orders").await?;
     wait::until("another order", LIMIT, async || {
         let count =
             database.ask("SELECT count(*) FROM orders").await.map_err(|error| format!("{error:#}"))?;
         wait::expect(count != before, || count.clone())
     })
-    .await?;
-    Ok(node)
+    .await
 }
 
 fn address_of(cluster: &Deployment, node: &str) -> Result<String> {
@@ -165,6 +177,36 @@ pub async fn servers_are_drained_and_retired_without_losing_a_write() -> Result<
     cluster.node(&first)?.power_off().await?;
     shows(&other.machine, "skein service ps shop_db", "ready").await?;
     customer.check(&address_of(&cluster, other.name())?).await
+}
+
+pub async fn all_servers_are_replaced_in_turn_without_losing_a_write() -> Result<()> {
+    let cluster = Deployment::start(3, 3, &DeploymentSetup::default()).await?;
+    let names = [4, 5, 6].map(|number| (format!("n{number}"), number));
+    let successors =
+        try_join_all(names.iter().map(|(name, number)| cluster.machines.add(name, *number))).await?;
+    let customer = deploy_shop(&cluster, &successors).await?;
+    let mut remaining = Vec::from_iter(cluster.agents.iter().map(|agent| &agent.machine));
+    let mut moves = 0;
+    for new in &successors {
+        let token = join_token(&remaining[0].run("skein cluster join-token master").await?)?;
+        new.load_images("sample").await?;
+        new.run(&format!("skein join {token}")).await?;
+        voters(new, 4).await?;
+
+        // The server with the data goes first, so that the data moves as often as the scheduler allows.
+        let instances = new.run("skein service ps shop_db | grep ready").await?;
+        let has_data = |server: &&Machine| instances.split_whitespace().any(|word| word == server.name());
+        let old = remaining.remove(remaining.iter().position(has_data).unwrap_or_default());
+        let plan = new.run(&format!("skein node retire {} </dev/null", old.name())).await?;
+        moves += usize::from(plan.contains("move the data of shop"));
+        old.power_off().await?;
+        voters(new, 3).await?;
+        another_order(&format!("{}:5432", new.address())).await?;
+    }
+    ensure!(moves > 0, "no plan has mentioned the data");
+    let nodes = successors[0].run("skein node ls -q | sort | xargs").await?;
+    ensure!(nodes.trim() == "n4 n5 n6", "{nodes}");
+    customer.check(&format!("{}:5432", successors[0].address())).await
 }
 
 pub async fn a_move_that_loses_a_machine_or_the_leader_loses_no_write() -> Result<()> {

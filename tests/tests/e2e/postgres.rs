@@ -12,72 +12,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use skein_tests::{
     deployment::{Deployment, DeploymentSetup},
+    postgres::PostgresConnection,
     process::warnings,
-    wait,
-};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::timeout,
 };
 
 use crate::s3_server;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Timeout of a statement.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 /// The test reads the PostgreSQL backup commands from this page of the manual.
 const MANUAL: &str = include_str!("../../../docs/operate/volume-backups.md");
-
-/// A connection in PostgreSQL's own protocol, which is simple without a password.
-pub struct PostgresConnection(TcpStream);
-
-impl PostgresConnection {
-    pub async fn open(address: &str) -> Result<Self> {
-        let mut session = Self(TcpStream::connect(address).await?);
-        // Version 3.0 of the protocol.
-        session.send(b"\0\x03\0\0user\0postgres\0database\0shop\0\0").await?;
-        session.answer().await?;
-        Ok(session)
-    }
-
-    /// Returns the first value of the last row.
-    pub async fn ask(&mut self, statement: &str) -> Result<String> {
-        self.0.write_u8(b'Q').await?;
-        self.send(format!("{statement}\0").as_bytes()).await?;
-        self.answer().await.with_context(|| statement.to_owned())
-    }
-
-    async fn send(&mut self, content: &[u8]) -> Result<()> {
-        self.0.write_u32(u32::try_from(content.len() + 4)?).await?;
-        Ok(self.0.write_all(content).await?)
-    }
-
-    async fn answer(&mut self) -> Result<String> {
-        let mut value = String::new();
-        loop {
-            let (kind, content) = timeout(ANSWERED_WITHIN, self.message()).await??;
-            match kind {
-                // After the number of values and the length of the first.
-                b'D' => value = String::from_utf8_lossy(&content[6..]).into_owned(),
-                b'E' => bail!("{}", String::from_utf8_lossy(&content)),
-                b'Z' => return Ok(value),
-                _ => {}
-            }
-        }
-    }
-
-    async fn message(&mut self) -> Result<(u8, Vec<u8>)> {
-        let (kind, size) = (self.0.read_u8().await?, self.0.read_u32().await?);
-        let mut content = vec![0; usize::try_from(size)? - 4];
-        self.0.read_exact(&mut content).await?;
-        Ok((kind, content))
-    }
-}
 
 /// Adds numbered rows until the database is gone. `last` is the latest one that the database has acknowledged.
 async fn write_rows(mut database: PostgresConnection, last: Arc<AtomicU32>) {
@@ -134,10 +81,7 @@ async fn deploy(cluster: &Deployment) -> Result<()> {
 }
 
 pub async fn connect(address: &str) -> Result<PostgresConnection> {
-    wait::until("the database answers", LIMIT, async || {
-        PostgresConnection::open(address).await.map_err(|error| format!("{error:#}"))
-    })
-    .await
+    PostgresConnection::connect(address, LIMIT).await
 }
 
 /// Restores deleted data while the client stays connected.
