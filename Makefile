@@ -124,6 +124,7 @@ test-all-repeat: ## Run `make test-repeat`
 test-all-simulator: build-checked ## Run 2,000 seeds of the simulator
 	seq 0 500 1500 | xargs -n 1 -P "$$(nproc)" $(TARGET)/checked/simulator --count 500
 	$(TARGET)/checked/simulator 0 --count 100 --workload unattended
+	$(TARGET)/checked/simulator 0 --count 300 --workload forecast
 
 test-all-system: setup build-checked ## Run `make test-system` with its slow repetitions, on optimized binaries
 	$(SLOW_TESTS) -E 'not test(::slow)' $(ARGS)

@@ -147,6 +147,7 @@
 ("/skein.v1.ServiceService/WatchServices", 2, true, false),
 ("/skein.v1.StackService/CreateContainers", 3, false, false),
 ("/skein.v1.StackService/DeployStack", 3, false, false),
+("/skein.v1.StackService/ExplainAvailability", 2, false, false),
 ("/skein.v1.StackService/GetDeployment", 2, false, false),
 ("/skein.v1.StackService/GetStackProgress", 2, false, false),
 ("/skein.v1.StackService/ListDeployments", 2, false, false),

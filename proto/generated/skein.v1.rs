@@ -16890,6 +16890,134 @@ pub mod alert_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplainAvailabilityRequest {
+    /// The name of the stack.
+    #[prost(string, tag = "1")]
+    pub stack: ::prost::alloc::string::String,
+    /// ID or name of the only node to consider. Default: all nodes that are not down.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// Default: linearizable.
+    #[prost(enumeration = "Consistency", tag = "3")]
+    pub consistency: i32,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExplainAvailabilityResponse {
+    /// At most 32 nodes, sorted by name. Nodes with replicas or data of the stack are preferred.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeLossForecast>,
+    /// Number of nodes beyond that limit.
+    #[prost(uint32, tag = "2")]
+    pub omitted_nodes: u32,
+}
+/// What would happen to a stack if one node were lost now, and no pool added a machine.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct NodeLossForecast {
+    /// Name of the node.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// Whether the masters on other machines are too few to schedule anything.
+    #[prost(bool, tag = "2")]
+    pub loses_quorum: bool,
+    /// The running services, sorted by name. Jobs are omitted.
+    #[prost(message, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<ServiceForecast>,
+    /// The stack's volumes and host paths on the node.
+    #[prost(message, repeated, tag = "4")]
+    pub data: ::prost::alloc::vec::Vec<DataForecast>,
+}
+/// What the loss of a node does to one service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceForecast {
+    /// Name of the service.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// The result for the service as a whole.
+    #[prost(enumeration = "ServiceOutcome", tag = "2")]
+    pub outcome: i32,
+    /// Number of replicas that keep running.
+    #[prost(uint32, tag = "3")]
+    pub staying: u32,
+    /// Number of replicas that start on another node without a command.
+    #[prost(uint32, tag = "4")]
+    pub restarting: u32,
+    /// Number of replicas that wait.
+    #[prost(uint32, tag = "5")]
+    pub waiting: u32,
+    /// The path in the container whose files keep several replicas together on this node. Empty if there is none.
+    #[prost(string, tag = "6")]
+    pub shared_path: ::prost::alloc::string::String,
+    /// What happens and why.
+    #[prost(string, tag = "7")]
+    pub message: ::prost::alloc::string::String,
+    /// What would prevent or shorten the interruption.
+    #[prost(string, repeated, tag = "8")]
+    pub remedies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What the loss of a node does to a volume or host path.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DataForecast {
+    /// Name of the volume, or the path on the node.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// Age of the latest backup that would survive the node. Unset if all of the data would be lost.
+    #[prost(message, optional, tag = "2")]
+    pub writes_at_risk: ::core::option::Option<::prost_types::Duration>,
+    /// What is lost and why.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    /// What would reduce the loss.
+    #[prost(string, repeated, tag = "4")]
+    pub remedies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What clients of a service see after the loss of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ServiceOutcome {
+    /// Not used.
+    Unspecified = 0,
+    /// At least one replica keeps running.
+    KeepsServing = 1,
+    /// The service is interrupted until a replica has started on another node.
+    Restarts = 2,
+    /// The service is unavailable until the node returns or a user acts.
+    Waits = 3,
+    /// The service runs, but a service in its depends_on is unavailable.
+    LacksDependency = 4,
+}
+impl ServiceOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SERVICE_OUTCOME_UNSPECIFIED",
+            Self::KeepsServing => "SERVICE_OUTCOME_KEEPS_SERVING",
+            Self::Restarts => "SERVICE_OUTCOME_RESTARTS",
+            Self::Waits => "SERVICE_OUTCOME_WAITS",
+            Self::LacksDependency => "SERVICE_OUTCOME_LACKS_DEPENDENCY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SERVICE_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "SERVICE_OUTCOME_KEEPS_SERVING" => Some(Self::KeepsServing),
+            "SERVICE_OUTCOME_RESTARTS" => Some(Self::Restarts),
+            "SERVICE_OUTCOME_WAITS" => Some(Self::Waits),
+            "SERVICE_OUTCOME_LACKS_DEPENDENCY" => Some(Self::LacksDependency),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SaveBackupRequest {
     /// With CONSISTENCY_STALE, the master responds even without a quorum.
@@ -25129,6 +25257,16 @@ pub mod stack_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.StackService/GetStackProgress", request.into_request()).await
         }
+        /// Predicts what the loss of each node would do to a stack, and changes nothing. Requires version 0.7.
+        pub async fn explain_availability(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExplainAvailabilityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainAvailabilityResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.StackService/ExplainAvailability", request.into_request()).await
+        }
         /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
         pub async fn get_deployment(
             &mut self,
@@ -25239,6 +25377,14 @@ pub mod stack_service_server {
             request: tonic::Request<super::GetStackProgressRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetStackProgressResponse>,
+            tonic::Status,
+        >;
+        /// Predicts what the loss of each node would do to a stack, and changes nothing. Requires version 0.7.
+        async fn explain_availability(
+            &self,
+            request: tonic::Request<super::ExplainAvailabilityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainAvailabilityResponse>,
             tonic::Status,
         >;
         /// Returns a deployment with the progress of its services. Fails with NOT_FOUND if it is not in the history.
@@ -25367,6 +25513,9 @@ pub mod stack_service_server {
                 }
                 "/skein.v1.StackService/GetStackProgress" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_stack_progress(it, req)))
+                }
+                "/skein.v1.StackService/ExplainAvailability" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::explain_availability(it, req)))
                 }
                 "/skein.v1.StackService/GetDeployment" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_deployment(it, req)))

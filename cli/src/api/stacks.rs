@@ -17,6 +17,16 @@ impl ApiClient {
         call!(self, RetrySafety::Write, stacks.deploy_stack(request))
     }
 
+    pub async fn explain_availability(
+        &self,
+        stack: &str,
+        node: Option<&str>,
+    ) -> Result<v1::ExplainAvailabilityResponse, Failure> {
+        let (stack, node) = (stack.to_owned(), node.unwrap_or_default().to_owned());
+        let request = v1::ExplainAvailabilityRequest { stack, node, ..Default::default() };
+        call!(self, RetrySafety::Read, stacks.explain_availability(request))
+    }
+
     pub async fn roll_back_stack(
         &self,
         request: v1::RollBackStackRequest,

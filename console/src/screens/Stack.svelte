@@ -15,6 +15,7 @@
   import Heading from '../ui/Heading.svelte';
   import Logs from '../ui/Logs.svelte';
   import Tabs from '../ui/Tabs.svelte';
+  import Availability from './stack/Availability.svelte';
   import Compare from './stack/Compare.svelte';
   import EditButton from './stack/EditButton.svelte';
   import File from './stack/File.svelte';
@@ -51,8 +52,9 @@
     ])}
   />
 </Heading>
-<Tabs label="Views" choices={['Summary', 'File', 'Compare', 'Logs']} />
+<Tabs label="Views" choices={['Summary', 'File', 'Compare', 'Availability', 'Logs']} />
 {#if tab === 'logs'}<Logs kind="stack" {id} instances={members.flatMap((service) => cluster.instancesOf(service))} />
+{:else if tab === 'availability'}<Availability stack={id} />
 {:else if tab !== 'file' && tab !== 'compare'}<Summary {id} {services} {history} />
 {:else if deployments.length === 0}<Empty
     text={history.data ? 'The history starts with the next deployment.' : history.error || 'Loading…'}

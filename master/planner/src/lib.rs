@@ -14,6 +14,7 @@ pub mod deployments;
 pub mod disruption;
 pub mod internal_networks;
 pub mod liveness;
+pub mod loss_forecast;
 pub mod monitored;
 pub mod network_warnings;
 pub mod node_conditions;

@@ -27,9 +27,8 @@ pub async fn master_health(store: &Store) -> Vec<MasterHealth> {
     let voters = status.members.into_iter().filter(|member| member.role == Role::Voter);
     let health = voters.map(|member| {
         let responds = versions.iter().any(|one| one.name == member.name && one.version.is_some());
-        let (host, _port) = member.api_address.rsplit_once(':').unwrap_or_default();
         MasterHealth {
-            host: host.trim_matches(['[', ']']).to_owned(),
+            host: member.host().to_owned(),
             is_leader: member.id == status.id,
             is_caught_up: responds && member.matched.is_some_and(|matched| matched >= committed),
             name: member.name,

@@ -1,5 +1,6 @@
 //! The StackService handlers.
 
+mod availability;
 mod lifecycle;
 mod request;
 mod view;
@@ -134,6 +135,13 @@ impl StackService for Api {
         request: Request<v1::GetStackProgressRequest>,
     ) -> RpcResult<v1::GetStackProgressResponse> {
         Ok(Response::new(self.stack_progress(request.into_inner()).await?))
+    }
+
+    async fn explain_availability(
+        &self,
+        request: Request<v1::ExplainAvailabilityRequest>,
+    ) -> RpcResult<v1::ExplainAvailabilityResponse> {
+        Ok(Response::new(self.availability(request.into_inner()).await?))
     }
 
     async fn get_deployment(

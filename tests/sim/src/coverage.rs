@@ -31,6 +31,8 @@ pub enum Excuse {
     RunsOnce,
     /// The machine has an outage, or has just recovered from one.
     NodeOutage,
+    /// The replica runs on a machine that a pool has added since the forecast.
+    AddedMachine,
     /// The container has just started.
     NewContainer,
     /// The disk with the data no longer exists.

@@ -69,6 +69,8 @@ pub enum Promise {
     LogsOutliveMachines,
     /// A service is not reported as ready while its containers are missing.
     StatusIsTrue,
+    /// After the loss of a machine, each replica stays, restarts or waits as `skein explain availability` has said.
+    ForecastsAreTrue,
     /// A service that has been unavailable for ten minutes has the alert `ServiceUnavailable`.
     OutagesRaiseAlerts,
     /// A cluster that has been healthy for an hour has no alert.

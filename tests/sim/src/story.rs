@@ -101,6 +101,8 @@ pub enum Action {
     RevertMachine,
     /// An outage starts that nobody attends to. A story with this action evaluates alerts, and ends with a quiet hour.
     Leave(LastingOutage),
+    /// Once the cluster has settled at the end of the story, the loss of the selected machine is predicted and tried.
+    ForecastLoss(usize),
     Hardship(Hardship),
     /// The cluster reaches the newest feature level.
     Upgrade,
@@ -185,6 +187,15 @@ impl Story {
         let steps = outages.map(|outage| Step { action: Action::Leave(outage), pause: rng.range(30..400) });
         story.steps.extend(steps.into_iter().take(2 + rng.index(2)));
         story.steps.push(Step { action: Action::CrashLeader, pause: 1_500 });
+        story
+    }
+
+    /// The drawn story, followed by a loss that is compared with its forecast.
+    #[must_use]
+    pub fn with_forecast(seed: u64) -> Self {
+        let mut story = Self::drawn(seed);
+        let machine = SimRng::new(seed ^ 0x00f0_ca57).index(60);
+        story.steps.push(Step { action: Action::ForecastLoss(machine), pause: 0 });
         story
     }
 

@@ -19,6 +19,8 @@ pub enum Workload {
     Story,
     /// A story that continues with long outages and a quiet hour, judged by every promise.
     Unattended,
+    /// A story that ends with the loss of a machine, which must have the predicted consequences.
+    Forecast,
     /// Services under a fault every few seconds, judged by the invariants.
     Storm,
     /// A storm with jobs.
@@ -43,6 +45,7 @@ impl Workload {
         let (jobs, mixed) = match self {
             Self::Story => return SimCluster::play(&Story::drawn(seed)),
             Self::Unattended => return SimCluster::play(&Story::unattended(seed)),
+            Self::Forecast => return SimCluster::play(&Story::with_forecast(seed)),
             Self::Storm => (false, false),
             Self::StormWithJobs => (true, false),
             Self::MixedStorm => (seed % 4 != 3, true),
@@ -85,6 +88,7 @@ impl Workload {
         let story = match self {
             Self::Story => Some(shrink(Story::drawn(seed), fails)),
             Self::Unattended => Some(shrink(Story::unattended(seed), fails)),
+            Self::Forecast => Some(shrink(Story::with_forecast(seed), fails)),
             _ => None,
         };
         let mut outcome = story.as_ref().map_or_else(|| self.run(seed), SimCluster::play);

@@ -1,5 +1,6 @@
 //! Tests that the flags of `skein compose` have their effect, with the real CLI and in-memory engines.
 
+mod availability;
 mod deployments;
 mod docker_habits;
 mod instance_names;

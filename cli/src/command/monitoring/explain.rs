@@ -1,5 +1,6 @@
 //! `skein explain`: explains why an instance runs on its node, or why it does not run.
 
+pub mod availability;
 mod connection;
 
 use std::fmt::Write as _;
@@ -10,11 +11,12 @@ use skein_proto::v1::{ExplainResponse, Strategy};
 
 use crate::{app::App, completion, failure::Failure};
 
-/// Explain scheduler decisions and connections between services
+/// Explain scheduler decisions, connections between services, and the loss of a node
 #[derive(Debug, clap::Subcommand)]
 pub enum ExplainCommand {
     Instance(ExplainInstanceArgs),
     Connection(connection::ConnectionArgs),
+    Availability(availability::AvailabilityArgs),
 }
 
 /// Show which nodes can run an instance, why the others cannot, and how the best ones score
@@ -41,6 +43,7 @@ pub async fn run(app: &App, command: ExplainCommand) -> Result<(), Failure> {
     let args = match command {
         ExplainCommand::Instance(args) => args,
         ExplainCommand::Connection(args) => return connection::run(app, args).await,
+        ExplainCommand::Availability(args) => return availability::run(app, args).await,
     };
     let explained = app.api.explain(&args.instance, args.nodes).await?;
     let value = || json::of_message("ExplainResponse", &explained);

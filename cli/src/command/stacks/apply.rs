@@ -29,8 +29,8 @@ pub use self::{
 };
 use self::{reverted::report_reverted_changes, transaction::Submission};
 use crate::{
-    app::App, completion, compose_files, failure::Failure, images, legacy::capabilities,
-    progress::deployment, transfer,
+    app::App, command::monitoring::explain::availability, completion, compose_files, failure::Failure,
+    images, legacy::capabilities, progress::deployment, transfer,
 };
 
 /// Deploy a stack as stack deploy does, with an optional name
@@ -185,8 +185,12 @@ async fn report_new_data(app: &App, stack: &Stack, known: &[Service]) {
     });
     let had_data = known.iter().filter_map(crate::images::spec_of).any(|spec| is_implicit(&spec));
     if is_enabled == Some(false) && !had_data && app.api.nodes().await.is_ok_and(|nodes| nodes.len() > 1) {
+        let key = match new().any(ServiceSpec::is_highly_available) {
+            true => "",
+            false => "; to keep it up through releases and drains, add x-skein: { availability: high }",
+        };
         app.terminal.note(&format!(
-            "the data of {} has one copy, and is lost with its node; to back it up on other nodes, run skein backup enable",
+            "the data of {} has one copy, and is lost with its node; to back it up on other nodes, run skein backup enable{key}",
             stack.name
         ));
     }
@@ -206,6 +210,9 @@ pub(super) async fn wait(
     deployment::wait(app, started, &options.wait).await?;
     if !options.wait.detach {
         Box::pin(transfer::check_source_files(app, stack)).await?;
+        if stack.services.iter().any(|one| one.spec.is_highly_available()) {
+            Box::pin(availability::summarize(app, &stack.name)).await;
+        }
     }
     https::report(app, stack, options).await
 }

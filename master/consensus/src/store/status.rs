@@ -35,6 +35,15 @@ pub struct Member {
     pub health: Option<MemberHealth>,
 }
 
+impl Member {
+    /// The host of its API address.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        let (host, _port) = self.api_address.rsplit_once(':').unwrap_or_default();
+        host.trim_matches(['[', ']'])
+    }
+}
+
 /// The control plane as one master sees it. Unknown indexes are zero.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatus {

@@ -103,7 +103,11 @@ pub fn protection_on<'a>(
     found
 }
 
-fn replica_named<'a>(state: &'a ClusterState, node: NodeId, name: &str) -> Option<(&'a Service, Slot)> {
+pub(crate) fn replica_named<'a>(
+    state: &'a ClusterState,
+    node: NodeId,
+    name: &str,
+) -> Option<(&'a Service, Slot)> {
     // The names of services and of nodes can both contain dots.
     name.rmatch_indices('.').find_map(|(at, _)| {
         let service = state.service_by_name(&name[..at])?;

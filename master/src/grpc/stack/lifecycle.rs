@@ -181,7 +181,7 @@ impl Api {
     }
 }
 
-fn no_services(stack: &str) -> CallError {
+pub(super) fn no_services(stack: &str) -> CallError {
     Rejection::NotFound { kind: ObjectKind::Service, id: format!("of stack {stack}") }.into()
 }
 

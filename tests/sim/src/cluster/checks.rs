@@ -5,6 +5,7 @@ pub(super) mod availability;
 pub(super) mod check;
 pub(super) mod convergence;
 pub(super) mod failures;
+mod forecasts;
 pub(super) mod interruptions;
 mod kept_containers;
 pub(super) mod liveness;

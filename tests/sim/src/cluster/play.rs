@@ -58,6 +58,11 @@ impl SimCluster {
         cluster.heal();
         cluster.check_settling();
         cluster.check_for_leaks();
+        for step in &story.steps {
+            if let Action::ForecastLoss(machine) = step.action {
+                cluster.check_forecast(machine);
+            }
+        }
         if is_unattended {
             cluster.remove_causes_of_alerts();
             cluster.check_settling();
@@ -109,19 +114,14 @@ impl SimCluster {
                 self.ask(UserCommand::ApplyPool(Arc::new(pool::spec(min, self.settings.capacity))));
                 format!("apply a pool with a minimum of {min}")
             }
-            Action::Reclaim(count) => {
-                let reclaimed: Vec<_> = self.pool_machines().into_iter().take(count).collect();
-                reclaimed.first()?;
-                reclaimed.iter().for_each(|node| self.destroy(*node));
-                let names: Vec<_> = reclaimed.iter().map(|node| self.nodes[*node].name.as_str()).collect();
-                format!("the provider reclaims {}", names.join(", "))
-            }
+            Action::Reclaim(count) => self.reclaim(count)?,
             Action::Cloud(action) => self.perform_in_cloud(action)?,
             Action::Demand(replicas) => {
                 self.set_demand(replicas);
                 format!("the load on {AUTOSCALED} needs {replicas} replicas")
             }
             Action::Leave(outage) => self.leave(outage)?,
+            Action::ForecastLoss(_) => return None,
             Action::Hardship(hardship) => self.begin_hardship(hardship)?,
             Action::Upgrade => self.upgrade()?,
             Action::Rebalance => {
@@ -163,6 +163,14 @@ impl SimCluster {
                 format!("roll back {STACK}")
             }
         })
+    }
+
+    fn reclaim(&mut self, count: usize) -> Option<String> {
+        let reclaimed: Vec<_> = self.pool_machines().into_iter().take(count).collect();
+        reclaimed.first()?;
+        reclaimed.iter().for_each(|node| self.destroy(*node));
+        let names: Vec<_> = reclaimed.iter().map(|node| self.nodes[*node].name.as_str()).collect();
+        Some(format!("the provider reclaims {}", names.join(", ")))
     }
 
     fn perform_on_service(&mut self, service: &str, action: ServiceAction) -> Option<String> {

@@ -82,7 +82,13 @@ fn stories_keep_the_promises() {
 
 #[test]
 fn further_stories_keep_the_promises() {
-    run_all(Workload::Story, SEEDS / 4..SEEDS / 2);
+    run_all(Workload::Story, SEEDS / 4..SEEDS * 3 / 8);
+}
+
+#[test]
+fn stories_that_end_with_a_loss_keep_the_promises_and_the_forecast() {
+    let survey = run_all(Workload::Forecast, SEEDS * 3 / 8..SEEDS / 2);
+    assert_covers(&survey, &["ForecastStays", "ForecastRestarts", "ForecastWaits"]);
 }
 
 #[test]

@@ -1,0 +1,123 @@
+//! `skein explain availability`, and its summary after a deployment.
+
+use std::{fmt::Write as _, time::Duration};
+
+use clap_complete::ArgValueCompleter;
+use skein_output::{
+    OutputFormat, json, pretty,
+    text::{self, printable},
+    yaml,
+};
+use skein_proto::v1::{ExplainAvailabilityResponse, NodeLossForecast, ServiceOutcome};
+
+use crate::{app::App, completion, failure::Failure};
+
+/// Show what the loss of each node would do to a stack
+///
+/// For each node, this lists which services keep serving, which restart elsewhere, which wait, and how many writes
+/// would be lost. The masters run their scheduler on a copy of the cluster state, so nothing is changed. Delays start
+/// when the node is marked as down. Machines that a pool would add are not considered.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  skein explain availability shop\n  skein explain availability shop --node n1 -o json"
+)]
+pub struct AvailabilityArgs {
+    /// Name of a stack or Compose project
+    #[arg(add = ArgValueCompleter::new(completion::stacks))]
+    stack: String,
+    /// Show only the loss of this node
+    #[arg(long, add = ArgValueCompleter::new(completion::nodes))]
+    node: Option<String>,
+}
+
+pub async fn run(app: &App, args: AvailabilityArgs) -> Result<(), Failure> {
+    let explained = app.api.explain_availability(&args.stack, args.node.as_deref()).await?;
+    if let Some(node) = args.node.filter(|_| explained.nodes.is_empty()) {
+        return Err(Failure::Failed(format!(
+            "node {node} is already down\nnext: skein stack ps {}",
+            args.stack
+        )));
+    }
+    let value = || json::of_message("ExplainAvailabilityResponse", &explained);
+    Ok(app.terminal.print(&match app.format {
+        OutputFormat::Json | OutputFormat::Name => pretty(&value()),
+        OutputFormat::Yaml => yaml::render(&value()),
+        OutputFormat::Table | OutputFormat::Wide => report(&explained),
+    })?)
+}
+
+fn report(explained: &ExplainAvailabilityResponse) -> String {
+    let rows = |node: &NodeLossForecast| {
+        let services =
+            node.services.iter().map(|one| (one.service.clone(), one.message.clone(), one.remedies.clone()));
+        let data =
+            node.data.iter().map(|one| (one.source.clone(), one.message.clone(), one.remedies.clone()));
+        services.chain(data).collect::<Vec<_>>()
+    };
+    let mut sections = Vec::new();
+    for node in &explained.nodes {
+        let quorum = if node.loses_quorum { ", the masters lose their quorum, and" } else { "" };
+        let (mut section, rows) = (format!("If {} is lost{quorum}:\n", printable(&node.node)), rows(node));
+        let width = rows.iter().map(|(name, ..)| printable(name).chars().count()).max().unwrap_or_default();
+        for (name, message, remedies) in &rows {
+            let _ = writeln!(section, "  {:width$}  {}", printable(name), printable(message));
+            for remedy in remedies {
+                let _ = writeln!(section, "  {:width$}  remedy: {}", "", printable(remedy));
+            }
+        }
+        if rows.is_empty() {
+            section.push_str("  nothing of the stack runs\n");
+        }
+        sections.push(section);
+    }
+    if explained.omitted_nodes > 0 {
+        let omitted = text::count(explained.omitted_nodes as usize, "more node");
+        sections.push(format!("{omitted} not shown; select one with --node\n"));
+    }
+    sections.join("\n")
+}
+
+/// Prints one line for each node whose loss would interrupt the stack. The deployment does not depend on this, so a
+/// failed call is ignored.
+pub async fn summarize(app: &App, stack: &str) {
+    let Ok(explained) = app.api.explain_availability(stack, None).await else { return };
+    let mut lines: Vec<_> = explained.nodes.iter().flat_map(summary).collect();
+    if !lines.is_empty() {
+        lines.push(format!("for the causes and remedies, run skein explain availability {stack}"));
+    } else if explained.nodes.iter().any(|node| !node.services.is_empty()) {
+        lines.push(format!("{stack} keeps serving if any one node is lost"));
+    }
+    for line in lines {
+        app.terminal.note(&printable(&line));
+    }
+}
+
+fn summary(node: &NodeLossForecast) -> Vec<String> {
+    let mut parts = Vec::new();
+    for (outcome, one, many) in [
+        (ServiceOutcome::Waits, "waits for it", "wait for it"),
+        (ServiceOutcome::LacksDependency, "lacks a dependency", "lack a dependency"),
+        (ServiceOutcome::Restarts, "restarts elsewhere", "restart elsewhere"),
+    ] {
+        let services = node.services.iter().filter(|service| service.outcome() == outcome);
+        let names: Vec<_> = services.map(|service| service.service.as_str()).collect();
+        let verb = if names.len() == 1 { one } else { many };
+        parts.extend((!names.is_empty()).then(|| format!("{} {verb}", names.join(", "))));
+    }
+    let ages = node.data.iter().map(|data| data.writes_at_risk.and_then(|age| Duration::try_from(age).ok()));
+    match ages.collect::<Option<Vec<_>>>().map(|ages| ages.into_iter().max()) {
+        None => parts.push("data without a backup is lost".to_owned()),
+        Some(age) => {
+            parts.extend(age.map(|age| format!("the writes of the last {} are lost", text::duration(age))));
+        }
+    }
+    let loss = (!parts.is_empty()).then(|| format!("if {} is lost: {}", node.node, parts.join("; ")));
+    let together = node.services.iter().filter(|one| !one.shared_path.is_empty()).map(|one| {
+        let replicas = one.restarting + one.waiting;
+        format!(
+            "all {replicas} replicas of {} run on {}, because they share {}",
+            one.service, node.node, one.shared_path
+        )
+    });
+    loss.into_iter().chain(together).collect()
+}

@@ -1,0 +1,298 @@
+//! Predicts what the loss of a node does to a stack, by marking the node as down in a copy of the state.
+//!
+//! Invariant: placement is never estimated. The real planner decides which replicas restart, and the rules for lost
+//! nodes decide which are restored. A pool that would add a machine is not considered.
+//!
+//! See `reboots::impact` for planned outages.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use skein_common::{
+    NodeId, ServiceId, Timestamp,
+    instance::{Instance, Slot},
+    node::{Liveness, Node},
+};
+use skein_master_state::{
+    ClusterState, CommandKind,
+    command::LivenessChange,
+    state::{DataKind, Service},
+    storage::volume_tasks::RestoreWork,
+};
+
+use crate::{
+    data_placement::{PlannedNodes, Replica},
+    disruption::waiting_replacement,
+    node_loss::lost_replicas,
+    orchestrator::dry_run::DryRun,
+    volume_backups::protection::{BackupGap, backup_copies, protection_on, replica_named},
+    volume_tasks::sharers,
+};
+
+type ReplicaKey = (ServiceId, Slot);
+
+/// What happens to a running replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReplicaFate {
+    Stays,
+    /// It starts on another node, this long after the loss has been detected.
+    Restarts {
+        after: Duration,
+        data: RestartData,
+    },
+    Waits(WaitCause),
+}
+
+/// The data with which a replica restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RestartData {
+    NoneNeeded,
+    Backup,
+    /// It has written to a host path or an anonymous volume, and starts without those files.
+    LeftBehind,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WaitCause {
+    /// The remaining masters are no majority, so nothing is scheduled.
+    NoQuorum,
+    /// The replica of a global service belongs to the node.
+    GlobalService,
+    /// Its data, or that of a service with which it must run, is on the node.
+    Data,
+    /// Its restore on node loss is refused for this reason.
+    NotRestored(String),
+    /// Its project's home ties it to the node. The text includes the remedy.
+    Home(String),
+    /// It must not run twice, and the node may only be unreachable.
+    RunsOnce,
+    /// No other node stores its pushed image.
+    Image,
+    /// The scheduler's explanation.
+    NoNode(String),
+}
+
+/// A volume or host path of the stack on the node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataAtRisk {
+    pub source: String,
+    /// The latest backup that would survive the node. `None` = all of the data would be lost.
+    pub last_backup: Option<Timestamp>,
+    pub next_backup: Option<Timestamp>,
+    pub gap: Option<BackupGap>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LossForecast {
+    pub node: NodeId,
+    pub loses_quorum: bool,
+    /// The running replicas of the stack. Jobs are omitted.
+    pub replicas: BTreeMap<ReplicaKey, ReplicaFate>,
+    pub data: Vec<DataAtRisk>,
+}
+
+/// Predicts losses for one stack.
+#[derive(Debug)]
+pub struct LossForecaster<'a> {
+    /// The cluster after the changes in progress, which would otherwise look like consequences of a loss.
+    settled: DryRun,
+    stack: &'a str,
+    /// The hosts of the voting masters' API addresses.
+    voters: &'a [String],
+}
+
+impl<'a> LossForecaster<'a> {
+    #[must_use]
+    pub fn new(state: &ClusterState, stack: &'a str, voters: &'a [String], now: Timestamp) -> Self {
+        let mut settled = DryRun::new(state, now);
+        settled.settle();
+        Self { settled, stack, voters }
+    }
+
+    /// The nodes that are not down: first those with replicas or data of the stack, and then by name.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<&Arc<Node>> {
+        let state = &self.settled.state;
+        let slots = self.services().flat_map(|one| {
+            state
+                .volumes()
+                .known_slots(one.id)
+                .into_iter()
+                .filter_map(|slot| state.volumes().data_node(one.id, slot))
+        });
+        let used: BTreeSet<_> = self.running().filter_map(|one| one.node).chain(slots).collect();
+        let mut nodes: Vec<_> = state.nodes().filter(|node| node.liveness != Liveness::Down).collect();
+        nodes.sort_by_key(|node| (!used.contains(&node.id), &node.description.name));
+        nodes
+    }
+
+    #[must_use]
+    pub fn forecast(&self, node: &Node) -> LossForecast {
+        let loses_quorum = self.loses_quorum(node);
+        let replicas = if loses_quorum {
+            let fate = |one: &Instance| match one.node == Some(node.id) {
+                true => ReplicaFate::Waits(WaitCause::NoQuorum),
+                false => ReplicaFate::Stays,
+            };
+            self.running().map(|one| ((one.service, one.slot), fate(one))).collect()
+        } else {
+            self.fates(node)
+        };
+        LossForecast { node: node.id, loses_quorum, replicas, data: self.data_at_risk(node.id) }
+    }
+
+    fn services(&self) -> impl Iterator<Item = &Service> {
+        let state = &self.settled.state;
+        let own = state.services_of_stack(self.stack).map(AsRef::as_ref);
+        own.filter(|one: &&Service| one.owner.is_none() && !one.spec.mode.is_job() && !state.is_retired(one))
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Instance> {
+        let state = &self.settled.state;
+        let instances = self.services().flat_map(|one| state.instances_of(one.id)).map(AsRef::as_ref);
+        instances.filter(|one| state.is_serving(one))
+    }
+
+    fn loses_quorum(&self, lost: &Node) -> bool {
+        let masters_on = |node: &Node| {
+            let by_address = self.voters.iter().filter(|host| **host == node.description.address).count();
+            // A master may advertise another address than the agent of its machine.
+            by_address.max(node.maintenance.machine.has_master.into())
+        };
+        let down = self.settled.state.nodes().filter(|node| node.liveness == Liveness::Down);
+        let missing = masters_on(lost) + down.map(|node| masters_on(node)).sum::<usize>();
+        masters_on(lost) > 0 && 2 * missing >= self.voters.len()
+    }
+
+    fn fates(&self, node: &Node) -> BTreeMap<ReplicaKey, ReplicaFate> {
+        let (mut run, lost_at) = (self.settled.clone(), self.settled.now());
+        let verdict = LivenessChange {
+            node: node.id,
+            liveness: Liveness::Down,
+            reason: String::new(),
+            drawn_from: run.state.node(node.id).map(|node| node.modified_revision).unwrap_or_default(),
+        };
+        // A verdict is never rejected.
+        drop(run.command(CommandKind::JudgeNodes { verdicts: vec![verdict] }));
+
+        // Nothing changes between the delays that the services have declared.
+        let delays = self.services().flat_map(|one| {
+            let restore = one.spec.backup.as_ref().and_then(|policy| policy.on_node_loss);
+            [Duration::ZERO, one.spec.failover_after()].into_iter().chain(restore.map(|rule| rule.after))
+        });
+        let mut fates = BTreeMap::new();
+        for after in delays.collect::<BTreeSet<_>>() {
+            run.pass_time(lost_at + after);
+            run.settle();
+            let restores = restores(&run, node.id);
+            for before in self.running() {
+                let key = (before.service, before.slot);
+                // The first restart counts, whereas a later one of another replica may still preempt one that stays.
+                if !matches!(fates.get(&key), Some(ReplicaFate::Restarts { .. })) {
+                    fates.insert(key, self.fate(&run, before, restores.get(&key), after));
+                }
+            }
+        }
+        fates
+    }
+
+    fn fate(
+        &self,
+        run: &DryRun,
+        before: &Instance,
+        restore: Option<&Result<(), String>>,
+        after: Duration,
+    ) -> ReplicaFate {
+        let state = &run.state;
+        let Some(now) = state.instances_in(before.service, before.slot).find(|one| state.is_serving(one))
+        else {
+            return match restore {
+                Some(Ok(())) => ReplicaFate::Restarts { after, data: RestartData::Backup },
+                Some(Err(reason)) => ReplicaFate::Waits(WaitCause::NotRestored(reason.clone())),
+                None => ReplicaFate::Waits(wait_cause(run, before)),
+            };
+        };
+        if now.id == before.id {
+            return ReplicaFate::Stays;
+        }
+        let images = state.spec_of(now).into_iter().flat_map(|spec| spec.pushed_references());
+        let is_up = |id: &NodeId| state.node(*id).is_some_and(|node| node.liveness != Liveness::Down);
+        if images.filter_map(|one| state.image(one)).any(|image| !image.holders.iter().any(is_up)) {
+            return ReplicaFate::Waits(WaitCause::Image);
+        }
+        let leaves_data = now.node != before.node && !self.settled.state.volumes().data_of(before).is_empty();
+        ReplicaFate::Restarts {
+            after,
+            data: if leaves_data { RestartData::LeftBehind } else { RestartData::NoneNeeded },
+        }
+    }
+
+    fn data_at_risk(&self, node: NodeId) -> Vec<DataAtRisk> {
+        let (state, now) = (&self.settled.state, self.settled.now());
+        let mut data = state.volumes().data_on(node, now);
+        data.retain(|one| !matches!(one.kind, DataKind::Image | DataKind::Backups));
+        // A service of another stack may back up the same data, so the protection considers all of them.
+        let mut protection = protection_on(state, node, &data, now);
+        let own = data.iter().filter_map(|one| {
+            let (service, _) = replica_named(state, node, &one.owner)?;
+            (service.spec.stack() == self.stack).then_some(())?;
+            let protection = protection.remove(one.source.as_str())?;
+            let last_backup = protection.last_backup.filter(|at| backup_copies(state, node, *at) > 0);
+            let next_backup = state.backup_policy(service).and_then(|policy| policy.due(last_backup, now));
+            Some(DataAtRisk { source: one.source.clone(), last_backup, next_backup, gap: protection.gap })
+        });
+        own.collect()
+    }
+}
+
+/// The replicas that the masters restore by now, with those that share their volumes, and those that they refuse to.
+fn restores(run: &DryRun, lost: NodeId) -> BTreeMap<ReplicaKey, Result<(), String>> {
+    let (state, mut found) = (&run.state, BTreeMap::new());
+    for replica in lost_replicas(state, run.now()).into_iter().filter(|one| one.origin == lost) {
+        let (service, slot) = (replica.service, replica.slot);
+        let last = state.volumes().backups_of(service, slot).last;
+        let target = replica.target.and_then(|target| match last.map(|at| backup_copies(state, lost, at)) {
+            Some(1..) => Ok(target),
+            _ => Err("no other node has its backup".to_owned()),
+        });
+        if let Some((target, own)) = target.as_ref().ok().zip(state.service(service)) {
+            let volumes = state.volumes().volume_names(own, slot);
+            let work =
+                RestoreWork { service, slot, backup: None, volumes, path: String::new(), lost: Some(lost) };
+            // A sharer with a volume of its own still waits for that one.
+            let is_covered = |(other, slot): &ReplicaKey| {
+                let names = state.service(*other).map(|other| state.volumes().volume_names(other, *slot));
+                names.unwrap_or_default().iter().all(|name| work.volumes.contains(name))
+            };
+            found.extend(
+                sharers(state, &work, *target).into_iter().filter(is_covered).map(|key| (key, Ok(()))),
+            );
+        }
+        found.entry((service, slot)).or_insert(target.map(drop));
+    }
+    found
+}
+
+fn wait_cause(run: &DryRun, before: &Instance) -> WaitCause {
+    let state = &run.state;
+    let Some(service) = state.service(before.service).filter(|one| !one.spec.mode.is_per_node()) else {
+        return WaitCause::GlobalService;
+    };
+    let replica = Replica { state, service, slot: before.slot };
+    let pin = replica.pin(service.generation, &PlannedNodes::new(), run.now());
+    if pin.and_then(|pin| state.node(pin.node)).is_some_and(|node| node.liveness == Liveness::Down) {
+        let tie = service.spec.home_tie().filter(|_| state.volumes().data_of(before).is_empty());
+        return tie.map_or(WaitCause::Data, |tie| WaitCause::Home(tie.to_string()));
+    }
+    if state.instance(before.id).is_some_and(|lost| waiting_replacement(state, lost).is_some()) {
+        return WaitCause::RunsOnce;
+    }
+    let pending = state.instances_in(before.service, before.slot).find(|one| one.is_live());
+    WaitCause::NoNode(pending.map(|one| one.explanation.clone()).unwrap_or_default())
+}

@@ -1,0 +1,232 @@
+//! `ExplainAvailability`: puts the planner's forecasts into words, each with its remedy.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use skein_common::{ServiceId, Timestamp};
+use skein_master_consensus::store::Role;
+use skein_master_planner::{
+    data_placement::keeps_replicas_together,
+    loss_forecast::{DataAtRisk, LossForecast, LossForecaster, ReplicaFate, RestartData, WaitCause},
+};
+use skein_master_state::{ClusterState, state::Service};
+use skein_output::text;
+use skein_proto::{
+    convert::duration_to_wire,
+    v1::{self, ServiceOutcome},
+};
+
+use super::lifecycle::no_services;
+use crate::{
+    blocking, current_call,
+    grpc::{
+        Api,
+        request::{read, write::RequestValidator},
+    },
+    status::CallError,
+};
+
+/// Each node takes several passes of the planner over the whole cluster, and any viewer may ask.
+const MAX_NODES: usize = 32;
+
+impl Api {
+    pub(super) async fn availability(
+        &self,
+        request: v1::ExplainAvailabilityRequest,
+    ) -> Result<v1::ExplainAvailabilityResponse, CallError> {
+        let mut checks = RequestValidator::default();
+        let stack = checks.reference("stack", request.stack);
+        checks.into_violations().into_result(())?;
+        // Other stacks compete for the remaining nodes, even if the caller may not read them.
+        let state = read::complete_state(&self.store, request.consistency).await?;
+        let scope = current_call::scope();
+        if !scope.includes(&stack) || state.services_of_stack(&stack).next().is_none() {
+            return Err(no_services(&stack));
+        }
+        let only = Some(request.node).filter(|node| !node.is_empty());
+        let only = only.map(|node| read::node(&state, &node)).transpose()?;
+        let voters = self.store.status().members.into_iter().filter(|member| member.role == Role::Voter);
+        let voters: Vec<_> = voters.map(|member| member.host().to_owned()).collect();
+        let explain = move || {
+            let now = text::now().max(state.time());
+            let forecaster = LossForecaster::new(&state, &stack, &voters, now);
+            let mut nodes = forecaster.nodes();
+            nodes.retain(|node| only.as_ref().is_none_or(|only| only.id == node.id));
+            let omitted = nodes.len().saturating_sub(MAX_NODES);
+            nodes.truncate(MAX_NODES);
+            nodes.sort_by_key(|node| &node.description.name);
+            let mut nodes: Vec<_> =
+                nodes.into_iter().map(|node| describe(&state, &forecaster.forecast(node), now)).collect();
+            for service in nodes.iter_mut().flat_map(|node| &mut node.services) {
+                service.message = state.hide_names(&scope, &service.message);
+            }
+            v1::ExplainAvailabilityResponse {
+                nodes,
+                omitted_nodes: u32::try_from(omitted).unwrap_or(u32::MAX),
+            }
+        };
+        Ok(blocking::run(explain).await)
+    }
+}
+
+fn describe(state: &ClusterState, forecast: &LossForecast, now: Timestamp) -> v1::NodeLossForecast {
+    let node = state.node_name(forecast.node);
+    let ids: BTreeSet<ServiceId> = forecast.replicas.keys().map(|(id, _)| *id).collect();
+    let mut own: Vec<_> = ids.into_iter().filter_map(|id| state.service(id)).collect();
+    own.sort_by_key(|service| &service.spec.name);
+    let mut services: Vec<_> = own.iter().map(|service| describe_service(service, forecast, &node)).collect();
+
+    // A web server that runs without its database does not serve. This also passes through other services.
+    while let Some((index, missing)) = own.iter().enumerate().find_map(|(index, service)| {
+        let is_out = |one: &&v1::ServiceForecast| {
+            matches!(one.outcome(), ServiceOutcome::Waits | ServiceOutcome::LacksDependency)
+        };
+        let mut needed = service.spec.depends_on.iter().map(|one| &one.service);
+        let missing = needed.find(|name| {
+            !service.spec.can_start_without(name)
+                && services.iter().filter(is_out).any(|one| one.service == **name)
+        });
+        missing.filter(|_| !is_out(&&services[index])).map(|name| (index, name.clone()))
+    }) {
+        let service = &mut services[index];
+        service.set_outcome(ServiceOutcome::LacksDependency);
+        service.message = format!("{}, but it depends on {missing}", service.message);
+        service.remedies.clear();
+    }
+    v1::NodeLossForecast {
+        node,
+        loses_quorum: forecast.loses_quorum,
+        services,
+        data: forecast.data.iter().map(|data| describe_data(data, now)).collect(),
+    }
+}
+
+fn describe_service(service: &Service, forecast: &LossForecast, node: &str) -> v1::ServiceForecast {
+    let (mut staying, mut restarts, mut waits) = (0, Vec::new(), Vec::new());
+    for (_, fate) in forecast.replicas.iter().filter(|((id, _), _)| *id == service.id) {
+        match fate {
+            ReplicaFate::Stays => staying += 1,
+            ReplicaFate::Restarts { after, data } => restarts.push((*after, *data)),
+            ReplicaFate::Waits(cause) => waits.push(cause),
+        }
+    }
+    let total = staying + restarts.len() + waits.len();
+    let subject = |count: usize, verb: &str| match count {
+        _ if total == 1 => format!("{verb}s"),
+        1 => format!("1 of {total} replicas {verb}s"),
+        _ => format!("{count} of {total} replicas {verb}"),
+    };
+    let (mut parts, mut remedies) = (Vec::new(), Vec::new());
+    if staying > 0 {
+        parts.push(format!("{} running", subject(staying, "keep")));
+    }
+    if let Some((after, data)) = restarts.iter().max() {
+        let (how, remedy) = describe_restart(*after, *data);
+        parts.push(format!("{} on another node{how}", subject(restarts.len(), "restart")));
+        remedies.extend(remedy);
+    }
+    if let Some(cause) = waits.first() {
+        let (why, remedy) = describe_wait(cause, node);
+        parts.push(format!("{}, because {why}", subject(waits.len(), "wait")));
+        remedies.extend(remedy.filter(|_| staying == 0 || **cause != WaitCause::GlobalService));
+    }
+    let shared = service.spec.data_mounts().find(|mount| !mount.read_only);
+    let shared = shared.filter(|_| staying == 0 && total > 1 && keeps_replicas_together(&service.spec));
+    if let Some(mount) = shared {
+        remedies.push(format!(
+            "to spread the replicas, keep the files of {0} in object storage, or on a network file system with \
+             x-skein.data.shared: [{0}]",
+            mount.target
+        ));
+    } else if staying == 0 && restarts.iter().any(|(_, data)| *data == RestartData::NoneNeeded) {
+        remedies.push(match total {
+            1 => "to avoid the interruption, run two replicas".to_owned(),
+            _ => {
+                "to avoid the interruption, spread the replicas with x-skein.anti_affinity: [self]".to_owned()
+            }
+        });
+    }
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let outcome = match (staying, restarts.len()) {
+        (1.., _) => ServiceOutcome::KeepsServing,
+        (0, 1..) => ServiceOutcome::Restarts,
+        (0, 0) => ServiceOutcome::Waits,
+    };
+    v1::ServiceForecast {
+        service: service.spec.name.clone(),
+        outcome: outcome.into(),
+        staying: count(staying),
+        restarting: count(restarts.len()),
+        waiting: count(waits.len()),
+        shared_path: shared.map(|mount| mount.target.clone()).unwrap_or_default(),
+        message: parts.join("; "),
+        remedies,
+    }
+}
+
+fn describe_restart(after: Duration, data: RestartData) -> (String, Option<String>) {
+    let when =
+        if after.is_zero() { String::new() } else { format!(" after {}", text::exact_duration(after)) };
+    match data {
+        RestartData::NoneNeeded => (when, None),
+        RestartData::Backup => (format!("{when}, from the latest backup"), None),
+        RestartData::LeftBehind => (
+            format!("{when}, without the data"),
+            Some("to make it wait for its data, keep that in a named volume".to_owned()),
+        ),
+    }
+}
+
+fn describe_wait(cause: &WaitCause, node: &str) -> (String, Option<String>) {
+    let restore =
+        format!("if {node} were lost for good, skein volume restore --node {node} would restore backups");
+    let (why, remedy) = match cause {
+        WaitCause::NoQuorum => {
+            ("the masters lose their quorum".to_owned(), "run three masters on separate machines".to_owned())
+        }
+        WaitCause::GlobalService => {
+            (format!("it belongs to {node}"), "let it run on a second node".to_owned())
+        }
+        WaitCause::Data => (
+            format!("the data is on {node}"),
+            format!("{restore}; x-skein.backup.on_node_loss automates that"),
+        ),
+        WaitCause::NotRestored(reason) => (format!("it is not restored automatically: {reason}"), restore),
+        WaitCause::Home(tie) => return (format!("{node} is the project's home, and {tie}"), None),
+        WaitCause::RunsOnce => {
+            ("it must not run twice".to_owned(), "if it may, give it restart: unless-stopped".to_owned())
+        }
+        WaitCause::Image => (
+            format!("only {node} stores its image"),
+            "add a node that no pool deletes, or use a registry".to_owned(),
+        ),
+        WaitCause::NoNode(why) => (
+            text::with_reason("no other node can run it", why),
+            "add a node, or relax its reservations or constraints".to_owned(),
+        ),
+    };
+    (why, Some(remedy))
+}
+
+fn describe_data(data: &DataAtRisk, now: Timestamp) -> v1::DataForecast {
+    let (cause, remedy) = data.gap.as_ref().map(|gap| gap.explain()).unwrap_or_default();
+    let at_risk = data.last_backup.map(|last| now.since(last));
+    let most = data.next_backup.zip(data.last_backup).filter(|(next, _)| *next > now);
+    let minutes = |duration: Duration| {
+        text::exact_duration(Duration::from_mins(duration.as_secs().div_ceil(60).max(1)))
+    };
+    let loss = match (at_risk, most) {
+        (None, _) => "loses all data".to_owned(),
+        (Some(age), None) => format!("loses the writes of the last {}", minutes(age)),
+        (Some(age), Some((next, last))) => format!(
+            "loses the writes of the last {} (up to {} before the next backup)",
+            minutes(age),
+            minutes(next.since(last))
+        ),
+    };
+    v1::DataForecast {
+        source: data.source.clone(),
+        writes_at_risk: at_risk.map(duration_to_wire),
+        message: text::with_reason(&loss, &cause),
+        remedies: Vec::from_iter(Some(remedy).filter(|remedy| !remedy.is_empty())),
+    }
+}

@@ -1,0 +1,62 @@
+//! Tests of what `up` and `explain availability` say about the loss of a node.
+
+use std::fs;
+
+use anyhow::Result;
+use serde_json::Value;
+use skein_tests::cluster::InProcessCluster;
+
+use super::Shop;
+
+const SERVICES: &str = "
+volumes: { rows: {}, uploads: {} }
+services:
+  db: { image: 'a:1', volumes: ['rows:/rows'], deploy: { placement: { constraints: [node.hostname == n1] } } }
+  web:
+    image: a:1
+    depends_on: [db]
+    volumes: ['uploads:/uploads']
+    deploy: { replicas: 2, placement: { constraints: [node.hostname == n2] } }
+";
+
+/// Returns the cluster and the notes of the first `up`.
+async fn deploy(first_line: &str) -> Result<(Shop, String)> {
+    let shop = Shop { cluster: InProcessCluster::start(1, 2).await?, directory: tempfile::tempdir()? };
+    fs::write(shop.directory.path().join("compose.yaml"), format!("name: shop\n{first_line}{SERVICES}"))?;
+    let output = shop.output("compose up -d").await?;
+    assert!(output.status.success(), "{output:?}");
+    Ok((shop, String::from_utf8(output.stderr)?))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_highly_available_project_is_told_what_each_loss_would_do() -> Result<()> {
+    let (shop, notes) = deploy("x-skein: { availability: high }").await?;
+    for line in [
+        "if n1 is lost: shop_db waits for it; shop_web lacks a dependency; data without a backup is lost\n",
+        "all 2 replicas of shop_web run on n2, because they share /uploads\n",
+        "skein explain availability shop\n",
+    ] {
+        assert!(notes.contains(line), "{line}{notes}");
+    }
+    let report = shop.succeeds("explain availability shop").await?;
+    for text in ["2 of 2 replicas keep running, but it depends on shop_db", "remedy: skein backup enable"] {
+        assert!(report.contains(text), "{text}\n{report}");
+    }
+    let one: Value =
+        serde_json::from_str(&shop.succeeds("explain availability shop --node n2 -o json").await?)?;
+    assert_eq!(one["nodes"].as_array().map(Vec::len), Some(1), "{one}");
+    assert_eq!(one["nodes"][0]["services"][0]["outcome"], "SERVICE_OUTCOME_KEEPS_SERVING", "{one}");
+    assert_eq!(one["nodes"][0]["data"][0]["source"], "shop_uploads", "{one}");
+    shop.fails("explain availability shpo", "shpo").await?;
+    shop.fails("explain availability shop --node n9", "n9").await?;
+    shop.cluster.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_first_up_of_another_project_mentions_the_key() -> Result<()> {
+    let (shop, notes) = deploy("").await?;
+    assert!(notes.contains("availability: high") && !notes.contains("is lost:"), "{notes}");
+    let again = String::from_utf8(shop.output("compose up -d").await?.stderr)?;
+    assert!(!again.contains("availability"), "{again}");
+    shop.cluster.stop().await
+}
