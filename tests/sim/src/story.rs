@@ -6,6 +6,7 @@
 mod app;
 mod hardship;
 mod lifetime;
+mod moves;
 mod project;
 mod release;
 mod stored;
@@ -88,8 +89,13 @@ pub enum Action {
     EnableBackups,
     /// `skein volume restore --node` for the first node that is down.
     RestoreLostNode,
-    /// `skein node drain --move-data` for the selected machine.
+    /// `skein node drain --move-data`. The number selects one of the machines that have stored data.
     DrainWithData(usize),
+    /// `skein volume move --live`. The numbers select a stack or service with data, and one of the other machines.
+    MoveData {
+        target: usize,
+        to: usize,
+    },
     /// The selected machine is destroyed, and the user removes its node by force.
     RemoveMachine(usize),
     Snapshot {
@@ -241,6 +247,7 @@ impl Story {
         let mut story = Self { seed, nodes, conditions: Conditions::default(), steps };
         hardship::add_to(&mut story);
         upgrade::add_to(&mut story);
+        moves::add_to(&mut story);
         // This step draws nothing, so the earlier ones do not depend on it.
         story.steps.push(Step { action: Action::RestoreLostNode, pause: 0 });
         story

@@ -155,6 +155,7 @@ impl SimCluster {
             Action::BackUpAll => self.back_up_all()?,
             Action::RestoreLostNode => self.restore_lost_node()?,
             Action::DrainWithData(machine) => self.drain_with_data(machine)?,
+            Action::MoveData { target, to } => self.move_data(target, to)?,
             Action::RemoveMachine(number) => self.remove_machine(number)?,
             Action::Snapshot { machine, restarts_agent } => self.take_snapshot(machine, restarts_agent)?,
             Action::RevertMachine => self.revert_machine()?,
@@ -229,6 +230,9 @@ impl SimCluster {
     pub(super) fn perform_on_node(&mut self, node: usize, action: NodeAction) -> Option<String> {
         let name = self.nodes[node].name.clone();
         Some(match action {
+            NodeAction::Drain if self.has_highly_available_data(node) => {
+                self.drain_as_operation(node, false)?
+            }
             NodeAction::Drain => {
                 // The masters react before the user has their response.
                 self.user.availability.insert(self.nodes[node].id, Availability::Drained);

@@ -12,7 +12,7 @@ use skein_common::{
     node::{Availability, Liveness, Node, maintenance::DrainedBy},
     service::{
         ConcurrencyPolicy, Dependency, DependencyCondition, Generation, JobPhase, RestartCondition,
-        ServiceMode, ServiceSpec, rollout::RolloutPhase,
+        ServiceMode, ServiceSpec, UpdateOrder, rollout::RolloutPhase,
     },
 };
 use skein_master_state::{
@@ -21,6 +21,20 @@ use skein_master_state::{
     state::{Service, Wait},
     workloads::command_runs::RunPurpose,
 };
+
+use crate::story::VOLUME_IMAGE;
+
+/// Whether an update stops a container before its successor starts. The automatic order overlaps them only for a server
+/// that writes to no storage.
+pub fn stops_first(spec: &ServiceSpec) -> bool {
+    let container = &spec.container;
+    let writes = container.image == VOLUME_IMAGE || container.mounts.iter().any(|mount| !mount.read_only);
+    match spec.update.order {
+        UpdateOrder::StopFirst => true,
+        UpdateOrder::StartFirst => false,
+        UpdateOrder::Automatic => writes || spec.mode.is_job() || spec.ports.is_empty(),
+    }
+}
 
 /// Returns the first invariant that this commit violates.
 pub fn broken(

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use skein_common::service::{
     BackupMethod, BackupPolicy, ContainerSpec, DataPolicy, Mount, MountKind, MountOptions, PortPublishing,
-    PortSpec, PreStartStep, Probe, ProbeTest, ProcessOverrides, Protocol, Route, ServiceMode, ServiceSpec,
-    UpdateOrder,
+    PortSpec, PreStartStep, Probe, ProbeTest, ProcessOverrides, Protocol, Route, ServiceAvailability,
+    ServiceMode, ServiceSpec, UpdateOrder,
 };
 
 use super::Name;
@@ -28,6 +28,7 @@ pub const PORT: &str = "PORT";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent choices")]
 pub struct App {
     #[serde(deserialize_with = "super::stored::name")]
     pub name: Name,
@@ -39,6 +40,8 @@ pub struct App {
     /// A readiness probe, and updates that start the new instance first.
     probe: bool,
     stops_for_backups: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_highly_available: bool,
 }
 
 /// Where a service keeps its data.
@@ -73,6 +76,7 @@ impl App {
             reservation: rng.percent(if name == AUTOSCALED { 60 } else { 10 }),
             probe: rng.percent(20),
             stops_for_backups: has_volume && rng.percent(40),
+            is_highly_available: false,
         }
     }
 
@@ -90,6 +94,7 @@ impl App {
             Self { reservation: false, ..self },
             Self { probe: false, ..self },
             Self { stops_for_backups: false, ..self },
+            Self { is_highly_available: false, ..self },
         ];
         variants.into_iter().filter(move |variant| *variant != self)
     }
@@ -109,6 +114,9 @@ impl App {
         }
         if self.reservation {
             spec.resources.reservation.memory_bytes = 2_560 << 20;
+        }
+        if self.is_highly_available {
+            make_highly_available(&mut spec);
         }
         if self.probe {
             spec.container.probes.readiness = Some(Box::new(Probe::new(ProbeTest::Tcp { port: 80 })));
@@ -157,6 +165,7 @@ impl fmt::Display for App {
             (self.reservation, "a reservation"),
             (self.probe, "a probe and start-first updates"),
             (self.stops_for_backups, "backups that stop it"),
+            (self.is_highly_available, "high availability"),
         ];
         settings
             .iter()
@@ -167,6 +176,11 @@ impl fmt::Display for App {
 
 pub(super) fn plain(name: &str) -> ServiceSpec {
     ServiceSpec::new(name, ContainerSpec::new("plain:1"))
+}
+
+pub(super) const fn make_highly_available(spec: &mut ServiceSpec) {
+    spec.availability = ServiceAvailability::High;
+    spec.update.order = spec.availability.default_order();
 }
 
 pub fn listen_on(spec: &mut ServiceSpec, port: u16) {

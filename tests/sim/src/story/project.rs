@@ -42,6 +42,8 @@ pub struct Checkout {
     pub is_on_node: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub seed_is_job: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_highly_available: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,8 +112,14 @@ impl Place {
 
 impl Checkout {
     /// The variants that have one setting less.
-    pub(crate) fn simplifications() -> [fn(&mut Self); 4] {
-        [|one| one.media = None, |one| one.database = None, |one| one.workers = 0, |one| one.crashes = false]
+    pub(crate) fn simplifications() -> [fn(&mut Self); 5] {
+        [
+            |one| one.media = None,
+            |one| one.database = None,
+            |one| one.workers = 0,
+            |one| one.crashes = false,
+            |one| one.is_highly_available = false,
+        ]
     }
 
     fn file(self) -> String {
@@ -151,6 +159,9 @@ impl Checkout {
                 "  {key}: {{ image: '{image}', environment: {{ VERSION: '{version}' }}, {rest} }}"
             );
         }
+        if self.is_highly_available {
+            file += "x-skein: { availability: high }\n";
+        }
         file
     }
 
@@ -177,6 +188,7 @@ impl fmt::Display for Checkout {
             place.map_or(Ok(()), |place| write!(f, ", mounts {}", place.source(name)))?;
         }
         f.write_str(if self.seed_is_job { ", seeds with a job" } else { "" })?;
+        f.write_str(if self.is_highly_available { ", highly available" } else { "" })?;
         write!(f, ", {} workers{}", self.workers, if self.crashes { ", crashes" } else { "" })
     }
 }

@@ -17,6 +17,7 @@ const FRONTS: [&str; 2] = ["shop_blue", "shop_green"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent choices")]
 pub struct Release {
     /// Selects the service that receives the traffic.
     pub is_green: bool,
@@ -25,6 +26,8 @@ pub struct Release {
     pub changes_port: bool,
     pub defect: Option<Defect>,
     pub rolls_back: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_highly_available: bool,
 }
 
 impl Release {
@@ -35,6 +38,7 @@ impl Release {
             changes_port: rng.percent(25),
             defect: Defect::drawn(rng),
             rolls_back: rng.percent(50),
+            is_highly_available: false,
         }
     }
 
@@ -46,6 +50,9 @@ impl Release {
             spec.labels.insert(STACK_LABEL.to_owned(), STACK.to_owned());
             app::listen_on(&mut spec, 80 + u16::from(self.changes_port));
             app::set_version(&mut spec, version);
+            if self.is_highly_available {
+                app::make_highly_available(&mut spec);
+            }
             spec
         };
         let (mut api, mut front) = (service(API, 1), service(FRONTS[usize::from(self.is_green)], 2));
@@ -68,7 +75,11 @@ impl fmt::Display for Release {
         if let Some(replicas) = self.standby {
             write!(f, ", with {replicas} of the other")?;
         }
-        let settings = [(self.changes_port, "port 81"), (self.rolls_back, "a rollback on failure")];
+        let settings = [
+            (self.changes_port, "port 81"),
+            (self.rolls_back, "a rollback on failure"),
+            (self.is_highly_available, "high availability"),
+        ];
         for (_, setting) in settings.iter().filter(|(is_set, _)| *is_set) {
             write!(f, ", with {setting}")?;
         }

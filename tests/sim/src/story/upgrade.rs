@@ -2,7 +2,7 @@
 
 use skein_master_state::{Capability, FeatureLevel};
 
-use super::{Action, CloudAction, Fault, Hardship, Step, Story};
+use super::{Action, App, Checkout, CloudAction, Fault, Hardship, Release, Step, Story};
 use crate::rng::SimRng;
 
 pub(super) fn add_to(story: &mut Story) {
@@ -25,10 +25,16 @@ impl Action {
     /// The capability without which masters reject the action, or have no safeguard against its consequences.
     pub(crate) const fn capability(self) -> Option<Capability> {
         match self {
+            // High availability has the level of the moves that it needs.
+            Self::Deploy(App { is_highly_available: true, .. })
+            | Self::DeployStack(Release { is_highly_available: true, .. })
+            | Self::Compose(Checkout { is_highly_available: true, .. }, _)
+            | Self::RestoreLostNode
+            | Self::DrainWithData(_)
+            | Self::MoveData { .. } => Some(Capability::Operations),
             Self::ControlStack(_) => Some(Capability::StackLifecycle),
             Self::Compose(..) => Some(Capability::StorageAdmission),
             Self::EnableBackups => Some(Capability::ImplicitBackups),
-            Self::RestoreLostNode | Self::DrainWithData(_) => Some(Capability::Operations),
             Self::Idle { .. } => Some(Capability::VolumeRelease),
             Self::RemoveMachine(_) => Some(Capability::LostDataHolds),
             Self::Snapshot { .. } | Self::Hardship(Hardship { fault: Fault::LostCheckpoint, .. }) => {

@@ -66,6 +66,7 @@ fn stories_keep_the_promises() {
         "MachineReverted",
         "MachineOmitted",
         "MasterAdded",
+        "MoveSucceeded",
         "StateRestored",
         "NodeAdmitted",
         "NodeDown",

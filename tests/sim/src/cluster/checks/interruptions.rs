@@ -18,7 +18,7 @@ use skein_master_state::{
 };
 
 use crate::{
-    cluster::{SimCluster, engine::storage_of, sizing::memory_of, user::is_bad},
+    cluster::{SimCluster, engine::storage_of, rules::stops_first, sizing::memory_of, user::is_bad},
     coverage::Excuse,
     promise::Promise,
     story::{FAILING_COMMAND, VERSION},
@@ -57,7 +57,7 @@ impl InterruptionLedger {
 }
 
 pub(in crate::cluster) fn is_singleton(spec: &ServiceSpec) -> bool {
-    spec.replicas() <= Some(1) && spec.autoscale.is_none() && spec.update.order == UpdateOrder::StopFirst
+    spec.replicas() <= Some(1) && spec.autoscale.is_none() && stops_first(spec)
 }
 
 fn stores_data(spec: &ServiceSpec) -> bool {
@@ -165,7 +165,10 @@ impl SimCluster {
         let is_due = machine.system.is_in_maintenance() || machine.is_outdated;
         if is_requested {
             Some(Excuse::Requested)
-        } else if is_outdated(state, instance) && spec.update.order == UpdateOrder::StopFirst && is_alone() {
+        } else if is_outdated(state, instance)
+            && self.is_updated_stop_first(state, spec, instance)
+            && is_alone()
+        {
             Some(Excuse::StopFirstUpdate)
         } else if is_drained && is_due && (may_restart(spec) || spec.mode.is_per_node()) {
             Some(Excuse::Maintenance)
@@ -174,6 +177,19 @@ impl SimCluster {
         } else {
             escapes_kill(state, spec, instance).then_some(Excuse::OutOfMemory)
         }
+    }
+
+    /// The automatic order also stops first if the old version has data, if the replica restarts in its container, or if
+    /// its successor does not fit alongside it.
+    fn is_updated_stop_first(&self, state: &ClusterState, spec: &ServiceSpec, old: &Instance) -> bool {
+        let cannot_overlap = |own: &ServiceSpec| {
+            let mut successors =
+                state.instances_in(old.service, old.slot).filter(|one| one.beside == Some(old.id));
+            stops_first(own) || spec.keeps_containers_of(own) || successors.any(|one| self.lacks_room(one))
+        };
+        stops_first(spec)
+            || spec.update.order == UpdateOrder::Automatic
+                && state.spec_of(old).is_some_and(|own| cannot_overlap(own))
     }
 
     pub(in crate::cluster) fn check_interruption(&mut self, node: usize, action: &EngineAction) {

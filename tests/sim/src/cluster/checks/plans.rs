@@ -6,7 +6,7 @@ use skein_common::{
     Revision, Timestamp,
     instance::{DesiredState, Instance, Slot},
     node::{Availability, Liveness},
-    service::{JobPhase, RestartCondition, ServiceMode, UpdateOrder},
+    service::{JobPhase, RestartCondition, ServiceMode},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
@@ -122,7 +122,7 @@ impl SimCluster {
             state.nodes().any(|node| node.withdrawn.is_none() && node.availability == Availability::Active);
         let may_run_twice = service.spec.replicas() > Some(1)
             || service.spec.autoscale.is_some()
-            || service.spec.update.order == UpdateOrder::StartFirst;
+            || !rules::stops_first(&service.spec);
         let writes = storage_of(&spec.name, &spec.container).is_some()
             && spec.container.mounts.iter().any(|mount| !mount.read_only);
         // To stop an instance that has a container, the agent would need the same engine.

@@ -18,6 +18,7 @@ use skein_master_state::{
     storage::volume_tasks::{TaskStep, VolumeTask, VolumeWork},
 };
 
+use super::moves::RequestedMove;
 use crate::{
     cluster::{
         ProposalOrigin, SimCluster, SimEvent,
@@ -34,8 +35,7 @@ const FIRST: Slot = Slot::Number(1);
 #[derive(Debug, Default)]
 pub struct VolumeDriver {
     requests: Vec<(VolumeWork, NodeId)>,
-    /// The nodes that the user drains with their data.
-    pub(super) drains: Vec<NodeId>,
+    pub(super) moves: Vec<RequestedMove>,
     /// The moves that are between their two passes.
     pub(super) streams: BTreeSet<VolumeTaskId>,
     tasks: VolumeLoop<()>,
@@ -183,7 +183,7 @@ impl SimCluster {
                 super::operations::start(&planner, OperationId::from_random(id.get()), node, &backups)
             })
             .or_else(|| {
-                super::moves::start(&planner, OperationId::from_random(id.get()), driver.drains.pop()?)
+                super::moves::start(&planner, OperationId::from_random(id.get()), &driver.moves.pop()?)
             })
             .or_else(|| failed.find_map(|(service, slot, _)| planner.accept_data((service, slot)).ok()));
         driver.is_committing = next.is_some();

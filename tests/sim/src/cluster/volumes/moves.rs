@@ -1,12 +1,18 @@
-//! Simulates `skein node drain --move-data`, whose client exits once the operation has started.
+//! Simulates `skein node drain --move-data` and `skein volume move --live`, whose clients exit once the operation has started.
 //!
 //! Invariant: the last pass copies the rows that the source has at that moment. The ledger in `data` then finds any row
 //! that was written later, or a replica that starts on the wrong copy.
 
+use std::collections::BTreeSet;
+
 use skein_common::{NodeId, OperationId, node::Availability};
 use skein_master_leader::epoch::LeaderEpoch;
-use skein_master_planner::volume_tasks::{
-    StepResult, Transition, VolumePlanner, moves::requests::OperationKey,
+use skein_master_planner::{
+    volume_move::{MoveRequest, services_with_data},
+    volume_tasks::{
+        StepResult, Transition, VolumePlanner,
+        moves::requests::{OperationKey, services_to_move},
+    },
 };
 use skein_master_state::{
     Command, CommandKind,
@@ -18,17 +24,65 @@ use skein_master_state::{
 
 use crate::{cluster::SimCluster, promise::Promise};
 
-pub(super) fn start(planner: &VolumePlanner, id: OperationId, node: NodeId) -> Option<Transition> {
-    let drain = NodeDrain { node, moves_all: true, within: None };
-    let operation = planner.plan_drain(OperationKey { id, fingerprint: 0 }, drain, false, &[]).ok()?;
-    Some(planner.start_operation(operation))
+/// A request that the leader has yet to plan.
+#[derive(Debug)]
+pub(super) enum RequestedMove {
+    Drain(NodeDrain),
+    Data { target: String, from: NodeId, to: NodeId },
+}
+
+pub(super) fn start(planner: &VolumePlanner, id: OperationId, request: &RequestedMove) -> Option<Transition> {
+    let key = OperationKey { id, fingerprint: 0 };
+    let operation = match request {
+        RequestedMove::Drain(drain) => planner.plan_drain(key, *drain, false, &[]),
+        RequestedMove::Data { target, from, to } => {
+            let request = MoveRequest { target, from: Some(*from), to: *to, accepts_change: false };
+            planner.plan_data_move(key, request, true)
+        }
+    };
+    Some(planner.start_operation(operation.ok()?))
+}
+
+fn select<T>(mut items: Vec<T>, number: usize) -> Option<T> {
+    Some(items.swap_remove(number.checked_rem(items.len())?))
 }
 
 impl SimCluster {
-    pub(in crate::cluster) fn drain_with_data(&mut self, machine: usize) -> Option<String> {
-        let node = self.nodes.get(machine)?;
-        self.masters[self.raft.leader?].leads.as_mut()?.volumes.drains.push(node.id);
-        Some(format!("drain {} with its data", node.name))
+    pub(in crate::cluster) fn drain_with_data(&mut self, number: usize) -> Option<String> {
+        let used = self.machines().filter(|node| !self.nodes[*node].stored.is_empty());
+        self.drain_as_operation(select(used.collect(), number)?, true)
+    }
+
+    /// The masters reject a plain drain of such a node, so the CLI starts an operation.
+    pub(in crate::cluster) fn has_highly_available_data(&self, node: usize) -> bool {
+        services_to_move(&self.raft.state, self.nodes[node].id, false).next().is_some()
+    }
+
+    pub(in crate::cluster) fn drain_as_operation(&mut self, node: usize, moves_all: bool) -> Option<String> {
+        let drain = NodeDrain { node: self.nodes[node].id, moves_all, within: None };
+        self.request_move(RequestedMove::Drain(drain))?;
+        let which = if moves_all { "" } else { "highly available " };
+        Some(format!("drain {} with its {which}data", self.nodes[node].name))
+    }
+
+    pub(in crate::cluster) fn move_data(&mut self, target: usize, to: usize) -> Option<String> {
+        let (state, mut found) = (&self.raft.state, BTreeSet::new());
+        for from in self.machines() {
+            for service in services_with_data(state, self.nodes[from].id).filter(|one| one.owner.is_none()) {
+                let stack = Some(service.spec.stack()).filter(|stack| !stack.is_empty());
+                found.insert((stack.unwrap_or(&service.spec.name).to_owned(), from));
+            }
+        }
+        let (target, from) = select(Vec::from_iter(found), target)?;
+        let to = select(self.machines().filter(|node| *node != from).collect(), to)?;
+        let (from, to) = (&self.nodes[from], &self.nodes[to]);
+        let line = format!("move the data of {target} from {} to {}", from.name, to.name);
+        self.request_move(RequestedMove::Data { target, from: from.id, to: to.id }).map(|()| line)
+    }
+
+    fn request_move(&mut self, request: RequestedMove) -> Option<()> {
+        self.masters[self.raft.leader?].leads.as_mut()?.volumes.moves.push(request);
+        Some(())
     }
 
     /// `None` = a stream was lost.
