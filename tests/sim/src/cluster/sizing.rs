@@ -7,11 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_common::{
     InstanceId, NodeId, Resources, ServiceId, Timestamp, instance::Instance, metric::usage::InstanceUsage,
+    service::rollout::RolloutPhase,
 };
 use skein_master_planner::{PlanScope, plan};
-use skein_master_state::{ClusterState, Command, CommandKind, command::Plan, scaling::sizing::SizingChange};
+use skein_master_state::{
+    ClusterState, Command, CommandKind, command::Plan, scaling::sizing::SizingChange, state::Service,
+};
 
-use super::{SimCluster, SimLeader, engine::storage_of, user::is_bad};
+use super::{SimCluster, SimLeader, engine::storage_of, rules, user::is_bad};
 use crate::{coverage::Excuse, promise::Promise, story::AUTOSCALED};
 
 /// At its target, a replica uses over a third of a machine.
@@ -42,6 +45,17 @@ pub(super) fn memory_of(service: ServiceId) -> u64 {
 fn placed_replicas(state: &ClusterState, service: ServiceId) -> usize {
     let placed = state.instances_of(service).filter(|one| one.is_live() && one.node.is_some());
     placed.map(|one| one.slot).collect::<BTreeSet<_>>().len()
+}
+
+/// Whether a running update is about to stop the only placed replica, so that any other one prevents an outage.
+fn loses_only_replica(state: &ClusterState, service: &Service) -> bool {
+    let mut placed = state.instances_of(service.id).filter(|one| one.is_live() && one.node.is_some());
+    service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running)
+        && !service.is_waiting()
+        && service.held_generation().is_none()
+        && rules::stops_first(&service.spec)
+        && placed.next().is_some_and(|only| !state.is_current(only))
+        && placed.next().is_none()
 }
 
 impl SimCluster {
@@ -125,6 +139,7 @@ impl SimCluster {
             *lost = lost.saturating_sub(usize::from(new.beside.is_none()));
             let is_extra = is_new
                 && self.has_settled_container(state, service.id)
+                && !loses_only_replica(state, service)
                 && service.spec.replicas().is_some()
                 && storage_of(&service.spec.name, &service.spec.container).is_none();
             *total += is_extra.then(|| memory_of(service.id))?;

@@ -1,9 +1,13 @@
 //! Decides which instances wait for a node with enough measured memory: extra replicas, and moves that Skein chooses.
 //!
 //! Invariant: a service's first instance never waits for that, nor does the replacement after a failure, an update, a
-//! user's drain or the removal of a node.
+//! user's drain or the removal of a node. An instance that an update is about to stop does not count as the first.
 
-use skein_common::{ServiceId, instance::Slot};
+use skein_common::{
+    ServiceId,
+    instance::{Instance, Slot},
+    service::rollout::RolloutPhase,
+};
 use skein_master_state::ClusterState;
 
 use crate::disruption::Purpose;
@@ -19,7 +23,10 @@ pub(super) struct OptionalWork<'a> {
 
 impl<'a> OptionalWork<'a> {
     pub(super) fn of(state: &'a ClusterState, service: ServiceId) -> Self {
-        let has_instance = state.instances_of(service).any(|one| one.is_live() && one.node.is_some());
+        let mut placed = state.instances_of(service).filter(|one| one.is_live() && one.node.is_some());
+        // Once the only instance has stopped, the next one is placed anyway. Waiting for that would only add an outage.
+        let has_instance =
+            placed.next().is_some_and(|first| placed.next().is_some() || !is_about_to_stop(state, first));
         Self { state, service, has_instance, untraced: state.untraced_replicas(service) }
     }
 
@@ -40,4 +47,15 @@ impl<'a> OptionalWork<'a> {
         };
         if !is_first && (is_move || is_optional) { measured } else { 0 }
     }
+}
+
+/// Whether a running update stops the instance before its successor starts.
+fn is_about_to_stop(state: &ClusterState, instance: &Instance) -> bool {
+    state.service(instance.service).is_some_and(|service| {
+        service.rollout.as_ref().is_some_and(|rollout| rollout.phase == RolloutPhase::Running)
+            && !service.is_waiting()
+            && service.held_generation().is_none()
+            && !service.spec.starts_first()
+            && !state.is_current(instance)
+    })
 }
