@@ -111,6 +111,15 @@ pub enum StopCause {
 }
 
 impl StopCause {
+    /// The node that receives the volumes.
+    #[must_use]
+    pub const fn destination(&self) -> Option<NodeId> {
+        match self {
+            Self::Backup => None,
+            Self::Restore { node, .. } | Self::Move { node } => Some(*node),
+        }
+    }
+
     /// Whether a backup, restore or move is in progress.
     #[must_use]
     pub fn is_under_way(&self) -> bool {

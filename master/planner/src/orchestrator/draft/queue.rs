@@ -373,15 +373,27 @@ impl<'a> PlanDraft<'a> {
         let node = state.volumes().data_node(service.id, waiting.slot);
         state.volumes().stopped_slots().filter(|(.., cause)| cause.is_under_way()).find_map(
             |(id, slot, cause)| {
-                let is_there = node.is_none() || node == state.volumes().data_node(id, slot);
+                let origin = state.volumes().data_node(id, slot);
                 let shares = state
                     .volumes()
                     .volume_names(state.service(id)?, slot)
                     .iter()
                     .any(|name| own.contains(name));
-                (is_there && shares).then_some(cause)
+                let is_there = || match node {
+                    Some(_) => node == origin,
+                    None if slot == waiting.slot || has_project_data(&service.spec) => true,
+                    None => self.may_start_on(waiting, [origin, cause.destination()]),
+                };
+                (shares && is_there()).then_some(cause)
             },
         )
+    }
+
+    /// Outside projects, replicas with different numbers use the same volume only if they are on the same node.
+    fn may_start_on(&self, waiting: &QueuedInstance, nodes: [Option<NodeId>; 2]) -> bool {
+        let pin = waiting.pin(self.state, &self.planned, self.now);
+        let mut nodes = nodes.into_iter().flatten().filter_map(|id| self.state.node(id));
+        nodes.any(|node| pin.map_or_else(|| node.takes_instances(), |pin| pin.node == node.id))
     }
 
     fn place(&mut self, scheduler: &mut Scheduler<'a>, crowd: &PendingGroup<'a>) {
