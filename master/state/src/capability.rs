@@ -189,6 +189,8 @@ capabilities! {
         Operations,
         /// A deployment can change modes, rerun services and restart dependents.
         DeploymentRenewal,
+        /// A plan does not remove the instances of a pruned service that a deployment has since taken back.
+        RevivedServices,
     }
 }
 

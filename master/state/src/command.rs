@@ -419,6 +419,9 @@ pub struct Plan {
     /// Services that are ready for the routes and ports that others still serve. Only at the fourth feature level.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub handovers: Vec<HandoverStep>,
+    /// Services whose instances are in `desire` because they are being deleted. Only at the seventh feature level.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired: Vec<ServiceId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -130,6 +130,7 @@ fn plan() -> Plan {
         addresses: Vec::new(),
         gangs: Vec::new(),
         handovers: Vec::new(),
+        retired: Vec::new(),
         finish: vec![ServiceId::from_random(31)],
     }
 }

@@ -155,6 +155,17 @@ impl<'a> PlanDraft<'a> {
         self.plan.handovers.push(ready);
     }
 
+    /// A deployment can take a pruned service back before this plan is applied, and its instances then stay.
+    pub(super) fn note_retired(&mut self, service: &Service) {
+        let state = self.state;
+        if !service.spec.stack().is_empty()
+            && state.supports(Capability::RevivedServices)
+            && state.instances_of(service.id).any(|one| self.changed.contains(&one.id))
+        {
+            self.plan.retired.push(service.id);
+        }
+    }
+
     pub(super) fn expire(&mut self, service: ServiceId) {
         self.plan.expire.push(service);
     }

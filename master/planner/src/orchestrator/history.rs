@@ -25,6 +25,7 @@ pub(super) fn delete(draft: &mut PlanDraft<'_>, service: &Service) {
         let goes_with_wish = instance.node.is_none() && draft.stops_instance(instance.id);
         left |= !draft.is_instance_lost(instance) && !goes_with_wish;
     }
+    draft.note_retired(service);
     // Its runs are deleted before it.
     left |= state.runs_of(service.id).next().is_some();
     if !left {

@@ -39,7 +39,11 @@ use crate::{
 
 /// Instances are stopped before new ones are created, so that one plan can both free a slot and fill it.
 pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandResult {
-    plan.desire.iter().for_each(|change| desire(step, change));
+    for change in &plan.desire {
+        if !is_revived(step.state, plan, change.instance) {
+            desire(step, change);
+        }
+    }
     plan.forget.iter().for_each(|id| forget(step, *id));
     plan.released.iter().for_each(|release| scheduled_jobs::release(step, *release));
     let torn = incomplete_gangs(step, plan);
@@ -59,6 +63,12 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, plan: &Plan) -> ApplyCommandRes
     plan.handovers.iter().for_each(|ready| super::handover::complete(step, *ready));
     plan.rebalance.iter().for_each(|conclusion| rebalance::conclude(step, conclusion));
     Ok(CommandOutcome::Done)
+}
+
+/// Whether the plan ends the instance because its service was pruned, and a deployment has since taken that back.
+fn is_revived(state: &ClusterState, plan: &Plan, id: InstanceId) -> bool {
+    let service = state.instance(id).and_then(|instance| state.service(instance.service));
+    service.is_some_and(|service| plan.retired.contains(&service.id) && !state.is_retired(service))
 }
 
 /// Assigns an address to a service that has none. `put_service` does this for every service that it stores.

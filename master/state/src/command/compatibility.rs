@@ -41,7 +41,15 @@ const FIRST_PORTS: usize = 64;
 #[must_use]
 pub fn required_level(command: &Command) -> FeatureLevel {
     let Command { request: _, at: _, actor, kind } = command;
-    level_of_actor(actor).max(level_of_kind(kind)).max(level_of_credentials(kind)).max(level_of_pools(kind))
+    let parts = [level_of_kind(kind), level_of_credentials(kind), level_of_pools(kind), level_of_plan(kind)];
+    parts.into_iter().fold(level_of_actor(actor), Ord::max)
+}
+
+fn level_of_plan(kind: &CommandKind) -> FeatureLevel {
+    match kind {
+        CommandKind::Plan(plan) if !plan.retired.is_empty() => FeatureLevel::SEVENTH,
+        _ => FeatureLevel::FIRST,
+    }
 }
 
 fn level_of_pools(kind: &CommandKind) -> FeatureLevel {
