@@ -205,6 +205,7 @@ impl ApplyContext<'_> {
             && mounts != Some(&service.spec.container.mounts)
         {
             self.state.inherit_volumes(&service);
+            self.state.diverge_remounted(&service);
         }
         let marks = self.state.service(service.id).and_then(|before| before.spec.data.clone());
         let service = Arc::new(service);

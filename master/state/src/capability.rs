@@ -191,6 +191,8 @@ capabilities! {
         DeploymentRenewal,
         /// A plan does not remove the instances of a pruned service that a deployment has since taken back.
         RevivedServices,
+        /// A volume that was left on another node, and is mounted again, does not supersede its backups.
+        RemountedVolumes,
     }
 }
 

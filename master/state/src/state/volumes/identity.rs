@@ -267,6 +267,28 @@ impl ClusterState {
         );
     }
 
+    /// Call this before a service is stored with other mounts. A restore or a move takes along only the volumes that a
+    /// replica mounts. If it returns to an earlier one, it therefore gets an empty volume of that name.
+    pub(crate) fn diverge_remounted(&mut self, service: &Service) {
+        let before = self.service(service.id).filter(|_| self.supports(Capability::RemountedVolumes));
+        let Some(before) = before.cloned() else { return };
+        for slot in self.volumes().known_slots(service.id) {
+            let volumes = self.volumes();
+            let Some(node) = volumes.pinned_node(service.id, slot) else { continue };
+            let mounted = volumes.volume_names(&before, slot);
+            let was_left = |name: &String| {
+                !mounted.contains(name)
+                    && volumes.data_records(service, slot).iter().any(|one| one.source == *name)
+                    && !volumes.all_data().any(|(_, one)| one.source == *name && one.node == node)
+            };
+            if volumes.volume_names(service, slot).iter().any(was_left)
+                && let Some(known) = self.volumes.backups_mut((service.id, slot))
+            {
+                known.diverge();
+            }
+        }
+    }
+
     pub(crate) fn forget_volume(&mut self, node: NodeId, volume: &str) {
         self.volumes.released_volumes.remove(&(node, volume.to_owned()));
         self.change_data(|_, record| record.node == node && record.source == volume, |_| None);
