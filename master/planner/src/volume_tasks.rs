@@ -95,6 +95,7 @@ impl VolumePlanner {
             .or_else(|| self.submit(id, VolumeWork::Replicate, self.due_replication()?).ok())
             .or_else(|| active.into_iter().find_map(|task| self.advance(task)))
             .or_else(|| self.advance_operations(id))
+            .or_else(|| self.restore_pause())
     }
 
     /// Queues a task.
@@ -314,7 +315,7 @@ impl VolumePlanner {
 
     /// `unchanged` = no agent has changed any data in the current step.
     fn abort(&self, task: &VolumeTask, outcome: TaskStep, reason: &str, unchanged: bool) -> Transition {
-        let failed = VolumeTask { problem: shortened(reason), ..task.clone() };
+        let mut failed = VolumeTask { problem: shortened(reason), ..task.clone() };
         let mut effects = match (&task.work, task.step) {
             (VolumeWork::Backup { service, slot, .. }, _) => self.end_backup(
                 task,
@@ -322,7 +323,10 @@ impl VolumePlanner {
                 VolumeChange::BackupFailed { reason: shortened(reason) },
             ),
             (VolumeWork::Restore(restore), _) => self.abort_restore(&failed, restore, unchanged),
-            (VolumeWork::Move(work), _) => self.resume_on_source(task, work, unchanged),
+            (VolumeWork::Move(work), _) => {
+                failed.work = VolumeWork::Move(self.with_pause(task, work));
+                self.resume_on_source(task, work, unchanged)
+            }
             (VolumeWork::Copy(copy), TaskStep::Writing) if outcome == TaskStep::Failed => {
                 return self.enter(&VolumeTask { node: copy.from, ..failed }, TaskStep::Deleting, Vec::new());
             }

@@ -8,21 +8,29 @@
 mod destination;
 pub mod requests;
 
-use skein_common::{instance::Instance, node::Availability};
-use skein_master_state::storage::{
-    data_locations::VolumeMove,
-    volume_backups::{StopCause, VolumeChange},
-    volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+use skein_common::{
+    instance::{DesiredState, Instance},
+    node::{Availability, Node},
+    pool::PoolPhase,
+    service::RestartCondition,
+};
+use skein_master_state::{
+    state::completions::may_be_one_shot,
+    storage::{
+        data_locations::VolumeMove,
+        volume_backups::{StopCause, VolumeChange},
+        volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
+    },
 };
 
-use super::{Transition, VolumePlanner, change};
+use super::{ReplicaKey, Transition, VolumePlanner, change};
 use crate::volume_move::{self, MoveRequest};
 
 /// Each restart stops the services once more.
 const MAX_RESTARTS: u32 = 2;
 
 impl VolumePlanner {
-    /// The transition after an agent has completed the current step. `None` = the move waits for a job.
+    /// The transition after an agent has completed the current step. `None` = the move waits for an instance to finish.
     pub(super) fn continue_move(&self, task: &VolumeTask, work: &MoveWork) -> Option<Transition> {
         // A deployment or a first write may have changed what has to move.
         let request = MoveRequest {
@@ -44,8 +52,11 @@ impl VolumePlanner {
         }
         // The capacity of the destination is not reserved during the first copy.
         match self.plan_move(request, work.may_stop, &[]) {
-            Ok(_) if users.iter().any(|user| self.is_job(user)) => None,
-            Ok(planned) => Some(self.stop_users(task, MoveWork { restarts: work.restarts, ..planned })),
+            Ok(_) if users.iter().any(|user| self.must_finish(user)) => None,
+            Ok(planned) => Some(self.stop_users(
+                task,
+                MoveWork { restarts: work.restarts, paused_at: work.paused_at, ..planned },
+            )),
             Err(reason) => Some(self.fail(task, &reason)),
         }
     }
@@ -55,9 +66,9 @@ impl VolumePlanner {
     pub fn activity(&self, task: &VolumeTask) -> String {
         let VolumeWork::Move(work) = &task.work else { return task.step.name().to_owned() };
         let mut users = self.state.volumes().instances_using(work.from, &work.volumes);
-        match (task.step, users.find(|user| self.is_job(user))) {
-            (TaskStep::Copying, Some(job)) => {
-                format!("copying; the move then waits for {} to finish", self.state.instance_name(job))
+        match (task.step, users.find(|user| self.must_finish(user))) {
+            (TaskStep::Copying, Some(user)) => {
+                format!("copying; the move then waits for {} to finish", self.state.instance_name(user))
             }
             (TaskStep::Stopping, _) => "stopping its users".to_owned(),
             (TaskStep::Writing, _) => "copying the last changes".to_owned(),
@@ -65,9 +76,16 @@ impl VolumePlanner {
         }
     }
 
-    /// A job that is stopped would start over.
-    fn is_job(&self, instance: &Instance) -> bool {
-        self.state.spec_of(instance).is_some_and(|spec| spec.mode.is_job())
+    /// A job or a one-shot service that is stopped would start over. A worker also has no port, and never finishes, so
+    /// a service counts only if it may not be restarted at all, or has completed before.
+    fn must_finish(&self, instance: &Instance) -> bool {
+        let state = &*self.state;
+        let Some(spec) = state.spec_of(instance) else { return false };
+        let is_server = spec.is_declared_server()
+            || spec.container.has_readiness_check()
+            || state.service(instance.service).is_some_and(|service| service.lifecycle.has_served);
+        let runs_once = spec.restart.condition == RestartCondition::None && !is_server;
+        spec.mode.is_job() || runs_once || (may_be_one_shot(spec) && state.has_completed_version(&spec.name))
     }
 
     fn stop_users(&self, task: &VolumeTask, work: MoveWork) -> Transition {
@@ -104,7 +122,7 @@ impl VolumePlanner {
             return self.abort(task, TaskStep::Failed, reason, false);
         }
         let effects = self.resume_on_source(task, work, false);
-        let work = VolumeWork::Move(MoveWork { restarts: work.restarts + 1, ..work.clone() });
+        let work = VolumeWork::Move(MoveWork { restarts: work.restarts + 1, ..self.with_pause(task, work) });
         self.enter(&VolumeTask { work, ..task.clone() }, TaskStep::Copying, effects)
     }
 
@@ -116,10 +134,7 @@ impl VolumePlanner {
         unchanged: bool,
     ) -> Vec<VolumeEffect> {
         let mut effects = self.release_users(task);
-        // A paused node starts nothing, not even the replicas whose data it has.
-        let is_paused =
-            self.state.node(work.from).is_some_and(|node| node.availability == Availability::Paused);
-        if is_paused && self.held_by(task).into_iter().any(|replica| self.is_wanted(replica)) {
+        if self.source_to_activate(task, work).is_some() {
             let availability = Availability::Active;
             effects.push(VolumeEffect::Availability { node: work.from, availability, within: None });
         }
@@ -134,6 +149,49 @@ impl VolumePlanner {
             );
         }
         effects
+    }
+
+    /// A paused node starts nothing, not even the replicas whose data it has.
+    fn source_to_activate(&self, task: &VolumeTask, work: &MoveWork) -> Option<&Node> {
+        let source = self.state.node(work.from).filter(|node| node.availability == Availability::Paused)?;
+        self.held_by(task).into_iter().any(|replica| self.is_wanted(replica)).then_some(source)
+    }
+
+    /// The work with a record of the pause that [`Self::resume_on_source`] lifts. A pool manages its own cordons.
+    pub(super) fn with_pause(&self, task: &VolumeTask, work: &MoveWork) -> MoveWork {
+        let is_cordoned =
+            self.state.pool_record(work.from).is_some_and(|one| one.phase == PoolPhase::Cordoned);
+        let lifted = self.source_to_activate(task, work).filter(|_| !is_cordoned);
+        MoveWork { paused_at: lifted.map(|node| node.user_revision).or(work.paused_at), ..work.clone() }
+    }
+
+    /// Pauses a source again once its replicas are placed, unless a user has changed the node in the meantime.
+    pub(super) fn restore_pause(&self) -> Option<Transition> {
+        self.tasks.all().find_map(|task| {
+            let VolumeWork::Move(work) = &task.work else { return None };
+            let node =
+                self.state.node(work.from).filter(|node| work.paused_at == Some(node.user_revision))?;
+            let is_due = node.availability == Availability::Active
+                && !work.replicas.iter().any(|replica| self.awaits_placement(*replica));
+            let availability = Availability::Paused;
+            is_due.then(|| {
+                self.record(vec![VolumeEffect::Availability { node: node.id, availability, within: None }])
+            })
+        })
+    }
+
+    /// The planner may not have created the successor of a stopped instance yet.
+    fn awaits_placement(&self, (id, slot): ReplicaKey) -> bool {
+        let Some(service) = self.state.service(id) else { return false };
+        let wanted =
+            || self.state.instances_of(id).filter(|one| one.desired == DesiredState::Run && !one.lost);
+        match wanted().find(|one| one.slot == slot) {
+            Some(instance) => instance.node.is_none(),
+            None => {
+                !service.lifecycle.has_finished(slot)
+                    && wanted().count() < service.wanted_replicas().unwrap_or(0) as usize
+            }
+        }
     }
 
     fn release_users(&self, task: &VolumeTask) -> Vec<VolumeEffect> {

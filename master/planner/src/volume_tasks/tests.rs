@@ -8,14 +8,15 @@ mod origins;
 mod uncovered_data;
 
 use skein_common::{
-    ClusterId,
+    ClusterId, Revision,
     cluster::ClusterConfig,
     instance::{InstanceCause, InstancePhase},
     node::Availability,
     service::{BackupMethod, Mount, MountKind, MountOptions, STACK_LABEL, ServiceSpec},
 };
 use skein_master_state::{
-    CommandKind, FeatureLevel,
+    Command, CommandKind, FeatureLevel,
+    command::Actor,
     storage::volume_tasks::RestoreWork,
     testing::reserving,
     workloads::lifecycle::{StackAction, StackCommand},
@@ -87,8 +88,16 @@ impl Leader {
                 active.sort();
                 return active;
             };
-            self.0.accept(CommandKind::VolumeTask(next.update));
+            self.commit(next);
         }
+    }
+
+    /// Unlike `Cluster::accept`, this does not count as a user's change.
+    fn commit(&mut self, next: Transition) {
+        let command =
+            Command::by(Actor::Controller("volumes".to_owned()), CommandKind::VolumeTask(next.update));
+        let revision = Revision(self.0.state.revision().0 + 1);
+        self.0.state.apply(revision, &Command { at: self.0.now, ..command }).outcome.unwrap();
     }
 
     /// Advances the active tasks while no container starts or exits, and returns their steps.

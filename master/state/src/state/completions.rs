@@ -72,6 +72,12 @@ impl ClusterState {
                 || wanted().any(|one| one.observed.exit_code.is_some() && self.is_current(one)))
     }
 
+    /// Whether any version of the service with this name had completed when it was replaced.
+    #[must_use]
+    pub fn has_completed_version(&self, name: &str) -> bool {
+        self.completed_versions.contains_key(name)
+    }
+
     /// Whether this version of a one-shot service had completed when it was replaced.
     #[must_use]
     pub fn had_completed(&self, spec: &ServiceSpec) -> bool {

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use skein_common::{
-    NodeId, OperationId, ServiceId, Timestamp, VolumeTaskId, instance::Slot, node::Availability,
+    NodeId, OperationId, Revision, ServiceId, Timestamp, VolumeTaskId, instance::Slot, node::Availability,
 };
 
 pub use crate::storage::volume_backups::BackupSource;
@@ -124,6 +124,9 @@ pub struct MoveWork {
     pub stopped_at: Timestamp,
     /// How often the task has returned to its first copy.
     pub restarts: u32,
+    /// Set once the task has activated its paused source: the node's `user_revision` at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_at: Option<Revision>,
 }
 
 /// A task takes a subset of these steps, in this order.

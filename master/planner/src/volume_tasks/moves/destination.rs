@@ -115,6 +115,7 @@ impl VolumePlanner {
             may_stop,
             stopped_at: Timestamp::default(),
             restarts: 0,
+            paused_at: None,
         })
     }
 

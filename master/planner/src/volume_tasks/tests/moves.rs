@@ -1,6 +1,9 @@
 //! Examples of moves and of drains that move data. See `simulation` for faults.
 
-use skein_common::{OperationId, service::ServiceAvailability};
+use skein_common::{
+    OperationId,
+    service::{PortPublishing, RestartCondition, ServiceAvailability},
+};
 use skein_master_state::storage::operations::{NodeDrain, Operation, OperationState};
 
 use super::*;
@@ -33,6 +36,13 @@ impl Leader {
         (state.volume_tasks().operation(key().id).unwrap().state(), state.node(node).unwrap().availability)
     }
 
+    fn waits_after_first_copy(&self) -> bool {
+        let planner = self.planner();
+        let task = planner.tasks.active().next().unwrap();
+        let done = StepResult::Done { snapshots: Vec::new(), warnings: Vec::new(), moved_aside: Vec::new() };
+        planner.report(task.id, task.version, done).is_none()
+    }
+
     fn destination(&self) -> NodeId {
         self.0.state.volume_tasks().active().next().unwrap().node
     }
@@ -61,7 +71,62 @@ fn a_replica_resumes_even_on_a_paused_source_if_the_destination_fails() {
     leader.0.judge(leader.destination(), Liveness::Down);
     assert!(leader.settle().is_empty());
     assert_eq!(leader.runs_on(db), Some(from));
-    assert_eq!(leader.outcome(from), (OperationState::Failed, Availability::Active));
+    assert_eq!(leader.outcome(from), (OperationState::Failed, Availability::Paused));
+    leader.0.set_availability(from, Availability::Active);
+    leader.settle();
+    assert_eq!(leader.outcome(from).1, Availability::Active, "a later choice of the user stays");
+}
+
+#[test]
+fn a_paused_source_is_paused_again_after_a_restart_of_the_move() {
+    let (mut leader, db, from) = Leader::with_database();
+    leader.0.set_availability(from, Availability::Paused);
+    leader.drain_with_data(from);
+    leader.complete(TaskStep::Copying);
+    let new_leader = VolumePlanner { calls: BTreeSet::new(), ..leader.planner() };
+    leader.commit(new_leader.next(VolumeTaskId::from_random(1)).unwrap());
+    assert_eq!(leader.settle(), ["move copying"]);
+    assert_eq!((leader.runs_on(db), leader.outcome(from).1), (Some(from), Availability::Paused));
+    leader.complete(TaskStep::Copying);
+    leader.complete(TaskStep::Writing);
+    assert_eq!(leader.outcome(from), (OperationState::Succeeded, Availability::Drained));
+}
+
+#[test]
+fn a_move_waits_for_a_one_shot_service_but_not_for_a_server() {
+    for (condition, has_port, waits) in [
+        (RestartCondition::None, false, true),
+        (RestartCondition::None, true, false),
+        (RestartCondition::OnFailure, false, false),
+    ] {
+        let (mut leader, _, from) = Leader::with_database();
+        let mut spec = with_volumes("migrate", &["data"]);
+        spec.restart.condition = condition;
+        if has_port {
+            spec = crate::testing::publishing(spec, 80, PortPublishing::Ingress { port: Some(8080) });
+        }
+        let migration = leader.deploy(spec);
+        leader.drain_with_data(from);
+        assert_eq!(leader.waits_after_first_copy(), waits, "{condition:?} {has_port}");
+        if waits {
+            leader.0.report_exit(leader.0.live(migration)[0].id, InstancePhase::Stopped, Some(0), "");
+            leader.complete(TaskStep::Copying);
+            assert!(leader.complete(TaskStep::Writing).is_empty());
+            assert!(leader.0.live(migration).is_empty(), "it does not run again");
+        }
+    }
+}
+
+#[test]
+fn a_move_waits_for_a_service_whose_earlier_version_has_completed() {
+    let (mut leader, _, from) = Leader::with_database();
+    let mut spec = with_volumes("migrate", &["data"]);
+    spec.restart.condition = RestartCondition::OnFailure;
+    let migration = leader.deploy(spec.clone());
+    leader.0.report_exit(leader.0.live(migration)[0].id, InstancePhase::Stopped, Some(0), "");
+    leader.0.update(migration, crate::testing::with_image(spec, "migrate:2"));
+    leader.drain_with_data(from);
+    assert!(leader.waits_after_first_copy());
 }
 
 #[test]
