@@ -368,6 +368,7 @@ pub fn assignment(number: u64, desired: DesiredState) -> Assignment {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        must_listen: false,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
         declared_ports: Vec::new(),

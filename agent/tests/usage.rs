@@ -137,6 +137,7 @@ fn assigned(running: RunningContainer, service: ServiceId) -> RunningContainer {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        must_listen: false,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
         declared_ports: Vec::new(),

@@ -14597,6 +14597,9 @@ pub struct Assignment {
     /// With awaits_listener, the ports that count. Default: any port.
     #[prost(uint32, repeated, tag = "61")]
     pub awaited_ports: ::prost::alloc::vec::Vec<u32>,
+    /// With awaits_listener, there is no timeout.
+    #[prost(bool, tag = "98")]
+    pub must_listen: bool,
     /// The container ports to which routes lead. The agent reports if the container does not listen on one.
     #[prost(uint32, repeated, tag = "68")]
     pub route_ports: ::prost::alloc::vec::Vec<u32>,
@@ -16976,6 +16979,9 @@ pub struct DataForecast {
     /// What would reduce the loss.
     #[prost(string, repeated, tag = "4")]
     pub remedies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The time between scheduled backups, up to which writes_at_risk normally grows. Unset without a schedule.
+    #[prost(message, optional, tag = "5")]
+    pub backup_interval: ::core::option::Option<::prost_types::Duration>,
 }
 /// What clients of a service see after the loss of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -16989,7 +16995,7 @@ pub enum ServiceOutcome {
     Restarts = 2,
     /// The service is unavailable until the node returns or a user acts.
     Waits = 3,
-    /// The service runs, but a service in its depends_on is unavailable.
+    /// The service runs, but a service that it requires through depends_on waits, or restarts only after a delay.
     LacksDependency = 4,
 }
 impl ServiceOutcome {

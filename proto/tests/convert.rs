@@ -574,7 +574,7 @@ proptest! {
             restart: spec.restart,
             ports: vec![PortBinding { container_port: 80, host_port: 20_000, protocol: Protocol::Tcp, public: false }],
             network: if delta { InstanceNetwork::Routed([10, 248, 0, 66].into()) } else { InstanceNetwork::Host },
-            is_named: delta, awaited_ports: delta.then(|| vec![80]), route_ports: vec![81], priority: delta.then_some(70),
+            is_named: delta, awaited_ports: delta.then(|| vec![80]), must_listen: delta, route_ports: vec![81], priority: delta.then_some(70),
             depends_on: vec!["db".to_owned()], resizable: delta, may_sleep: delta, declared_ports: vec!["53/udp".to_owned()],
             never_starts: delta, awaits_creation: !delta,
             lineage: delta.then(|| InstanceId::from_random(3)), container_name: delta.then(|| "forge".to_owned()),

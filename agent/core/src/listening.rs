@@ -1,6 +1,7 @@
 //! Decides when an instance without probes has finished starting, from the ports on which it listens.
 //!
-//! Invariant: the wait is bounded and never fails the instance, because a process may have no reason to listen.
+//! Invariant: the wait never fails the instance, because a process may have no reason to listen. It is bounded, except
+//! with `Assignment::must_listen`, where the rollout's progress deadline ends it.
 //!
 //! The masters request the wait with `Assignment::awaited_ports`. It runs as an implicit startup probe.
 
@@ -44,14 +45,20 @@ pub(crate) fn probes(assignment: &Assignment) -> Cow<'_, Probes> {
 
 /// One of the `awaited` ports is enough, because services often declare ports that they do not use.
 #[must_use]
-pub fn outcome(awaited: &[u16], ports: &ContainerPorts, uptime: Duration) -> ProbeOutcome {
+pub fn outcome(awaited: &[u16], must_listen: bool, ports: &ContainerPorts, uptime: Duration) -> ProbeOutcome {
     let (timeout, expected) = match (awaited.first(), ports.exposed.first()) {
         (Some(port), _) => (DECLARED_TIMEOUT, format!("port {port}")),
         (None, Some(port)) => (EXPOSED_TIMEOUT, format!("port {port}")),
         (None, None) => (UNDECLARED_TIMEOUT, "a port".to_owned()),
     };
-    if uptime >= timeout || ports.listening.iter().any(|port| awaited.is_empty() || awaited.contains(port)) {
+    let is_listening = ports.listening.iter().any(|port| awaited.is_empty() || awaited.contains(port));
+    if is_listening || (uptime >= timeout && !must_listen) {
         return ProbeOutcome::Passed;
+    }
+    if must_listen {
+        return ProbeOutcome::Failed(format!(
+            "waiting for the process to listen on {expected}; if it is not meant to, add a healthcheck"
+        ));
     }
     ProbeOutcome::Failed(format!(
         "waiting up to {} s for the process to listen on {expected}",
@@ -77,6 +84,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_successor_that_must_listen_never_passes_by_waiting() {
+        let passes = |port| {
+            let ports = ContainerPorts { exposed: BTreeSet::new(), listening: [port].into() };
+            outcome(&[80], true, &ports, Duration::from_hours(1)) == ProbeOutcome::Passed
+        };
+        assert_eq!([9090, 80].map(passes), [false, true]);
+    }
+
+    #[test]
     fn the_wait_is_longer_the_more_likely_the_process_is_a_server() {
         for (awaited, exposed, listening, seconds) in [
             (vec![80, 443], None, Some(443), 0),
@@ -90,7 +106,7 @@ mod tests {
                 listening: BTreeSet::from_iter(listening),
             };
             let passes = |uptime: &u64| {
-                outcome(&awaited, &ports, Duration::from_secs(*uptime)) == ProbeOutcome::Passed
+                outcome(&awaited, false, &ports, Duration::from_secs(*uptime)) == ProbeOutcome::Passed
             };
             assert_eq!((0..600).find(passes), Some(seconds), "{awaited:?} {ports:?}");
         }

@@ -97,6 +97,7 @@ fn container(number: u64) -> RunningContainer {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        must_listen: false,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
         declared_ports: Vec::new(),

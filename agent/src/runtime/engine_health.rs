@@ -146,6 +146,7 @@ mod tests {
             fenced: false,
             exclusive_sources: Vec::from_iter((name != "web").then(|| "/srv".to_owned())),
             awaited_ports: None,
+            must_listen: false,
             route_ports: Vec::new(),
             anonymous_volumes: [].into(),
             declared_ports: Vec::new(),

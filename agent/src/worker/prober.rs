@@ -101,7 +101,7 @@ impl Prober {
     async fn check_listening(&self, run: &ProbeRun) -> ProbeOutcome {
         let awaited = run.assignment.awaited_ports.as_deref().unwrap_or_default();
         match self.runtime.ports(&run.container).await {
-            Ok(Some(ports)) => listening::outcome(awaited, &ports, run.uptime),
+            Ok(Some(ports)) => listening::outcome(awaited, run.assignment.must_listen, &ports, run.uptime),
             Ok(None) => ProbeOutcome::Passed,
             Err(_) => ProbeOutcome::Unknown,
         }

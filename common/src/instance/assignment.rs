@@ -52,6 +52,9 @@ pub struct Assignment {
     /// The instance is ready only once it listens on one of these TCP ports, or on any port if the list is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_ports: Option<Vec<u16>>,
+    /// The wait for `awaited_ports` has no timeout, because the instance would replace one that serves.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_listen: bool,
     /// The container ports to which routes lead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub route_ports: Vec<u16>,

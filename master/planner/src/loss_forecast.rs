@@ -15,7 +15,7 @@ use std::{
 };
 
 use skein_common::{
-    NodeId, ServiceId, Timestamp,
+    InstanceId, NodeId, ServiceId, Timestamp,
     instance::{Instance, Slot},
     node::{Liveness, Node},
 };
@@ -23,6 +23,7 @@ use skein_master_state::{
     ClusterState, CommandKind,
     command::LivenessChange,
     state::{DataKind, Service},
+    status::RunState,
     storage::volume_tasks::RestoreWork,
 };
 
@@ -84,7 +85,8 @@ pub struct DataAtRisk {
     pub source: String,
     /// The latest backup that would survive the node. `None` = all of the data would be lost.
     pub last_backup: Option<Timestamp>,
-    pub next_backup: Option<Timestamp>,
+    /// The time between the next two scheduled backups.
+    pub backup_interval: Option<Duration>,
     pub gap: Option<BackupGap>,
 }
 
@@ -102,6 +104,8 @@ pub struct LossForecast {
 pub struct LossForecaster<'a> {
     /// The cluster after the changes in progress, which would otherwise look like consequences of a loss.
     settled: DryRun,
+    /// The simulated agents start every instance, including those that keep failing.
+    failing: BTreeSet<InstanceId>,
     stack: &'a str,
     /// The hosts of the voting masters' API addresses.
     voters: &'a [String],
@@ -112,7 +116,9 @@ impl<'a> LossForecaster<'a> {
     pub fn new(state: &ClusterState, stack: &'a str, voters: &'a [String], now: Timestamp) -> Self {
         let mut settled = DryRun::new(state, now);
         settled.settle();
-        Self { settled, stack, voters }
+        let instances = state.services_of_stack(stack).flat_map(|one| state.instances_of(one.id));
+        let failing = instances.filter(|one| RunState::of(state, one) == RunState::Failing).map(|one| one.id);
+        Self { settled, failing: failing.collect(), stack, voters }
     }
 
     /// The nodes that are not down: first those with replicas or data of the stack, and then by name.
@@ -135,15 +141,16 @@ impl<'a> LossForecaster<'a> {
     #[must_use]
     pub fn forecast(&self, node: &Node) -> LossForecast {
         let loses_quorum = self.loses_quorum(node);
-        let replicas = if loses_quorum {
-            let fate = |one: &Instance| match one.node == Some(node.id) {
-                true => ReplicaFate::Waits(WaitCause::NoQuorum),
-                false => ReplicaFate::Stays,
-            };
-            self.running().map(|one| ((one.service, one.slot), fate(one))).collect()
-        } else {
-            self.fates(node)
-        };
+        let mut replicas = self.fates(node);
+        for before in self.running().filter(|_| loses_quorum) {
+            // Nothing is scheduled or preempted. A replica that would wait anyway keeps that cause.
+            let Some(fate) = replicas.get_mut(&(before.service, before.slot)) else { continue };
+            if before.node != Some(node.id) {
+                *fate = ReplicaFate::Stays;
+            } else if !matches!(fate, ReplicaFate::Waits(_)) {
+                *fate = ReplicaFate::Waits(WaitCause::NoQuorum);
+            }
+        }
         LossForecast { node: node.id, loses_quorum, replicas, data: self.data_at_risk(node.id) }
     }
 
@@ -156,7 +163,7 @@ impl<'a> LossForecaster<'a> {
     fn running(&self) -> impl Iterator<Item = &Instance> {
         let state = &self.settled.state;
         let instances = self.services().flat_map(|one| state.instances_of(one.id)).map(AsRef::as_ref);
-        instances.filter(|one| state.is_serving(one))
+        instances.filter(|one| state.is_serving(one) && !self.failing.contains(&one.id))
     }
 
     fn loses_quorum(&self, lost: &Node) -> bool {
@@ -244,8 +251,10 @@ impl<'a> LossForecaster<'a> {
             (service.spec.stack() == self.stack).then_some(())?;
             let protection = protection.remove(one.source.as_str())?;
             let last_backup = protection.last_backup.filter(|at| backup_copies(state, node, *at) > 0);
-            let next_backup = state.backup_policy(service).and_then(|policy| policy.due(last_backup, now));
-            Some(DataAtRisk { source: one.source.clone(), last_backup, next_backup, gap: protection.gap })
+            let backup_interval = state
+                .backup_policy(service)
+                .and_then(|policy| Some(policy.overdue(now)?.since(policy.due(Some(now), now)?)));
+            Some(DataAtRisk { source: one.source.clone(), last_backup, backup_interval, gap: protection.gap })
         });
         own.collect()
     }

@@ -238,6 +238,7 @@ fn assignment(state: &ClusterState, drains: &ConnectionDrains, instance: &Instan
             .cloned()
             .collect(),
         awaited_ports: awaited_ports(state, instance, spec),
+        must_listen: must_listen(state, instance, spec),
         route_ports: route_ports(state, instance, spec),
         declared_ports: declared_ports(spec),
         may_sleep: service.is_some_and(|service| crate::sleep::wakes_on_request(&service.spec)),
@@ -292,6 +293,14 @@ fn awaited_ports(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) 
     let is_starting = instance.is_live() && instance.observed.progress.phase < InstancePhase::Ready;
     let service = state.service(instance.service).filter(|_| is_starting && state.is_current(instance))?;
     rollout_readiness::awaited_ports(state, service)
+}
+
+/// High availability promises that a broken release leaves the old one serving. In a move, the version has already run.
+fn must_listen(state: &ClusterState, instance: &Instance, spec: &ServiceSpec) -> bool {
+    let predecessor = instance.beside.and_then(|id| state.instance(id));
+    spec.is_highly_available()
+        && spec.ports.iter().any(|port| port.protocol == Protocol::Tcp)
+        && predecessor.is_some_and(|old| old.is_live() && old.generation != instance.generation)
 }
 
 /// Routes change without replacing the instances.

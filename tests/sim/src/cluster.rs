@@ -323,6 +323,11 @@ impl SimCluster {
         if !self.calm {
             self.heal();
         }
+        self.check_lasting_convergence();
+        self.finish()
+    }
+
+    fn check_lasting_convergence(&mut self) {
         // An overload takes a minute to be noticed, and may then need a move or another machine.
         for _ in 0..LATE_MACHINES {
             self.converge();
@@ -337,6 +342,9 @@ impl SimCluster {
             self.fail(format!("the cluster does not stay converged: {blocker}"));
         }
         self.count_pending_instances();
+    }
+
+    fn finish(mut self) -> SimOutcome {
         self.check_replay();
         SimOutcome {
             commits: self.raft.log.len(),

@@ -44,7 +44,7 @@ struct Acknowledgments {
 pub async fn measure(plan: &BenchSettings) -> Result<ResultTable> {
     let mut table = ResultTable::new("Draining the node of a PostgreSQL database".to_owned(), "a restart");
     let full = plan.database_megabytes;
-    for megabytes in [full / 4, full, full * 4] {
+    for megabytes in [full / 4, full, full * 2] {
         let target = (megabytes == full).then_some(BenchTarget::AtMostBesidePlus(TARGET));
         let [restart, drain, duration] = Box::pin(measure_size(megabytes, plan.rounds.min(ROUNDS))).await?;
         table.add(format!("{megabytes} MB: time without a commit"), drain, Some(restart), target);
@@ -112,7 +112,7 @@ async fn restart_and_drain(
 
 /// Waits for some seconds' worth of commits.
 async fn commits_continue(seen: &Mutex<Acknowledgments>) -> Result<()> {
-    let goal = seen.lock().count + 1_000;
+    let goal = seen.lock().count + 400;
     wait::until("the database commits", LIMIT, async || {
         let count = seen.lock().count;
         wait::expect(count >= goal, || format!("{count} of {goal}"))

@@ -206,7 +206,9 @@ pub async fn all_servers_are_replaced_in_turn_without_losing_a_write() -> Result
     ensure!(moves > 0, "no plan has mentioned the data");
     let nodes = successors[0].run("skein node ls -q | sort | xargs").await?;
     ensure!(nodes.trim() == "n4 n5 n6", "{nodes}");
-    customer.check(&format!("{}:5432", successors[0].address())).await
+    customer.check(&format!("{}:5432", successors[0].address())).await?;
+    cluster.machines.passed();
+    Ok(())
 }
 
 pub async fn a_move_that_loses_a_machine_or_the_leader_loses_no_write() -> Result<()> {

@@ -46,6 +46,7 @@ fn assignment(test: ProbeTest, timeout: Duration) -> Arc<Assignment> {
         ports: Vec::new(),
         network: Default::default(),
         awaited_ports: None,
+        must_listen: false,
         route_ports: Vec::new(),
         anonymous_volumes: [].into(),
         declared_ports: Vec::new(),

@@ -95,7 +95,11 @@ pub async fn deploy(
     Box::pin(home.report(app, &stack)).await?;
     Box::pin(prepare_images(app, &mut stack, &known, options)).await?;
     let Some(started) = Box::pin(start(app, &stack, &known, options, None)).await? else { return Ok(()) };
-    wait(app, &stack, &started, options).await
+    wait(app, &stack, &started, options).await?;
+    if !options.wait.detach {
+        Box::pin(availability::summarize(app, &stack)).await;
+    }
+    Ok(())
 }
 
 /// Returns the deployment, unless there is nothing left to wait for.
@@ -210,9 +214,6 @@ pub(super) async fn wait(
     deployment::wait(app, started, &options.wait).await?;
     if !options.wait.detach {
         Box::pin(transfer::check_source_files(app, stack)).await?;
-        if stack.services.iter().any(|one| one.spec.is_highly_available()) {
-            Box::pin(availability::summarize(app, &stack.name)).await;
-        }
     }
     https::report(app, stack, options).await
 }

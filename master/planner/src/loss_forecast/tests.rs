@@ -47,7 +47,7 @@ fn a_stateless_replica_restarts_and_a_database_waits() {
     let all = DataAtRisk {
         source: "rows".to_owned(),
         last_backup: None,
-        next_backup: None,
+        backup_interval: None,
         gap: Some(BackupGap::Disabled),
     };
     assert_eq!(forecast(&cluster, node).data, [all]);
@@ -80,6 +80,18 @@ fn a_replica_that_must_not_run_twice_waits() {
     once.restart.condition = RestartCondition::None;
     let (mut cluster, ids) = deployed([once]);
     assert_eq!(own_fate(&mut cluster, ids[0]), ReplicaFate::Waits(WaitCause::RunsOnce));
+}
+
+#[test]
+fn a_replica_in_a_crash_loop_does_not_count_as_serving() {
+    let web = ServiceSpec { mode: ServiceMode::Replicated { replicas: 2 }, ..project("web", &[]) };
+    let (mut cluster, ids) = deployed([web]);
+    let [good, broken] = <[_; 2]>::try_from(cluster.live(ids[0])).unwrap();
+    cluster.report_crash(broken.id, "exit code 1", MINUTE);
+    let fates = forecast(&cluster, good.node.unwrap()).replicas;
+    assert!(
+        fates.values().eq([&ReplicaFate::Restarts { after: Duration::ZERO, data: RestartData::NoneNeeded }])
+    );
 }
 
 #[test]
@@ -131,5 +143,6 @@ fn a_restore_on_node_loss_needs_a_backup_that_survives_the_node() {
         assert_eq!(own_fate(&mut cluster, *service), restored);
     }
     let node = node_of(&mut cluster, ids[0]).unwrap();
-    assert_eq!(forecast(&cluster, node).data[0].last_backup, Some(at));
+    let data = forecast(&cluster, node).data;
+    assert_eq!((data[0].last_backup, data[0].backup_interval), (Some(at), Some(MINUTE * 60)));
 }

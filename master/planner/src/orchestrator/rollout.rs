@@ -201,7 +201,11 @@ fn finish_successions<'a>(draft: &mut PlanDraft<'a>, slots: &mut ServiceSlots<'a
         } else if !ready && may_be_bad {
             slots.end_successor(draft, slot, "the rollout is waiting for user action");
         } else if holder_stays && !ready && !may_still_move(draft, slots, &successor) {
-            slots.end_successor(draft, slot, "its predecessor no longer has to leave its node");
+            let reason = match successor.generation == holder.generation {
+                true => "its predecessor no longer has to leave its node",
+                false => "its predecessor keeps serving instead",
+            };
+            slots.end_successor(draft, slot, reason);
         } else if !ready && is_overdue(draft, SlotHolder::Live(holder)) {
             slots.hand_over(draft, slot, "the drain deadline has passed");
         } else if ready {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use skein_common::{ServiceId, Timestamp};
+use skein_common::{ServiceId, Timestamp, node::Liveness};
 use skein_master_consensus::store::Role;
 use skein_master_planner::{
     data_placement::keeps_replicas_together,
@@ -73,25 +73,29 @@ fn describe(state: &ClusterState, forecast: &LossForecast, now: Timestamp) -> v1
     let ids: BTreeSet<ServiceId> = forecast.replicas.keys().map(|(id, _)| *id).collect();
     let mut own: Vec<_> = ids.into_iter().filter_map(|id| state.service(id)).collect();
     own.sort_by_key(|service| &service.spec.name);
-    let mut services: Vec<_> = own.iter().map(|service| describe_service(service, forecast, &node)).collect();
-
-    // A web server that runs without its database does not serve. This also passes through other services.
-    while let Some((index, missing)) = own.iter().enumerate().find_map(|(index, service)| {
-        let is_out = |one: &&v1::ServiceForecast| {
-            matches!(one.outcome(), ServiceOutcome::Waits | ServiceOutcome::LacksDependency)
+    // The delay before a restore or a failover is an outage for dependents, unlike the seconds of a plain restart.
+    let is_out = |service: &Service| {
+        let mut fates =
+            forecast.replicas.iter().filter(|((id, _), _)| *id == service.id).map(|(_, fate)| fate);
+        let is_long = |fate: &ReplicaFate| match fate {
+            ReplicaFate::Stays => false,
+            ReplicaFate::Restarts { after, .. } => !after.is_zero(),
+            ReplicaFate::Waits(_) => true,
         };
-        let mut needed = service.spec.depends_on.iter().map(|one| &one.service);
-        let missing = needed.find(|name| {
-            !service.spec.can_start_without(name)
-                && services.iter().filter(is_out).any(|one| one.service == **name)
-        });
-        missing.filter(|_| !is_out(&&services[index])).map(|name| (index, name.clone()))
-    }) {
-        let service = &mut services[index];
-        service.set_outcome(ServiceOutcome::LacksDependency);
-        service.message = format!("{}, but it depends on {missing}", service.message);
-        service.remedies.clear();
-    }
+        fates.next().is_some_and(is_long) && fates.all(is_long)
+    };
+    let services = own.iter().map(|service| {
+        let mut described = describe_service(state, service, forecast);
+        if let Some(missing) =
+            dependencies(state, service).into_iter().find(|one| is_out(one) && !is_out(service))
+        {
+            described.set_outcome(ServiceOutcome::LacksDependency);
+            described.message = format!("{}, but it depends on {}", described.message, missing.spec.name);
+            described.remedies.clear();
+        }
+        described
+    });
+    let services = services.collect();
     v1::NodeLossForecast {
         node,
         loses_quorum: forecast.loses_quorum,
@@ -100,7 +104,22 @@ fn describe(state: &ClusterState, forecast: &LossForecast, now: Timestamp) -> v1
     }
 }
 
-fn describe_service(service: &Service, forecast: &LossForecast, node: &str) -> v1::ServiceForecast {
+/// The services that this one requires, also through others such as a migration. The nearest come first.
+fn dependencies<'a>(state: &'a ClusterState, service: &'a Service) -> Vec<&'a Service> {
+    let (mut found, mut next) = (vec![service], 0);
+    while let Some(Service { spec, .. }) = found.get(next).copied() {
+        let required = spec.depends_on.iter().filter(|one| !spec.can_start_without(&one.service));
+        for other in required.filter_map(|one| state.service_by_name(&one.service)) {
+            if found.iter().all(|known| known.id != other.id) {
+                found.push(other);
+            }
+        }
+        next += 1;
+    }
+    found.split_off(1)
+}
+
+fn describe_service(state: &ClusterState, service: &Service, forecast: &LossForecast) -> v1::ServiceForecast {
     let (mut staying, mut restarts, mut waits) = (0, Vec::new(), Vec::new());
     for (_, fate) in forecast.replicas.iter().filter(|((id, _), _)| *id == service.id) {
         match fate {
@@ -125,7 +144,7 @@ fn describe_service(service: &Service, forecast: &LossForecast, node: &str) -> v
         remedies.extend(remedy);
     }
     if let Some(cause) = waits.first() {
-        let (why, remedy) = describe_wait(cause, node);
+        let (why, remedy) = describe_wait(state, cause, &state.node_name(forecast.node));
         parts.push(format!("{}, because {why}", subject(waits.len(), "wait")));
         remedies.extend(remedy.filter(|_| staying == 0 || **cause != WaitCause::GlobalService));
     }
@@ -133,13 +152,13 @@ fn describe_service(service: &Service, forecast: &LossForecast, node: &str) -> v
     let shared = shared.filter(|_| staying == 0 && total > 1 && keeps_replicas_together(&service.spec));
     if let Some(mount) = shared {
         remedies.push(format!(
-            "to spread the replicas, keep the files of {0} in object storage, or on a network file system with \
-             x-skein.data.shared: [{0}]",
+            "to spread the replicas, move the files in {} to object storage or a network file system \
+             (docs/deploy/data.md)",
             mount.target
         ));
-    } else if staying == 0 && restarts.iter().any(|(_, data)| *data == RestartData::NoneNeeded) {
+    } else if staying == 0 && !restarts.is_empty() && service.spec.is_stateless_server() {
         remedies.push(match total {
-            1 => "to avoid the interruption, run two replicas".to_owned(),
+            1 => "if two copies of it can work side by side, run two replicas".to_owned(),
             _ => {
                 "to avoid the interruption, spread the replicas with x-skein.anti_affinity: [self]".to_owned()
             }
@@ -176,20 +195,26 @@ fn describe_restart(after: Duration, data: RestartData) -> (String, Option<Strin
     }
 }
 
-fn describe_wait(cause: &WaitCause, node: &str) -> (String, Option<String>) {
+fn describe_wait(state: &ClusterState, cause: &WaitCause, node: &str) -> (String, Option<String>) {
     let restore =
         format!("if {node} were lost for good, skein volume restore --node {node} would restore backups");
     let (why, remedy) = match cause {
         WaitCause::NoQuorum => {
-            ("the masters lose their quorum".to_owned(), "run three masters on separate machines".to_owned())
+            let down = state
+                .nodes()
+                .find(|one| one.liveness == Liveness::Down && one.maintenance.machine.has_master);
+            let remedy = down.map_or_else(
+                || "run three masters on separate machines".to_owned(),
+                |down| format!("bring back {}, whose master is down", down.description.name),
+            );
+            ("the masters lose their quorum".to_owned(), remedy)
         }
         WaitCause::GlobalService => {
             (format!("it belongs to {node}"), "let it run on a second node".to_owned())
         }
-        WaitCause::Data => (
-            format!("the data is on {node}"),
-            format!("{restore}; x-skein.backup.on_node_loss automates that"),
-        ),
+        WaitCause::Data => {
+            (format!("the data is on {node}"), format!("{restore} (docs/recover/restore-volumes.md)"))
+        }
         WaitCause::NotRestored(reason) => (format!("it is not restored automatically: {reason}"), restore),
         WaitCause::Home(tie) => return (format!("{node} is the project's home, and {tie}"), None),
         WaitCause::RunsOnce => {
@@ -210,22 +235,24 @@ fn describe_wait(cause: &WaitCause, node: &str) -> (String, Option<String>) {
 fn describe_data(data: &DataAtRisk, now: Timestamp) -> v1::DataForecast {
     let (cause, remedy) = data.gap.as_ref().map(|gap| gap.explain()).unwrap_or_default();
     let at_risk = data.last_backup.map(|last| now.since(last));
-    let most = data.next_backup.zip(data.last_backup).filter(|(next, _)| *next > now);
     let minutes = |duration: Duration| {
         text::exact_duration(Duration::from_mins(duration.as_secs().div_ceil(60).max(1)))
     };
-    let loss = match (at_risk, most) {
+    let loss = match (at_risk, data.backup_interval.filter(|interval| Some(*interval) > at_risk)) {
         (None, _) => "loses all data".to_owned(),
         (Some(age), None) => format!("loses the writes of the last {}", minutes(age)),
-        (Some(age), Some((next, last))) => format!(
-            "loses the writes of the last {} (up to {} before the next backup)",
-            minutes(age),
-            minutes(next.since(last))
-        ),
+        (Some(age), Some(interval)) => {
+            format!(
+                "loses up to {} of writes; right now, those of the last {}",
+                minutes(interval),
+                minutes(age)
+            )
+        }
     };
     v1::DataForecast {
         source: data.source.clone(),
         writes_at_risk: at_risk.map(duration_to_wire),
+        backup_interval: data.backup_interval.map(duration_to_wire),
         message: text::with_reason(&loss, &cause),
         remedies: Vec::from_iter(Some(remedy).filter(|remedy| !remedy.is_empty())),
     }

@@ -58,17 +58,18 @@ impl SimCluster {
         cluster.heal();
         cluster.check_settling();
         cluster.check_for_leaks();
-        for step in &story.steps {
-            if let Action::ForecastLoss(machine) = step.action {
-                cluster.check_forecast(machine);
-            }
-        }
         if is_unattended {
             cluster.remove_causes_of_alerts();
             cluster.check_settling();
             cluster.check_quiet_hour();
         }
-        cluster.heal_and_converge()
+        cluster.check_lasting_convergence();
+        for step in &story.steps {
+            if let Action::ForecastLoss(machine) = step.action {
+                cluster.check_forecast(machine);
+            }
+        }
+        cluster.finish()
     }
 
     fn check_settling(&mut self) {

@@ -12,9 +12,10 @@ const SERVICES: &str = "
 volumes: { rows: {}, uploads: {} }
 services:
   db: { image: 'a:1', volumes: ['rows:/rows'], deploy: { placement: { constraints: [node.hostname == n1] } } }
+  proxy: { image: 'a:1', depends_on: [db], deploy: { placement: { constraints: [node.hostname == n2] } } }
   web:
     image: a:1
-    depends_on: [db]
+    depends_on: [proxy]
     volumes: ['uploads:/uploads']
     deploy: { replicas: 2, placement: { constraints: [node.hostname == n2] } }
 ";
@@ -32,7 +33,7 @@ async fn deploy(first_line: &str) -> Result<(Shop, String)> {
 async fn a_highly_available_project_is_told_what_each_loss_would_do() -> Result<()> {
     let (shop, notes) = deploy("x-skein: { availability: high }").await?;
     for line in [
-        "if n1 is lost: shop_db waits for it; shop_web lacks a dependency; data without a backup is lost\n",
+        "if n1 is lost: shop_db waits for it; shop_proxy, shop_web lack a dependency; data without a backup is lost\n",
         "all 2 replicas of shop_web run on n2, because they share /uploads\n",
         "skein explain availability shop\n",
     ] {
@@ -47,6 +48,7 @@ async fn a_highly_available_project_is_told_what_each_loss_would_do() -> Result<
     assert_eq!(one["nodes"].as_array().map(Vec::len), Some(1), "{one}");
     assert_eq!(one["nodes"][0]["services"][0]["outcome"], "SERVICE_OUTCOME_KEEPS_SERVING", "{one}");
     assert_eq!(one["nodes"][0]["data"][0]["source"], "shop_uploads", "{one}");
+    assert!(!report.contains("two replicas"), "a service without a port may be a scheduler\n{report}");
     shop.fails("explain availability shpo", "shpo").await?;
     shop.fails("explain availability shop --node n9", "n9").await?;
     shop.cluster.stop().await

@@ -3,14 +3,18 @@
 use std::{fmt::Write as _, time::Duration};
 
 use clap_complete::ArgValueCompleter;
+use skein_compose::Stack;
 use skein_output::{
     OutputFormat, json, pretty,
     text::{self, printable},
     yaml,
 };
-use skein_proto::v1::{ExplainAvailabilityResponse, NodeLossForecast, ServiceOutcome};
+use skein_proto::v1::{DataForecast, ExplainAvailabilityResponse, NodeLossForecast, ServiceOutcome};
 
 use crate::{app::App, completion, failure::Failure};
+
+const ENTRY_POINT: &str =
+    "clients of a lost node's address need another entry point (docs/operate/entry-point.md)";
 
 /// Show what the loss of each node would do to a stack
 ///
@@ -74,18 +78,24 @@ fn report(explained: &ExplainAvailabilityResponse) -> String {
         let omitted = text::count(explained.omitted_nodes as usize, "more node");
         sections.push(format!("{omitted} not shown; select one with --node\n"));
     }
+    sections.push(format!("Note that {ENTRY_POINT}.\n"));
     sections.join("\n")
 }
 
-/// Prints one line for each node whose loss would interrupt the stack. The deployment does not depend on this, so a
-/// failed call is ignored.
-pub async fn summarize(app: &App, stack: &str) {
+/// Prints one line for each node whose loss would interrupt a highly available stack. The deployment does not depend
+/// on this, so a failed call is ignored.
+pub async fn summarize(app: &App, stack: &Stack) {
+    if !stack.services.iter().any(|one| one.spec.is_highly_available()) {
+        return;
+    }
+    let stack = &stack.name;
     let Ok(explained) = app.api.explain_availability(stack, None).await else { return };
     let mut lines: Vec<_> = explained.nodes.iter().flat_map(summary).collect();
     if !lines.is_empty() {
         lines.push(format!("for the causes and remedies, run skein explain availability {stack}"));
     } else if explained.nodes.iter().any(|node| !node.services.is_empty()) {
         lines.push(format!("{stack} keeps serving if any one node is lost"));
+        lines.push(ENTRY_POINT.to_owned());
     }
     for line in lines {
         app.terminal.note(&printable(&line));
@@ -104,11 +114,17 @@ fn summary(node: &NodeLossForecast) -> Vec<String> {
         let verb = if names.len() == 1 { one } else { many };
         parts.extend((!names.is_empty()).then(|| format!("{} {verb}", names.join(", "))));
     }
-    let ages = node.data.iter().map(|data| data.writes_at_risk.and_then(|age| Duration::try_from(age).ok()));
-    match ages.collect::<Option<Vec<_>>>().map(|ages| ages.into_iter().max()) {
+    // Right after a backup, its age would understate the risk.
+    let at_risk = |data: &DataForecast| {
+        let [age, interval] =
+            [data.writes_at_risk, data.backup_interval].map(|one| Duration::try_from(one?).ok());
+        Some(age?.max(interval.unwrap_or_default()))
+    };
+    match node.data.iter().map(at_risk).collect::<Option<Vec<_>>>() {
         None => parts.push("data without a backup is lost".to_owned()),
-        Some(age) => {
-            parts.extend(age.map(|age| format!("the writes of the last {} are lost", text::duration(age))));
+        Some(all) => {
+            let most = all.into_iter().max().map(text::duration);
+            parts.extend(most.map(|most| format!("up to {most} of writes are lost")));
         }
     }
     let loss = (!parts.is_empty()).then(|| format!("if {} is lost: {}", node.node, parts.join("; ")));

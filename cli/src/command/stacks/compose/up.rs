@@ -31,6 +31,7 @@ use crate::{
     app::App,
     command::{
         containers::{exec, logs::LogOptions},
+        monitoring::explain::availability,
         stacks::apply::{self, DeploymentOptions},
         workloads::service::parse_scale,
     },
@@ -238,6 +239,9 @@ pub async fn run(app: &App, project: &Project, args: &UpArgs, dry_run: bool) -> 
     let ready = Box::pin(async {
         if let Some(started) = &started {
             apply::wait(app, &stack, started, &args.options()).await?;
+            if args.detach || args.wait {
+                Box::pin(availability::summarize(app, &stack)).await;
+            }
         }
         progress::wait(
             app,

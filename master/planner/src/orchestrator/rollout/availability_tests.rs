@@ -46,8 +46,9 @@ fn the_only_replica_serves_until_its_successor_listens() {
     let mut sent = SentAssignments::new(cluster.node("n1"), 1);
     let update = sent.full_update(&cluster.state, &ConnectionDrains::default());
     let AssignmentContent::Full(all) = update.content else { panic!("a whole set") };
-    let awaited: Vec<_> = all.into_iter().filter_map(|one| one.awaited_ports).collect();
-    assert_eq!(awaited, [vec![80]]);
+    let awaited: Vec<_> =
+        all.into_iter().filter_map(|one| Some((one.awaited_ports?, one.must_listen))).collect();
+    assert_eq!(awaited, [(vec![80], true)]);
     assert!(release(&mut cluster, id, server()));
 }
 

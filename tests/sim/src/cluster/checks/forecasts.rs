@@ -60,7 +60,6 @@ impl SimCluster {
                 self.violate(Promise::ForecastsAreTrue, message);
             }
         }
-        self.wait(REACTION);
     }
 
     /// The machine and the instance of the replica's running container.
