@@ -87,6 +87,11 @@ impl DataLedger {
         moved.for_each(|one| one.node = to);
         let users = self.used.iter_mut().filter(|((_, name), node)| name == volume && **node == from);
         users.for_each(|(_, node)| *node = to);
+        // The copy lacks the same rows as its original.
+        self.rewound.remove(&(to, volume.to_owned()));
+        if let Some(rewound) = self.rewound.remove(&(from, volume.to_owned())) {
+            self.rewound.insert((to, volume.to_owned()), rewound);
+        }
     }
 
     fn give_up(&mut self, excuse: Excuse, matches: impl Fn(&WrittenRow) -> bool) {

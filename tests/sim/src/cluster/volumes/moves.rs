@@ -18,11 +18,15 @@ use skein_master_state::{
     Command, CommandKind,
     storage::{
         operations::NodeDrain,
-        volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask},
+        volume_backups::{VolumeChange, VolumeCommand},
+        volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
     },
 };
 
-use crate::{cluster::SimCluster, promise::Promise};
+use crate::{
+    cluster::{SimCluster, SimEvent},
+    promise::Promise,
+};
 
 /// A request that the leader has yet to plan.
 #[derive(Debug)]
@@ -135,10 +139,24 @@ impl SimCluster {
                         self.data.record_move(from, to, volume);
                     }
                 }
+                // The destination has received the first copy, and perhaps the last changes.
+                VolumeEffect::Replica(VolumeCommand {
+                    change: VolumeChange::CopyAbandoned { node }, ..
+                }) => {
+                    let work = update.task.as_ref().map(|task| &task.work);
+                    if let (Some(to), Some(VolumeWork::Move(work))) = (position(self, *node), work) {
+                        self.nodes[to].stored.extend(work.volumes.iter().cloned());
+                        self.nodes[to].stale.extend(work.volumes.iter().cloned());
+                    }
+                }
                 VolumeEffect::Availability { node, availability, .. } => {
                     self.user.availability.insert(*node, *availability);
                     let drained = position(self, *node).filter(|_| *availability == Availability::Drained);
                     drained.into_iter().for_each(|node| self.nodes[node].drained_until = u64::MAX);
+                    // The user has already activated the nodes that were drained earlier.
+                    if self.calm {
+                        self.after(0, 1, SimEvent::Activate);
+                    }
                 }
                 _ => {}
             }
