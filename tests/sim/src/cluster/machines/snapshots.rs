@@ -164,6 +164,17 @@ impl SimCluster {
         self.coverage.excuses(Promise::Invariants, is_revived.then_some(Excuse::DiskReverted))
     }
 
+    /// Whether a snapshot has brought back a user of the volume that the masters have no record of, and so cannot wait
+    /// for. The agent then refuses to restore or move the volume.
+    pub(in crate::cluster) fn has_revived_user(&self, node: usize, volume: &str) -> bool {
+        let engine = &self.nodes[node].engine;
+        engine.processes().any(|(id, process)| {
+            self.is_revived(node, process.instance)
+                && self.raft.state.instance(process.instance).is_none()
+                && engine.directory(id).is_some_and(|one| one.name == volume)
+        })
+    }
+
     /// Why two instances may overlap: a node that has just returned from a snapshot still runs one of them. The other
     /// must not start next to it with the same data.
     pub(in crate::cluster) fn revival(

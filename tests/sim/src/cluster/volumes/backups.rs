@@ -287,7 +287,7 @@ impl SimCluster {
                     &self.directory_of(restore.service, restore.volumes.first()?)?,
                     restore.backup.as_ref()?,
                 );
-                self.can_read_backup(&source.id).then_some(())?;
+                (self.can_read_backup(&source.id) && !self.has_revived_user(node, volume)).then_some(())?;
                 let (_, rows) = self.repository.iter().find(|(backup, _)| backup.id == source.id)?.clone();
                 self.coverage.check(Promise::BackupsAreConsistent);
                 self.nodes[node].stored.insert(volume.clone());

@@ -32,9 +32,14 @@ impl Bindings {
     /// All replicas that used the volume on one machine continue on the other.
     pub fn record_restore(&mut self, from: Option<usize>, node: usize, volume: &str) {
         self.0.insert((volume.to_owned(), 1), BTreeSet::from([node]));
+        from.into_iter().for_each(|from| self.record_move(from, node, volume));
+    }
+
+    /// Unlike a restore, a move need not include the first replica.
+    pub fn record_move(&mut self, from: usize, to: usize, volume: &str) {
         for (_, nodes) in self.0.iter_mut().filter(|((name, _), _)| name == volume) {
-            if from.is_some_and(|from| nodes.remove(&from)) {
-                nodes.insert(node);
+            if nodes.remove(&from) {
+                nodes.insert(to);
             }
         }
     }

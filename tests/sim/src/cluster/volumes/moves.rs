@@ -103,6 +103,9 @@ impl SimCluster {
             self.leader(master, epoch)?.volumes.streams.insert(task.id);
         } else {
             was_open.then_some(())?;
+            if work.volumes.iter().any(|volume| self.has_revived_user(from, volume)) {
+                return Some(StepResult::Failed { reason: "a volume is in use".to_owned(), unchanged: true });
+            }
             for volume in &work.volumes {
                 self.coverage.check(Promise::BackupsAreConsistent);
                 if let Some(writer) = self.nodes[from].engine.user_of(volume) {
@@ -135,7 +138,7 @@ impl SimCluster {
                     for volume in &moved.volumes {
                         self.nodes[from].stale.insert(volume.clone());
                         self.nodes[to].stale.remove(volume);
-                        self.bindings.record_restore(Some(from), to, volume);
+                        self.bindings.record_move(from, to, volume);
                         self.data.record_move(from, to, volume);
                     }
                 }
