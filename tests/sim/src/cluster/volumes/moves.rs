@@ -18,11 +18,15 @@ use skein_master_state::{
     Command, CommandKind,
     storage::{
         operations::NodeDrain,
-        volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask},
+        volume_backups::{VolumeChange, VolumeCommand},
+        volume_tasks::{MoveWork, TaskStep, VolumeEffect, VolumeTask, VolumeWork},
     },
 };
 
-use crate::{cluster::SimCluster, promise::Promise};
+use crate::{
+    cluster::{SimCluster, SimEvent},
+    promise::Promise,
+};
 
 /// A request that the leader has yet to plan.
 #[derive(Debug)]
@@ -99,6 +103,9 @@ impl SimCluster {
             self.leader(master, epoch)?.volumes.streams.insert(task.id);
         } else {
             was_open.then_some(())?;
+            if work.volumes.iter().any(|volume| self.has_revived_user(from, volume)) {
+                return Some(StepResult::Failed { reason: "a volume is in use".to_owned(), unchanged: true });
+            }
             for volume in &work.volumes {
                 self.coverage.check(Promise::BackupsAreConsistent);
                 if let Some(writer) = self.nodes[from].engine.user_of(volume) {
@@ -131,14 +138,28 @@ impl SimCluster {
                     for volume in &moved.volumes {
                         self.nodes[from].stale.insert(volume.clone());
                         self.nodes[to].stale.remove(volume);
-                        self.bindings.record_restore(Some(from), to, volume);
+                        self.bindings.record_move(from, to, volume);
                         self.data.record_move(from, to, volume);
+                    }
+                }
+                // The destination has received the first copy, and perhaps the last changes.
+                VolumeEffect::Replica(VolumeCommand {
+                    change: VolumeChange::CopyAbandoned { node }, ..
+                }) => {
+                    let work = update.task.as_ref().map(|task| &task.work);
+                    if let (Some(to), Some(VolumeWork::Move(work))) = (position(self, *node), work) {
+                        self.nodes[to].stored.extend(work.volumes.iter().cloned());
+                        self.nodes[to].stale.extend(work.volumes.iter().cloned());
                     }
                 }
                 VolumeEffect::Availability { node, availability, .. } => {
                     self.user.availability.insert(*node, *availability);
                     let drained = position(self, *node).filter(|_| *availability == Availability::Drained);
                     drained.into_iter().for_each(|node| self.nodes[node].drained_until = u64::MAX);
+                    // The user has already activated the nodes that were drained earlier.
+                    if self.calm {
+                        self.after(0, 1, SimEvent::Activate);
+                    }
                 }
                 _ => {}
             }
