@@ -135,6 +135,10 @@ impl SimCluster {
                     let Some((from, to)) = position(self, moved.from).zip(position(self, moved.to)) else {
                         continue;
                     };
+                    // The model knows an image's volume by the name of its service.
+                    for service in moved.replicas.iter().filter_map(|(id, _)| self.raft.state.service(*id)) {
+                        self.bindings.record_move(from, to, &service.spec.name);
+                    }
                     for volume in &moved.volumes {
                         self.nodes[from].stale.insert(volume.clone());
                         self.nodes[to].stale.remove(volume);
