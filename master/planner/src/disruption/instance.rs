@@ -5,7 +5,7 @@ use std::{borrow::Cow, time::Duration};
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, maintenance::DrainedBy},
-    service::{Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec},
+    service::{Generation, PortPublishing, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{
     Capability,
@@ -257,12 +257,19 @@ pub(super) fn stops_first(spec: &ServiceSpec) -> bool {
 }
 
 fn is_interchangeable(spec: &ServiceSpec) -> bool {
+    is_declared_interchangeable(spec) || spec.starts_first()
+}
+
+/// Whether the user has allowed two containers at a time. The automatic order only infers that from the spec.
+pub(crate) fn is_declared_interchangeable(spec: &ServiceSpec) -> bool {
     let runs_several =
         spec.replicas() > Some(1) || spec.autoscale.as_ref().is_some_and(|policy| policy.max > 1);
     // Replicas with a directory each, such as `/nfs/db-{{.Task.Slot}}`, have never shared one.
     let has_own_directory =
         spec.container.mounts.iter().any(|mount| !mount.read_only && mount.source.contains("{{"));
-    runs_several && !has_own_directory || spec.starts_first() || spec.known_labels().movable() == Some(true)
+    runs_several && !has_own_directory
+        || spec.update.order == UpdateOrder::StartFirst
+        || spec.known_labels().movable() == Some(true)
 }
 
 fn no_room(why: &str) -> Finding {

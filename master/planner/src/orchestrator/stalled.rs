@@ -3,7 +3,7 @@
 //! Invariant: a start that completes late creates no second writer. A request to an engine cannot be recalled, so only an
 //! interchangeable instance is replaced immediately. Any other needs its agent's report that it has stopped.
 
-use skein_common::node::Liveness;
+use skein_common::{node::Liveness, service::UpdateOrder};
 use skein_master_state::state::Service;
 
 use super::draft::PlanDraft;
@@ -21,7 +21,13 @@ pub(super) fn give_up(draft: &mut PlanDraft<'_>, service: &Service) {
         let reason = format!("node {} does not start it", node.description.name);
         // The ruling knows only of data that has been written already.
         let is_stateless = state.spec_of(instance).is_some_and(|spec| spec.data_mounts().next().is_none());
-        if is_stateless && Purpose::Rebalance.assess(state, draft.now).ruling(instance) == Ruling::Allow {
+        // Until a container has run, nothing shows whether its image declares a volume.
+        let is_presumed = service.spec.update.order == UpdateOrder::Automatic
+            && !disruption::is_declared_interchangeable(&service.spec);
+        if is_stateless
+            && !is_presumed
+            && Purpose::Rebalance.assess(state, draft.now).ruling(instance) == Ruling::Allow
+        {
             draft.write_off(instance, reason);
         } else if instance.observed.container_id.is_empty()
             && !disruption::is_spared_from_preemption(state, instance)

@@ -6,7 +6,7 @@ use skein_common::{
     Revision, Timestamp,
     instance::{DesiredState, Instance, Slot},
     node::{Availability, Liveness},
-    service::{JobPhase, RestartCondition, ServiceMode},
+    service::{JobPhase, RestartCondition, ServiceMode, UpdateOrder},
 };
 use skein_master_state::{
     ClusterState, Command, CommandKind,
@@ -120,9 +120,10 @@ impl SimCluster {
             && self.nodes[host].engine.unanswered.contains(&instance.id);
         let has_alternative =
             state.nodes().any(|node| node.withdrawn.is_none() && node.availability == Availability::Active);
+        // The automatic order does not count, because the image may declare a volume.
         let may_run_twice = service.spec.replicas() > Some(1)
             || service.spec.autoscale.is_some()
-            || !rules::stops_first(&service.spec);
+            || service.spec.update.order == UpdateOrder::StartFirst;
         let writes = storage_of(&spec.name, &spec.container).is_some()
             && spec.container.mounts.iter().any(|mount| !mount.read_only);
         // To stop an instance that has a container, the agent would need the same engine.
