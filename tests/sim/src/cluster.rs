@@ -356,7 +356,11 @@ impl SimCluster {
             // A rollout may have rolled back to a spec that cannot run.
             let is_bad = self.repair_one() | self.repair_stack() | self.repair_project();
             self.resume_rollouts();
-            match self.convergence_blocker().or_else(|| self.upcoming_move()) {
+            match self
+                .convergence_blocker()
+                .or_else(|| self.upcoming_move())
+                .or_else(|| self.upcoming_backup())
+            {
                 None if !is_bad => return,
                 blocker if self.now > deadline => {
                     self.fail(format!("the cluster does not converge: {}", blocker.unwrap_or_default()));

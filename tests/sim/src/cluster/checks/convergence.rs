@@ -125,6 +125,19 @@ impl SimCluster {
             .or_else(|| pending_planner_work(&self.raft.state, now, end))
     }
 
+    /// Whether a failed backup is retried in that same time.
+    pub(in crate::cluster) fn upcoming_backup(&self) -> Option<String> {
+        let (state, now) = (&self.raft.state, self.master_time(self.raft.leader?));
+        let end = now + Duration::from_millis(2 * STAYS + 10_000);
+        let failures =
+            state.instances().filter_map(|one| state.volumes().backups_of(one.service, one.slot).failure);
+        // The leader checks its schedules every ten seconds.
+        let mut retries = failures.map(|failure| failure.retry_at());
+        retries
+            .any(|at| at <= end && now <= at + Duration::from_secs(15))
+            .then(|| "a backup is about to be retried".to_owned())
+    }
+
     fn unconverged_service(&self, service: &Service) -> Option<String> {
         let (state, spec) = (&self.raft.state, &service.spec);
         if service.deleting {

@@ -233,6 +233,9 @@ impl SimCluster {
                 let is_surplus = twin.slot != process.slot
                     && (replicated.contains(&twin.instance)
                         || self.interruptions.coexisting.contains(&twin.instance));
+                // Only a start shows that the new image declares a volume, which a stateless predecessor does not share.
+                let is_surplus = is_surplus
+                    || replicated.contains(&twin.instance) && has_automatic_overlap(state, process, twin);
                 let outage = (is_lost(host, twin) || is_lost(node, process)).then_some(Excuse::NodeOutage);
                 let outage = outage.or_else(|| self.revival((node, process), (host, twin.instance)));
                 !self.coverage.excuses(promise, outage.or(is_surplus.then_some(Excuse::Replicated)))
@@ -305,6 +308,15 @@ impl SimCluster {
         let cause = failed.find_map(|one| self.cause_of_failure(one.service, one.generation));
         cause.or_else(|| self.is_hit_by_outage(instance.service).then_some(Excuse::NodeOutage))
     }
+}
+
+fn has_automatic_overlap(state: &ClusterState, new: &Assignment, old: &Assignment) -> bool {
+    state.instance(new.instance).is_some_and(|one| one.beside == Some(old.instance))
+        && state
+            .spec(new.service, new.generation)
+            .is_some_and(|spec| spec.update.order == UpdateOrder::Automatic)
+        && new.container.mounts.is_empty()
+        && storage_of(&old.service_name, &old.container).is_none()
 }
 
 /// Whether the instance runs another version than the user has deployed last.

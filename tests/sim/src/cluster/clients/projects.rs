@@ -367,6 +367,8 @@ impl SimCluster {
             has_failed || is_paused || is_bad(&one.spec.container.image)
         });
         if is_broken && self.user.open.is_none() {
+            self.delete_blocking_copies(PROJECT);
+            let state = &self.raft.state;
             let with_tools = state.service_by_name(&Part::Tools.service()).is_some();
             let known = self.project.checkout;
             // `up` rightly refuses once the only node with the paths has left. The user follows its hint.

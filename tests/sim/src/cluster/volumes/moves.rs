@@ -24,7 +24,7 @@ use skein_master_state::{
 };
 
 use crate::{
-    cluster::{SimCluster, SimEvent},
+    cluster::{SimCluster, SimEvent, user::UserCommand},
     promise::Promise,
 };
 
@@ -82,6 +82,36 @@ impl SimCluster {
         let (from, to) = (&self.nodes[from], &self.nodes[to]);
         let line = format!("move the data of {target} from {} to {}", from.name, to.name);
         self.request_move(RequestedMove::Data { target, from: from.id, to: to.id }).map(|()| line)
+    }
+
+    /// After the loss of a destination, a replica cannot start while every machine has a stale copy of its volumes. The
+    /// user then deletes those copies.
+    pub(in crate::cluster) fn delete_blocking_copies(&mut self, stack: &str) {
+        let state = self.raft.state.clone();
+        for node in Vec::from_iter(self.machines()) {
+            let id = self.nodes[node].id;
+            for (service, slot, volumes) in state.volumes().former_copies_on(id) {
+                let stale = state.volumes().former_copies(service, slot);
+                if state.service(service).is_some_and(|one| one.spec.stack() == stack)
+                    && state.volumes().data_node(service, slot).is_none()
+                    && state.nodes().all(|one| stale.contains(&one.id))
+                {
+                    for volume in &volumes {
+                        self.nodes[node].engine.disk.remove(volume);
+                        self.nodes[node].stale.remove(volume);
+                    }
+                    self.narrate(&format!(
+                        "delete the stale {} on {}",
+                        volumes.join(", "),
+                        self.nodes[node].name
+                    ));
+                    let change = VolumeChange::FormerCopyDeleted { node: id };
+                    self.ask_and_wait(UserCommand::Send(
+                        CommandKind::Volumes(VolumeCommand { service, slot, change }).into(),
+                    ));
+                }
+            }
+        }
     }
 
     fn request_move(&mut self, request: RequestedMove) -> Option<()> {
