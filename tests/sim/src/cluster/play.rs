@@ -109,13 +109,7 @@ impl SimCluster {
                 self.ask(UserCommand::ApplyPool(Arc::new(pool::spec(min, self.settings.capacity))));
                 format!("apply a pool with a minimum of {min}")
             }
-            Action::Reclaim(count) => {
-                let reclaimed: Vec<_> = self.pool_machines().into_iter().take(count).collect();
-                reclaimed.first()?;
-                reclaimed.iter().for_each(|node| self.destroy(*node));
-                let names: Vec<_> = reclaimed.iter().map(|node| self.nodes[*node].name.as_str()).collect();
-                format!("the provider reclaims {}", names.join(", "))
-            }
+            Action::Reclaim(count) => self.reclaim(count)?,
             Action::Cloud(action) => self.perform_in_cloud(action)?,
             Action::Demand(replicas) => {
                 self.set_demand(replicas);
@@ -164,6 +158,14 @@ impl SimCluster {
                 format!("roll back {STACK}")
             }
         })
+    }
+
+    fn reclaim(&mut self, count: usize) -> Option<String> {
+        let reclaimed: Vec<_> = self.pool_machines().into_iter().take(count).collect();
+        reclaimed.first()?;
+        reclaimed.iter().for_each(|node| self.destroy(*node));
+        let names: Vec<_> = reclaimed.iter().map(|node| self.nodes[*node].name.as_str()).collect();
+        Some(format!("the provider reclaims {}", names.join(", ")))
     }
 
     fn perform_on_service(&mut self, service: &str, action: ServiceAction) -> Option<String> {
