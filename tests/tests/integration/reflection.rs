@@ -204,6 +204,7 @@ async fn stacks(caller: &mut CoverageClient) -> Result<()> {
     caller
         .all_answer(vec![
             ("StackService/ListStacks", json!({}), json!({ "stacks": [{ "name": "shop", "services": 1 }] })),
+            ("StackService/ExplainAvailability", stack.clone(), json!({ "nodes": [{ "services": [{}] }] })),
             ("StackService/ListDeployments", stack.clone(), json!({ "rollback_target": "1" })),
             ("StackService/RollBackStack", stack.clone(), json!({ "deployment": { "restores": "1" } })),
             ("StackService/GetDeployment", get(2), outcome("ROLLED_BACK")),

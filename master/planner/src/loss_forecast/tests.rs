@@ -1,3 +1,5 @@
+//! Tests of the fate that each kind of replica is predicted to have.
+
 use skein_common::{
     cluster::ClusterConfig,
     service::{BackupPolicy, NodeLossRestore, RestartCondition, ServiceMode, ServiceSpec},

@@ -197,7 +197,7 @@ fn describe_restart(after: Duration, data: RestartData) -> (String, Option<Strin
 
 fn describe_wait(state: &ClusterState, cause: &WaitCause, node: &str) -> (String, Option<String>) {
     let restore =
-        format!("if {node} were lost for good, skein volume restore --node {node} would restore backups");
+        format!("if {node} were lost permanently, skein volume restore --node {node} would restore backups");
     let (why, remedy) = match cause {
         WaitCause::NoQuorum => {
             let down = state
