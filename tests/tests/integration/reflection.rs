@@ -204,7 +204,11 @@ async fn stacks(caller: &mut CoverageClient) -> Result<()> {
     caller
         .all_answer(vec![
             ("StackService/ListStacks", json!({}), json!({ "stacks": [{ "name": "shop", "services": 1 }] })),
-            ("StackService/ExplainAvailability", stack.clone(), json!({ "nodes": [{ "services": [{}] }] })),
+            (
+                "StackService/ExplainAvailability",
+                stack.clone(),
+                json!({ "nodes": [{ "node": "n1" }, { "node": "n2" }] }),
+            ),
             ("StackService/ListDeployments", stack.clone(), json!({ "rollback_target": "1" })),
             ("StackService/RollBackStack", stack.clone(), json!({ "deployment": { "restores": "1" } })),
             ("StackService/GetDeployment", get(2), outcome("ROLLED_BACK")),
