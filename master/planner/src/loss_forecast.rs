@@ -167,10 +167,13 @@ impl<'a> LossForecaster<'a> {
     }
 
     fn loses_quorum(&self, lost: &Node) -> bool {
+        let is_node =
+            |host: &String| self.settled.state.nodes().any(|node| node.description.address == *host);
+        let has_unmatched = !self.voters.iter().all(is_node);
         let masters_on = |node: &Node| {
             let by_address = self.voters.iter().filter(|host| **host == node.description.address).count();
-            // A master may advertise another address than the agent of its machine.
-            by_address.max(node.maintenance.machine.has_master.into())
+            // A voter may advertise another address than the agent of its machine. Otherwise, that master has no vote.
+            by_address.max((has_unmatched && node.maintenance.machine.has_master).into())
         };
         let down = self.settled.state.nodes().filter(|node| node.liveness == Liveness::Down);
         let missing = masters_on(lost) + down.map(|node| masters_on(node)).sum::<usize>();

@@ -28,10 +28,11 @@ impl SimCluster {
         self.narrate(&format!("{} loses power, as in a forecast", self.nodes[lost].name));
         let end = self.disturb(lost, OUTAGE / 1_000 + 1);
         self.power_off(lost, end);
-        let mut restarted_after = vec![None; fates.len()];
+        let (mut restarted_after, mut has_gap) = (vec![None; fates.len()], vec![false; fates.len()]);
         while self.now < lost_at + OUTAGE && !self.has_failed() {
             self.wait(1_000);
             for (index, (replica, _)) in fates.iter().enumerate() {
+                has_gap[index] |= self.container_of(*replica).is_none();
                 let is_new = self.container_of(*replica).is_some_and(|now| Some(now) != before[index]);
                 restarted_after[index] = restarted_after[index].or(is_new.then_some(self.now - lost_at));
             }
@@ -40,7 +41,8 @@ impl SimCluster {
             self.coverage.check(Promise::ForecastsAreTrue);
             let now = self.container_of((service, slot));
             let (kind, is_true) = match (&fate, restarted_after[index]) {
-                (ReplicaFate::Stays, _) => ("Stays", now.is_some() && now == before[index]),
+                // A pool that shrinks may still move it, without a gap.
+                (ReplicaFate::Stays, _) => ("Stays", !has_gap[index]),
                 (ReplicaFate::Restarts { after, .. }, elapsed) => {
                     let after = after.as_secs() * 1_000;
                     ("Restarts", elapsed.is_some_and(|elapsed| (after..after + REACTION).contains(&elapsed)))
