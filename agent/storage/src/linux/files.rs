@@ -1,0 +1,45 @@
+//! Files and directories that are either complete or absent after a power loss.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use serde::{Serialize, de::DeserializeOwned};
+
+pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
+    }
+}
+
+pub fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    let mut file = File::create(&temporary)?;
+    file.write_all(&serde_json::to_vec(value)?)?;
+    file.sync_all()?;
+    rename(&temporary, path)
+}
+
+pub fn recreate_directory(path: &str) -> io::Result<()> {
+    if Path::new(path).try_exists()? {
+        fs::remove_dir_all(path)?;
+    }
+    // The image in it contains every file of the volume, whatever its permissions.
+    DirBuilder::new().mode(0o700).create(path)
+}
+
+/// Fails if `target` already has files.
+pub fn commit_directory(staging: &str, target: &str) -> io::Result<()> {
+    for file in fs::read_dir(staging)? {
+        File::open(file?.path())?.sync_all()?;
+    }
+    File::open(staging)?.sync_all()?;
+    rename(Path::new(staging), Path::new(target))
+}
+
+fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    to.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+}
