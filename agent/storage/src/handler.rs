@@ -25,7 +25,7 @@ pub fn run(event: &str, subject: &str) -> io::Result<u8> {
         }
         let mut host = LinuxHost::new(name, Spec::read(name)?);
         go_alone(&mut host, &mut SocketArbiter { volume: name.to_owned() }, || {
-            thread::sleep(RETRY_INTERVAL)
+            thread::sleep(RETRY_INTERVAL);
         })?;
         return Ok(PEER_OUTDATED);
     }

@@ -68,16 +68,16 @@ fn search(model: Protocol) -> Option<String> {
 }
 
 fn assert_holds(faults: u8, preemptions: u8) {
-    if let Some(counterexample) = search(Protocol { faults, preemptions, without: None, property: None }) {
-        panic!("{counterexample}");
-    }
+    let counterexample = search(Protocol { faults, preemptions, without: None, property: None });
+    assert!(counterexample.is_none(), "{}", counterexample.unwrap_or_default());
 }
 
 /// Stays within the bounds of `the_protocol_survives_two_faults`, so the counterexample is due to the missing rule.
 fn assert_violated(rule: Rule, preemptions: u8, property: &'static str) {
     let counterexample =
         search(Protocol { faults: 2, preemptions, without: Some(rule), property: Some(property) });
-    println!("{}", counterexample.expect("the rule is needed"));
+    assert!(counterexample.is_some(), "nothing violates the property without {rule:?}");
+    println!("{}", counterexample.unwrap_or_default());
 }
 
 #[test]
