@@ -177,6 +177,12 @@ soak: setup build ## Mix user operations and outages under load for 10 minutes; 
 chaos: setup build ## Break three masters and their network under load, then check; needs root (ARGS='kill-leader --seeds 5')
 	@$(TARGET)/debug/harness chaos $(ARGS)
 
+.PHONY: replication
+replication: ## Inject faults into a replicated volume in two virtual machines (ARGS='faults 7', ARGS=gate)
+	@tests/setup.sh replication
+	$(COMPILE) -p skein-storage -p skein-replication-rig --bins
+	@$(TARGET)/debug/replication-rig $(or $(ARGS),faults 0)
+
 .PHONY: fuzz
 fuzz: ## Fuzz the parsers of network input, for 10 minutes each (ARGS='dns 60')
 	@tests/fuzz/run.sh $(ARGS)

@@ -21,6 +21,7 @@
 #   tests/setup.sh firewalls    the packages of ufw and firewalld, which a test installs on its machines
 #   tests/setup.sh sshd         the packages of OpenSSH and sudo, which tests install on their machines
 #   tests/setup.sh guest        qemu, and a virtual machine with Debian 13
+#   tests/setup.sh replication  qemu, and the kernels and tools for the guests of `make replication`
 #   tests/setup.sh clouds       the aws program, moto and Hetzner's client, for the tests of pool providers
 #   tests/setup.sh packaging    the tools that `make packages` needs
 #   tests/setup.sh macos        Rust's standard library for macOS, through micromamba or else rustup
@@ -599,6 +600,20 @@ ensure_guest() {
     cp "$recipe" "$directory/recipe"
 }
 
+ensure_replication() {
+    local directory recipe="$root/tests/replication/image.sh"
+    directory="$(target_folder)/tools/replication"
+    [ "$(uname -m)" = x86_64 ] || die "the guests use this machine's programs, so it must be x86-64"
+    ensure_command qemu-system-x86_64 qemu-system-x86
+    ensure_command debugfs e2fsprogs
+    ensure_command xz xz-utils
+    if cat "$recipe" "$root/tests/replication/guest/init" | cmp -s - "$directory/recipe"; then return 0; fi
+    ensure_package_lists
+    say "building the guests in $directory"
+    "$recipe" "$(debian_mirror)" "$directory" 9>&- || die "cannot build the guests"
+    cat "$recipe" "$root/tests/replication/guest/init" >"$directory/recipe"
+}
+
 # The libraries are for Debian's Python, which test machines have.
 ensure_clouds() {
     local directory
@@ -878,6 +893,7 @@ case "${1:-all}" in
     firewalls) ensure_firewalls ;;
     sshd) ensure_sshd ;;
     guest) ensure_guest ;;
+    replication) ensure_replication ;;
     clouds) ensure_clouds ;;
     packaging) ensure_packaging ;;
     macos) ensure_macos ;;
@@ -885,5 +901,5 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|guest|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|guest|replication|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
 esac

@@ -1,0 +1,53 @@
+//! The checks after each round of faults. They read the disk images from outside, so no guest's cache can hide a loss.
+
+use std::path::Path;
+
+use crate::clock::wait_for;
+use crate::images::{extract_copy, shell};
+use crate::lab::Lab;
+use crate::ledger;
+use crate::verdict::{Failure, Outcome};
+
+const MIRRORED: &str = "cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate";
+
+pub fn audit(lab: &Lab) -> Outcome {
+    let (acknowledged, [first, second]) =
+        wait_for("a quiet moment with two synced copies", || snapshot(lab))?;
+    let violation = |reason| Err(Failure::Violation(reason));
+    let lost = ledger::lost(&acknowledged, &shell("debugfs -R 'cat ledger' $1", Path::new("copy0.img"))?);
+    if let Some(id) = lost.first() {
+        return violation(format!("{} acknowledged writes are lost, starting with {id}", lost.len()));
+    }
+    if let Some(node) = lab.shared.ledger.lock().second_writer {
+        return violation(format!("node {node} acknowledged a write as a second writer"));
+    }
+    if first != second {
+        let blocks = first.chunks(4096).zip(second.chunks(4096)).filter(|(a, b)| a != b).count();
+        return violation(format!("the copies differ in {blocks} blocks"));
+    }
+    shell("e2fsck -fn $1", Path::new("copy0.img")).map(drop).or_else(|error| violation(error.to_string()))
+}
+
+/// The acknowledged writes, and both copies.
+type Snapshot = (Vec<u64>, [Vec<u8>; 2]);
+
+/// Returns `None` if the link dropped in the meantime, which happens on a busy host.
+fn snapshot(lab: &Lab) -> Outcome<Option<Snapshot>> {
+    lab.settle()?;
+    let record = lab.shared.masters.lock().record.clone();
+    let (primary, mount) = (lab.primary(), skein_storage::spec::mount_point("db"));
+    let acknowledged = lab.shared.ledger.lock().acknowledged.clone();
+    let before = lab.run(primary, &format!("fsfreeze --freeze {} && cat /proc/drbd", mount.display()))?;
+    for n in 0..2 {
+        // Empties the journal, which debugfs does not read.
+        lab.run(n, "cd /var/lib && fsfreeze --freeze skein-storage && fsfreeze --unfreeze skein-storage")?;
+    }
+    let copies = [extract_copy(0)?, extract_copy(1)?];
+    let after = lab.run(primary, &format!("cat /proc/drbd && fsfreeze --unfreeze {}", mount.display()))?;
+    if copies.iter().any(|copy| copy.len() as u64 != lab.setup.size_mib << 20) {
+        return Err(Failure::Inconclusive("cannot extract the copies".to_owned()));
+    }
+    let is_undisturbed = record.is_synced && lab.shared.masters.lock().record == record;
+    Ok((is_undisturbed && before.contains(MIRRORED) && after.contains(MIRRORED))
+        .then_some((acknowledged, copies)))
+}

@@ -1,0 +1,119 @@
+//! Stands in for the agent and the database inside a guest. Its standard input and output are a serial port to the rig.
+//!
+//! The rig sends `run N SCRIPT`, `write ID` and `reply N JSON`. The guest sends `done N CODE OUTPUT`, `ack ID` and
+//! `ask N JSON`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::FileExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use skein_storage::{Status, arbiter, spec};
+
+const RECORD_BYTES: u64 = 256;
+
+static WRITER: Mutex<Option<Child>> = Mutex::new(None);
+static CALLERS: Mutex<BTreeMap<u64, UnixStream>> = Mutex::new(BTreeMap::new());
+
+fn main() -> io::Result<()> {
+    if std::env::args().nth(1).as_deref() == Some("write") {
+        return write_ledger();
+    }
+    let listener = UnixListener::bind(arbiter::SOCKET)?;
+    thread::spawn(move || {
+        (0..).zip(listener.incoming()).for_each(|(number, caller)| drop(relay(number, caller)));
+    });
+    thread::spawn(supervise_writer);
+    send("up")?;
+    for line in io::stdin().lines() {
+        let line = line?;
+        match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
+            ["write", id] => {
+                if let Some(input) = WRITER.lock().as_mut().and_then(|writer| writer.stdin.as_mut()) {
+                    // The writer may have been killed.
+                    let _ = input.write_all(format!("{id}\n").as_bytes());
+                }
+            }
+            ["reply", number, json] => {
+                if let Some(mut caller) =
+                    number.parse().ok().and_then(|number| CALLERS.lock().remove(&number))
+                {
+                    let _ = caller.write_all(format!("{json}\n").as_bytes());
+                }
+            }
+            ["run", number, script] => {
+                let (number, script) = (number.to_owned(), script.to_owned());
+                thread::spawn(move || run(&number, &script));
+            }
+            _ => eprintln!("unexpected line: {line}"),
+        }
+    }
+    Ok(())
+}
+
+/// A single write, because two processes share the port.
+fn send(line: &str) -> io::Result<()> {
+    io::stdout().write_all(format!("{line}\n").as_bytes())
+}
+
+fn run(number: &str, script: &str) -> io::Result<()> {
+    let output =
+        Command::new("sh").args(["-c", &format!("exec 2>&1; {script}")]).stdin(Stdio::null()).output()?;
+    let text = serde_json::to_string(&String::from_utf8_lossy(&output.stdout))?;
+    send(&format!("done {number} {} {text}", output.status.code().unwrap_or(-1)))
+}
+
+fn relay(number: u64, caller: io::Result<UnixStream>) -> io::Result<()> {
+    let (caller, mut request) = (caller?, String::new());
+    BufReader::new(&caller).read_line(&mut request)?;
+    CALLERS.lock().insert(number, caller);
+    send(&format!("ask {number} {}", request.trim_end()))
+}
+
+/// Never kills the writer: that is the helper's duty, which the rig tests.
+fn supervise_writer() {
+    loop {
+        let status =
+            fs::read(spec::status_file("db")).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        let is_serving = status.is_some_and(|status: Status| status.is_serving);
+        let mut writer = WRITER.lock();
+        writer.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        match writer.as_mut() {
+            Some(child) if !is_serving => child.stdin = None,
+            None if is_serving => {
+                *writer =
+                    Command::new("/rig/replication-guest").arg("write").stdin(Stdio::piped()).spawn().ok();
+            }
+            _ => {}
+        }
+        drop(writer);
+        thread::sleep(Duration::from_millis(300)); // polls: the helper's status
+    }
+}
+
+/// Appends each ID to the ledger, and acknowledges it after `fdatasync`.
+fn write_ledger() -> io::Result<()> {
+    fs::write("/sys/fs/cgroup/writers/cgroup.procs", "0")?;
+    std::env::set_current_dir(spec::mount_point("db"))?;
+    // Fails if nothing is mounted.
+    fs::metadata("lost+found")?;
+    let open = |name| File::options().create(true).write(true).truncate(false).open(name);
+    let (ledger, scratch) = (open("ledger")?, open("scratch")?);
+    File::open(".")?.sync_all()?;
+    for (index, id) in (ledger.metadata()?.len().div_ceil(RECORD_BYTES)..).zip(io::stdin().lines()) {
+        let id: u64 = id?.parse().map_err(io::Error::other)?;
+        let record =
+            format!("\n{id:<width$}\n", width = usize::try_from(RECORD_BYTES - 2).map_err(io::Error::other)?);
+        // Scattered writes that nobody waits for, so that a resynchronization has more to get right than the ledger.
+        scratch.write_all_at(record.as_bytes(), id * 389 % 512 * 4096)?;
+        ledger.write_all_at(record.as_bytes(), index * RECORD_BYTES)?;
+        ledger.sync_data()?;
+        send(&format!("ack {id}"))?;
+    }
+    Ok(())
+}

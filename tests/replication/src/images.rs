@@ -1,0 +1,68 @@
+//! Builds the disk images of a run, and reads files from them.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, io};
+
+use skein_storage::spec::Spec;
+
+pub struct Setup {
+    /// Cargo's target directory.
+    pub target: PathBuf,
+    pub kernel: &'static str,
+    pub size_mib: u64,
+    /// If this is false, the helper does not know the writer's cgroup, to show that the rig notices.
+    pub kills_writers: bool,
+}
+
+impl Setup {
+    pub fn image(&self) -> PathBuf {
+        self.target.join("tools/replication").join(self.kernel)
+    }
+}
+
+pub fn shell(script: &str, argument: &Path) -> io::Result<String> {
+    let script = format!("PATH=$PATH:/usr/sbin:/sbin; {script}");
+    let output = Command::new("sh").args(["-ec", &script, "sh"]).arg(argument).output()?;
+    if !output.status.success() {
+        let message = [output.stdout, output.stderr].concat();
+        return Err(io::Error::other(format!("`{script}` failed: {}", String::from_utf8_lossy(&message))));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Creates `rig.img`, which both guests mount read-only, and an empty `disk0.img` and `disk1.img`. Their sizes are
+/// fixed, because they are part of the saved memory.
+pub fn create(setup: &Setup) -> io::Result<()> {
+    fs::create_dir("rig")?;
+    for node in 0..2 {
+        let address = |node: u8| std::net::SocketAddrV4::new([198, 51, 100, 10 + node].into(), 7800);
+        let spec = Spec {
+            node: node.to_string(),
+            size_mib: setup.size_mib,
+            minor: 0,
+            address: address(node),
+            peer_address: address(1 - node),
+            writers: setup.kills_writers.then(|| "writers".to_owned()).into_iter().collect(),
+        };
+        fs::write(format!("rig/spec{node}"), serde_json::to_vec(&spec)?)?;
+    }
+    shell(
+        "cp \"$1\"/boot rig; cc -o rig/reseed \"$1\"/reseed.c",
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("guest"),
+    )?;
+    shell("cp \"$1\"/debug/skein-storage \"$1\"/debug/replication-guest rig", &setup.target)?;
+    let script = "for n in 0 1; do
+            \"$1\" genkey | tee rig/key$n | \"$1\" pubkey >rig/public$n
+            mke2fs -q -t ext4 -b 4096 -E assume_storage_prezeroed=1 disk$n.img 1G
+        done
+        mke2fs -q -t ext4 -b 4096 -O ^has_journal -d rig rig.img 1G && rm -r rig";
+    shell(script, &setup.image().join("tree/usr/sbin/wg")).map(drop)
+}
+
+/// Extracts a node's copy of the volume. The journal of the node's disk must be empty.
+pub fn extract_copy(node: usize) -> io::Result<Vec<u8>> {
+    let copy = format!("copy{node}.img");
+    shell(&format!("rm -f $1; debugfs -R \"dump copies/db/data $1\" disk{node}.img"), Path::new(&copy))?;
+    fs::read(copy)
+}

@@ -1,0 +1,156 @@
+//! The rig for replicated volumes: runs the storage helper with real DRBD in two QEMU guests, and tries to break it.
+//!
+//! A seed selects the kernel and the faults, but not their exact timing. See `docs/design/replication.md`.
+
+mod audit;
+mod clock;
+mod disk;
+mod faults;
+mod images;
+mod lab;
+mod ledger;
+mod masters;
+mod pressure;
+mod qemu;
+mod random;
+mod results;
+mod switch;
+mod verdict;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use std::{env, fs, io};
+
+use crate::faults::{Fault, Role};
+use crate::images::Setup;
+use crate::lab::Lab;
+use crate::random::Random;
+use crate::results::Run;
+use crate::verdict::{Failure, Outcome};
+
+const USAGE: &str = "usage: replication-rig gate | faults SEED | pressure SEED | sabotage SEED";
+const KERNELS: [&str; 2] = ["6.1", "6.12"];
+const FAULTS_PER_SEED: usize = 5;
+const PRESSURE_PER_SEED: Duration = Duration::from_secs(300);
+/// For each kind of run, the figure that the gate counts, and how much of it each kernel needs.
+const GATE: [(&str, &str, u64); 2] = [("faults", "faults", 250), ("pressure", "guest_seconds", 1800)];
+
+fn main() -> io::Result<ExitCode> {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let target = env::current_exe()?.ancestors().nth(2).map(PathBuf::from).unwrap_or_default();
+    let seed = arguments.get(1).and_then(|seed| seed.parse().ok());
+    let has_passed = match (arguments.first().map(String::as_str), seed) {
+        (Some("gate"), None) => continue_gate(&target)?,
+        (Some(kind @ ("faults" | "pressure" | "sabotage")), Some(seed)) => run(&target, kind, seed)?,
+        _ => {
+            eprintln!("{USAGE}");
+            false
+        }
+    };
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn kernel(seed: u64) -> &'static str {
+    KERNELS[usize::from(seed % 2 == 1)]
+}
+
+/// Runs the seeds that have not passed yet, until the gate is complete or one of them does not pass.
+fn continue_gate(target: &Path) -> io::Result<bool> {
+    for (kind, figure, needed) in GATE {
+        for seed in 0.. {
+            let runs = results::read();
+            let latest = results::latest(&runs, kind);
+            let passed = || latest.iter().filter(|run| run.verdict == "passed");
+            let total = |kernel| {
+                passed().filter(|run| run.kernel == kernel).map(|run| run.figure(figure)).sum::<u64>()
+            };
+            let has_open_failure = latest.iter().any(|run| run.verdict != "passed");
+            if KERNELS.into_iter().all(|kernel| total(kernel) >= needed) && !has_open_failure {
+                break;
+            }
+            if !passed().any(|run| run.seed == seed) {
+                println!("{figure} so far: {:?} of {needed} on each of {KERNELS:?}", KERNELS.map(total));
+                if !run(target, kind, seed)? {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    println!("the gate is complete");
+    Ok(true)
+}
+
+fn run(target: &Path, kind: &str, seed: u64) -> io::Result<bool> {
+    let directory = target.join(format!("replication/{kind}-{seed}"));
+    let _ = fs::remove_dir_all(&directory);
+    fs::create_dir_all(&directory)?;
+    env::set_current_dir(&directory)?;
+    println!("{kind} {seed} on Linux {}; the guests' logs are in {}", kernel(seed), directory.display());
+    let describe = "git -C \"$1\" describe --always --exclude '*' 2>/dev/null || echo unknown";
+    let commit = images::shell(describe, Path::new(env!("CARGO_MANIFEST_DIR")))?;
+    let setup = Setup {
+        target: target.to_owned(),
+        kernel: kernel(seed),
+        size_mib: if kind == "pressure" { pressure::SIZE_MIB } else { 16 },
+        kills_writers: kind != "sabotage" || seed % 4 < 2,
+    };
+    let start = Instant::now();
+    let outcome = Lab::start(setup, seed).and_then(|mut lab| {
+        let figures = match kind {
+            "faults" => inject_faults(&mut lab, seed),
+            "pressure" => pressure::run(&lab, PRESSURE_PER_SEED),
+            _ => sabotage(&mut lab),
+        };
+        let figures = figures.inspect_err(|_| dump_state(&lab))?;
+        Ok(format!("{figures} writes={}", lab.shared.ledger.lock().acknowledged.len()))
+    });
+    if outcome.is_ok() {
+        images::shell("rm \"$1\"/*.img", &directory)?;
+    }
+    let verdict = outcome.as_ref().map_or_else(Failure::to_string, |_| "passed".to_owned());
+    let figures =
+        format!("wall_seconds={} {}", start.elapsed().as_secs(), outcome.as_deref().unwrap_or_default());
+    let (kind, kernel, figures) = (kind.to_owned(), kernel(seed).to_owned(), figures.trim_end().to_owned());
+    Run { kind, kernel, seed, verdict, figures }.append(commit.trim())?;
+    Ok(outcome.is_ok())
+}
+
+fn inject_faults(lab: &mut Lab, seed: u64) -> Outcome<String> {
+    let (mut random, mut injected) = (Random(!seed), Vec::new());
+    while injected.len() < FAULTS_PER_SEED {
+        let round = faults::choose_round(&mut random);
+        println!("round {round:?}");
+        faults::run_round(lab, &round)?;
+        injected.extend(round);
+    }
+    Ok(format!("faults={} role_changes={}", injected.len(), lab.shared.masters.lock().term))
+}
+
+/// Disables rule 1 (seeds 0 and 1) or rule 4 (seeds 2 and 3), and passes only if the audit finds lost writes.
+fn sabotage(lab: &mut Lab) -> Outcome<String> {
+    let rule = if lab.setup.kills_writers { 1 } else { 4 };
+    lab.shared.masters.lock().is_gate_open = rule == 1;
+    // The old primary may have had no write in flight.
+    for _ in 0..3 {
+        match faults::run_round(lab, &[Fault::Isolation(Role::Primary)]) {
+            Err(Failure::Violation(reason)) if reason.contains("are lost") => {
+                return Ok(format!(
+                    "without_rule={rule} lost={}",
+                    reason.split(' ').next().unwrap_or_default()
+                ));
+            }
+            result => result?,
+        }
+    }
+    Err(Failure::Violation(format!("the rig noticed nothing without rule {rule}")))
+}
+
+/// Writes DRBD's state and the stacks of blocked tasks to the guests' logs.
+fn dump_state(lab: &Lab) {
+    println!("{:?}", lab.shared.masters.lock().record);
+    for n in 0..2 {
+        drop(lab.spawn(n, "(cat /proc/drbd; ps) >/dev/hvc0; echo w >/proc/sysrq-trigger"));
+    }
+    clock::pause(10_000);
+}

@@ -1,0 +1,114 @@
+//! A QEMU process, its disk server, and the serial port to its guest. Paths are relative to the run's directory, which
+//! keeps those of sockets short.
+
+use std::fs;
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::SocketAddr;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use parking_lot::Mutex;
+
+use crate::clock::{GUESTS, wait_for, wait_until};
+use crate::disk::{self, Disk};
+use crate::verdict::{Failure, Outcome};
+
+/// The mitigations and self-tests only slow the emulation down.
+const KERNEL_OPTIONS: &str = "console=hvc0 loglevel=7 panic=-1 mitigations=off cryptomgr.notests no_timer_check \
+    tsc=reliable tsc_early_khz=1000000 init_on_alloc=0";
+/// A busy guest's clock advances by 2 ns per instruction. With the host's clock, a guest that gets little CPU time
+/// spends all of it on timers and polling.
+const CLOCK: &str = "-icount shift=1,sleep=on";
+
+pub struct Qemu {
+    process: Child,
+    disk_server: Option<JoinHandle<()>>,
+    pub port: UnixStream,
+}
+
+impl Qemu {
+    /// Resumes the guest at the point in its boot where it first needs to know which node it is.
+    pub fn resume(image: &Path, node: usize, disk: &Arc<Mutex<Disk>>, switch: SocketAddr) -> Outcome<Self> {
+        let memory = image.join("memory");
+        if !memory.exists() {
+            Self::start(image, node, disk, switch, None)?.save(&memory)?;
+        }
+        Self::start(image, node, disk, switch, Some(memory))
+    }
+
+    fn start(
+        image: &Path,
+        node: usize,
+        disk: &Arc<Mutex<Disk>>,
+        switch: SocketAddr,
+        memory: Option<PathBuf>,
+    ) -> Outcome<Self> {
+        let (disk_listener, port_listener) =
+            (listen(&format!("disk{node}.sock"))?, listen(&format!("port{node}.sock"))?);
+        let options = format!(
+            "-accel tcg {CLOCK} -cpu qemu64,+rdrand -m 256 -nodefaults -display none -no-reboot -monitor stdio \
+             -device virtio-serial-pci \
+             -chardev file,id=log,path=console{node}.log,append=on -device virtconsole,chardev=log \
+             -chardev socket,id=port,path=port{node}.sock -device virtserialport,chardev=port,nr=1 \
+             -drive file=nbd:unix:disk{node}.sock,format=raw,if=virtio,werror=report \
+             -drive file=rig.img,format=raw,if=virtio,readonly=on \
+             -netdev socket,id=net,udp={switch},localaddr=127.0.0.1:0 -device virtio-net-pci,netdev=net,romfile="
+        );
+        // The guest must not outlive a rig that is killed.
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "qemu-system-x86_64"]).args(options.split_whitespace());
+        command.arg("-kernel").arg(image.join("kernel")).arg("-initrd").arg(image.join("initramfs"));
+        command.args(["-append", KERNEL_OPTIONS]);
+        if let Some(memory) = memory {
+            command.args(["-incoming", &format!("exec:cat '{}'", memory.display())]);
+        }
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+        GUESTS.lock().push(process.id());
+        let (client, disk) = (accept(&disk_listener, &mut process)?, Arc::clone(disk));
+        let disk_server = Some(thread::spawn(move || drop(disk::serve(&disk, &client))));
+        Ok(Self { port: accept(&port_listener, &mut process)?, process, disk_server })
+    }
+
+    fn save(mut self, memory: &Path) -> Outcome {
+        let port = self.port.try_clone()?;
+        let reader = thread::spawn(move || {
+            BufReader::new(port).lines().any(|line| line.is_ok_and(|line| line == "ready"))
+        });
+        wait_until("the first boot", || reader.is_finished())?;
+        let (Ok(true), Some(monitor)) = (reader.join(), self.process.stdin.as_mut()) else {
+            return Err(Failure::Inconclusive("the guest did not boot".to_owned()));
+        };
+        writeln!(monitor, "migrate \"exec:cat >memory && mv memory '{}'\"", memory.display())?;
+        wait_until("the saved memory", || memory.exists())
+    }
+
+    /// Sends `stop` or `cont`.
+    pub fn monitor(&mut self, command: &str) -> io::Result<()> {
+        self.process.stdin.as_mut().map_or(Ok(()), |monitor| writeln!(monitor, "{command}"))
+    }
+}
+
+impl Drop for Qemu {
+    fn drop(&mut self) {
+        GUESTS.lock().retain(|pid| *pid != self.process.id());
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+        let _ = self.disk_server.take().map(JoinHandle::join);
+    }
+}
+
+fn listen(path: &str) -> io::Result<UnixListener> {
+    let _ = fs::remove_file(path);
+    let listener = UnixListener::bind(path)?;
+    listener.set_nonblocking(true).map(|()| listener)
+}
+
+fn accept(listener: &UnixListener, process: &mut Child) -> Outcome<UnixStream> {
+    wait_for("QEMU", || match process.try_wait()? {
+        Some(status) => Err(Failure::Inconclusive(format!("QEMU failed with {status}"))),
+        None => Ok(listener.accept().ok().map(|(stream, _)| stream)),
+    })
+}
