@@ -105,10 +105,14 @@ struct Situation<'a, N> {
 impl<N: Clone + PartialEq> Situation<'_, N> {
     fn stand_by(&self) -> Option<Action> {
         let (record, device) = (&self.view.record, self.device);
-        let is_heir = |pair: Pair| pair.standby == device.attachment && self.has_lost(pair.primary);
-        if !record.synced().is_some_and(is_heir) {
+        let Some(pair) = record.synced() else { return self.keep_connected(true) };
+        if pair.standby != device.attachment {
+            // Rule 7: DRBD could choose this copy as the source. A primary that is still attached goes alone first.
+            return self.keep_connected(false).filter(|_| self.is_peer_reattached(pair.primary));
+        }
+        if !self.has_lost(pair.primary) {
             // While the record is synced, this copy may be the only complete one.
-            return self.keep_connected(!record.is_synced);
+            return self.keep_connected(false);
         }
         if device.disk != Disk::UpToDate {
             // A resynchronization was interrupted. A new attachment tells the primary not to wait for a takeover.
@@ -125,7 +129,10 @@ impl<N: Clone + PartialEq> Situation<'_, N> {
         if let Some(pair) = record.synced().filter(|pair| pair.primary != device.attachment) {
             return self.recover(pair);
         }
-        if record.epoch == 0 {
+        if device.disk == Disk::Behind && record.synced().is_some_and(|pair| self.has_lost(pair.standby)) {
+            // A resynchronization was interrupted. A new attachment tells the standby not to wait for `GoAlone`.
+            Some(Action::Detach)
+        } else if record.epoch == 0 {
             // From now on, a missing copy is not replaced by an empty file system.
             Some(Action::Propose(Command::GoAlone))
         } else if self.can_hand_over() {
@@ -142,9 +149,7 @@ impl<N: Clone + PartialEq> Situation<'_, N> {
 
     /// Rule 7: this disk may have failed before it was reattached, while the standby acknowledged writes.
     fn recover(&self, synced: Pair) -> Option<Action> {
-        let is_standby_reattached =
-            matches!(self.view.peer, PeerStatus::Attached(now) if now != synced.standby);
-        if !is_standby_reattached {
+        if !self.is_peer_reattached(synced.standby) {
             // The standby will take over. A connection could overwrite its copy first.
             None
         } else if self.device.is_confirmed_by_peer() && !self.device.is_peer_promoted {
@@ -210,6 +215,10 @@ impl<N: Clone + PartialEq> Situation<'_, N> {
             PeerStatus::Attached(standby) => Some(Pair { primary: self.device.attachment, standby }),
             _ => None,
         }
+    }
+
+    fn is_peer_reattached(&self, synced: Attachment) -> bool {
+        matches!(self.view.peer, PeerStatus::Attached(current) if current != synced)
     }
 
     fn has_lost(&self, attachment: Attachment) -> bool {

@@ -64,7 +64,9 @@ fn frozen() -> World {
 
 fn taken_over(mut world: World) -> World {
     let command = Command::TakeOver { epoch: world.view.record.epoch, attachment: PEER_ATTACHMENT };
-    world.view.record = world.view.record.apply(&"b".to_owned(), command).unwrap();
+    for command in [command, Command::GoAlone] {
+        world.view.record = world.view.record.apply(&"b".to_owned(), command).unwrap();
+    }
     world
 }
 
@@ -179,6 +181,6 @@ fn the_handler_succeeds_only_after_a_commit_for_its_attachment() {
     let mut promoting = serving();
     promoting.device().is_promoted = false;
     assert_eq!(outcome(promoting, |_| ()), (false, true));
-    assert_eq!(outcome(taken_over(frozen()), |_| ()), (false, true));
+    assert_eq!(outcome(taken_over(frozen()), |_| ()), (false, false));
     assert_eq!(outcome(frozen(), |world| world.device().attachment = Attachment(9)), (false, true));
 }

@@ -187,7 +187,9 @@ impl World {
             }
             Event::RollBackStandby => self.roll_back_standby()?,
             Event::RestoreCluster => {
-                (!self.is_degraded && self.restore.is_none()).then_some(())?;
+                // A known limit: a restore forgets the attachments, so rule 7 no longer protects the primary's copy.
+                let is_primary_safe = !self.is_degraded && self.drbd.nodes[self.record.primary].is_durable;
+                (is_primary_safe && self.restore.is_none()).then_some(())?;
                 self.restore = Some([false; 2]);
             }
             Event::RequestHandover => self.leaving = Some(self.record.primary),
@@ -214,7 +216,9 @@ impl World {
         let is_going_alone = self.drbd.nodes[n].handler.is_some()
             || self.late == Some((n, go_alone))
             || self.helpers[n].pass == Pass::Decided(Action::Propose(go_alone));
-        let is_other_safe = self.drbd.nodes[1 - n].is_complete && self.restore.is_none() && !self.is_degraded;
+        let other = &self.drbd.nodes[1 - n];
+        let is_other_safe =
+            other.is_complete && !other.is_behind && self.restore.is_none() && !self.is_degraded;
         is_other_safe && !is_going_alone && (self.record.standby == n || self.is_synced(1 - n))
     }
 
@@ -227,7 +231,9 @@ impl World {
     /// The provider restores a snapshot of the standby's disk, which DRBD's generations do not reveal.
     fn roll_back_standby(&mut self) -> Option<()> {
         let n = self.record.standby;
-        self.may_lose_data(n).then_some(())?;
+        // If the primary has also lost its attachment, nothing shows which copy is the good one.
+        let is_primary_known = self.is_synced(1 - n) || self.drbd.can_acknowledge(1 - n);
+        (self.may_lose_data(n) && is_primary_known).then_some(())?;
         self.is_degraded = true;
         self.power_cycle(n);
         let node = &mut self.drbd.nodes[n];
