@@ -265,7 +265,8 @@ impl Drbd {
         // Gap: only the blocks in a bitmap are copied.
         self.nodes[target].is_corrupt &= !self.device(1 - target)?.has_differences;
         self.nodes[target].is_complete = self.nodes[1 - target].is_complete && !self.nodes[target].is_corrupt;
-        self.nodes[target].is_durable = false;
+        // An assumption: the flush that makes the new metadata durable also covers the data, which is on the same disk.
+        self.flush(target)?;
         for node in &mut self.nodes {
             (node.is_ahead, node.is_behind, node.has_crashed) = (false, false, false);
             let device = node.device.as_mut()?;

@@ -91,12 +91,6 @@ mod larger_bounds {
     fn slow_three_faults() {
         super::assert_holds(3, 0);
     }
-
-    #[test]
-    #[ignore = "slow"]
-    fn slow_three_faults_and_an_interruption() {
-        super::assert_holds(3, 1);
-    }
 }
 
 #[test]

@@ -188,7 +188,9 @@ impl World {
             Event::RollBackStandby => self.roll_back_standby()?,
             Event::RestoreCluster => {
                 // A known limit: a restore forgets the attachments, so rule 7 no longer protects the primary's copy.
-                let is_primary_safe = !self.is_degraded && self.drbd.nodes[self.record.primary].is_durable;
+                let primary = Record::restored(&self.helpers[0].stored, &self.helpers[1].stored).primary;
+                let node = &self.drbd.nodes[primary];
+                let is_primary_safe = !self.is_degraded && node.is_durable && !node.is_behind;
                 (is_primary_safe && self.restore.is_none()).then_some(())?;
                 self.restore = Some([false; 2]);
             }
