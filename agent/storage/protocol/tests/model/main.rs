@@ -5,7 +5,7 @@
 //! the effects of those functions, so the product has no switch for them.
 
 mod drbd;
-mod helper;
+mod node;
 mod world;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
