@@ -109,7 +109,7 @@ fn write_ledger() -> io::Result<()> {
         let id: u64 = id?.parse().map_err(io::Error::other)?;
         let record =
             format!("\n{id:<width$}\n", width = usize::try_from(RECORD_BYTES - 2).map_err(io::Error::other)?);
-        // Scattered writes that nobody waits for, so that a resynchronization has more to get right than the ledger.
+        // Random writes without fsync, so that a resynchronization must also copy blocks outside the ledger.
         scratch.write_all_at(record.as_bytes(), id * 389 % 512 * 4096)?;
         ledger.write_all_at(record.as_bytes(), index * RECORD_BYTES)?;
         ledger.sync_data()?;
