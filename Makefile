@@ -181,8 +181,8 @@ chaos: setup build ## Break three masters and their network under load, then che
 .PHONY: replication
 replication: ## Inject faults into a replicated volume in two virtual machines (ARGS='faults 7', ARGS=gate)
 	@tests/setup.sh replication
-	$(COMPILE) -p skein-storage -p skein-replication-rig --bins
-	@$(TARGET)/debug/replication-rig $(or $(ARGS),faults 0)
+	$(COMPILE) --profile checked -p skein-storage -p skein-replication-rig --bins
+	@$(TARGET)/checked/replication-rig $(or $(ARGS),faults 0)
 
 .PHONY: fuzz
 fuzz: ## Fuzz the parsers of network input, for 10 minutes each (ARGS='dns 60')

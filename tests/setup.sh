@@ -607,6 +607,7 @@ ensure_replication() {
     ensure_command qemu-system-x86_64 qemu-system-x86
     ensure_command debugfs e2fsprogs
     ensure_command xz xz-utils
+    [ -e "$(target_folder)/tools/postgres" ] || unpack_postgres "$(target_folder)/tools/postgres"
     if cat "$recipe" "$root/tests/replication/guest/init" | cmp -s - "$directory/recipe"; then return 0; fi
     ensure_package_lists
     say "building the guests in $directory"

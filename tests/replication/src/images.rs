@@ -11,6 +11,8 @@ pub struct Setup {
     pub target: PathBuf,
     pub kernel: &'static str,
     pub size_mib: u64,
+    /// The guests have PostgreSQL, more memory, and the host's clock.
+    pub is_benchmark: bool,
     /// If this is false, the helper does not know the writer's cgroup, to show that the rig notices.
     pub kills_writers: bool,
 }
@@ -48,10 +50,16 @@ pub fn create(setup: &Setup) -> io::Result<()> {
         fs::write(format!("rig/spec{node}"), serde_json::to_vec(&spec)?)?;
     }
     shell(
-        "cp \"$1\"/boot rig; cc -o rig/reseed \"$1\"/reseed.c",
+        "cp \"$1\"/boot \"$1\"/pgbench rig; cc -o rig/reseed \"$1\"/reseed.c",
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("guest"),
     )?;
-    shell("cp \"$1\"/debug/skein-storage \"$1\"/debug/replication-guest rig", &setup.target)?;
+    shell(
+        "programs=${1%/*}; cp \"$programs\"/skein-storage \"$programs\"/replication-guest rig",
+        &std::env::current_exe()?,
+    )?;
+    if setup.is_benchmark {
+        shell("cp -r \"$1\"/tools/postgres rig", &setup.target)?;
+    }
     let script = "for n in 0 1; do
             \"$1\" genkey | tee rig/key$n | \"$1\" pubkey >rig/public$n
             mke2fs -q -t ext4 -b 4096 -E assume_storage_prezeroed=1 disk$n.img 1G

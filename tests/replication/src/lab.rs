@@ -104,7 +104,7 @@ impl Lab {
         let off: Vec<usize> = nodes.iter().copied().filter(|n| !self.is_on(*n)).collect();
         for &n in &off {
             let node = &self.shared.nodes[n];
-            let qemu = Qemu::resume(&self.setup.image(), n, &node.disk, self.shared.switch.address(n)?)?;
+            let qemu = Qemu::resume(&self.setup, n, &node.disk, self.shared.switch.address(n)?)?;
             let (mut writer, reader) = (qemu.port.try_clone()?, qemu.port.try_clone()?);
             writeln!(writer, "{n} {}", UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())?;
             let (input, lines) = mpsc::channel::<String>();

@@ -3,9 +3,11 @@
 //! A seed selects the kernel and the faults, but not their exact timing. See `docs/design/replication.md`.
 
 mod audit;
+mod benchmark;
 mod clock;
 mod disk;
 mod faults;
+mod gate;
 mod images;
 mod lab;
 mod ledger;
@@ -29,20 +31,21 @@ use crate::random::Random;
 use crate::results::Run;
 use crate::verdict::{Failure, Outcome};
 
-const USAGE: &str = "usage: replication-rig gate | faults SEED | pressure SEED | sabotage SEED";
+const USAGE: &str =
+    "usage: replication-rig gate [AT_ONCE] | faults SEED | pressure SEED | sabotage SEED | benchmark SEED";
 const KERNELS: [&str; 2] = ["6.1", "6.12"];
-const FAULTS_PER_SEED: usize = 5;
+const FAULTS_PER_SEED: usize = 20;
 const PRESSURE_PER_SEED: Duration = Duration::from_secs(300);
-/// For each kind of run, the figure that the gate counts, and how much of it each kernel needs.
-const GATE: [(&str, &str, u64); 2] = [("faults", "faults", 250), ("pressure", "guest_seconds", 1800)];
 
 fn main() -> io::Result<ExitCode> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let target = env::current_exe()?.ancestors().nth(2).map(PathBuf::from).unwrap_or_default();
     let seed = arguments.get(1).and_then(|seed| seed.parse().ok());
     let has_passed = match (arguments.first().map(String::as_str), seed) {
-        (Some("gate"), None) => continue_gate(&target)?,
-        (Some(kind @ ("faults" | "pressure" | "sabotage")), Some(seed)) => run(&target, kind, seed)?,
+        (Some("gate"), width) => gate::complete(&target, width.unwrap_or(1).max(1))?,
+        (Some(kind @ ("faults" | "pressure" | "sabotage" | "benchmark")), Some(seed)) => {
+            run(&target, kind, seed)?
+        }
         _ => {
             eprintln!("{USAGE}");
             false
@@ -55,44 +58,22 @@ fn kernel(seed: u64) -> &'static str {
     KERNELS[usize::from(seed % 2 == 1)]
 }
 
-/// Runs the seeds that have not passed yet, until the gate is complete or one of them does not pass.
-fn continue_gate(target: &Path) -> io::Result<bool> {
-    for (kind, figure, needed) in GATE {
-        for seed in 0.. {
-            let runs = results::read();
-            let latest = results::latest(&runs, kind);
-            let passed = || latest.iter().filter(|run| run.verdict == "passed");
-            let total = |kernel| {
-                passed().filter(|run| run.kernel == kernel).map(|run| run.figure(figure)).sum::<u64>()
-            };
-            let has_open_failure = latest.iter().any(|run| run.verdict != "passed");
-            if KERNELS.into_iter().all(|kernel| total(kernel) >= needed) && !has_open_failure {
-                break;
-            }
-            if !passed().any(|run| run.seed == seed) {
-                println!("{figure} so far: {:?} of {needed} on each of {KERNELS:?}", KERNELS.map(total));
-                if !run(target, kind, seed)? {
-                    return Ok(false);
-                }
-            }
-        }
-    }
-    println!("the gate is complete");
-    Ok(true)
-}
-
 fn run(target: &Path, kind: &str, seed: u64) -> io::Result<bool> {
     let directory = target.join(format!("replication/{kind}-{seed}"));
     let _ = fs::remove_dir_all(&directory);
     fs::create_dir_all(&directory)?;
     env::set_current_dir(&directory)?;
     println!("{kind} {seed} on Linux {}; the guests' logs are in {}", kernel(seed), directory.display());
-    let describe = "git -C \"$1\" describe --always --exclude '*' 2>/dev/null || echo unknown";
-    let commit = images::shell(describe, Path::new(env!("CARGO_MANIFEST_DIR")))?;
+    let engine = results::engine()?;
     let setup = Setup {
         target: target.to_owned(),
         kernel: kernel(seed),
-        size_mib: if kind == "pressure" { pressure::SIZE_MIB } else { 16 },
+        size_mib: match kind {
+            "pressure" => pressure::SIZE_MIB,
+            "benchmark" => benchmark::SIZE_MIB,
+            _ => 16,
+        },
+        is_benchmark: kind == "benchmark",
         kills_writers: kind != "sabotage" || seed % 4 < 2,
     };
     let start = Instant::now();
@@ -100,6 +81,7 @@ fn run(target: &Path, kind: &str, seed: u64) -> io::Result<bool> {
         let figures = match kind {
             "faults" => inject_faults(&mut lab, seed),
             "pressure" => pressure::run(&lab, PRESSURE_PER_SEED),
+            "benchmark" => benchmark::run(&lab),
             _ => sabotage(&mut lab),
         };
         let figures = figures.inspect_err(|_| dump_state(&lab))?;
@@ -108,11 +90,11 @@ fn run(target: &Path, kind: &str, seed: u64) -> io::Result<bool> {
     if outcome.is_ok() {
         images::shell("rm \"$1\"/*.img", &directory)?;
     }
-    let verdict = outcome.as_ref().map_or_else(Failure::to_string, |_| "passed".to_owned());
+    let verdict = outcome.as_ref().map_or_else(Failure::to_string, |_| results::PASSED.to_owned());
     let figures =
         format!("wall_seconds={} {}", start.elapsed().as_secs(), outcome.as_deref().unwrap_or_default());
     let (kind, kernel, figures) = (kind.to_owned(), kernel(seed).to_owned(), figures.trim_end().to_owned());
-    Run { kind, kernel, seed, verdict, figures }.append(commit.trim())?;
+    Run { kind, kernel, seed, engine, verdict, figures }.append()?;
     Ok(outcome.is_ok())
 }
 

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use crate::clock::{GUESTS, wait_for, wait_until};
 use crate::disk::{self, Disk};
+use crate::images::Setup;
 use crate::verdict::{Failure, Outcome};
 
 /// The mitigations and self-tests only slow the emulation down.
@@ -21,7 +22,9 @@ const KERNEL_OPTIONS: &str = "console=hvc0 loglevel=7 panic=-1 mitigations=off c
     tsc=reliable tsc_early_khz=1000000 init_on_alloc=0";
 /// A busy guest's clock advances by 2 ns per instruction. With the host's clock, a guest that gets little CPU time
 /// spends all of it on timers and polling.
-const CLOCK: &str = "-icount shift=1,sleep=on";
+const MACHINE: &str = "-icount shift=1,sleep=on -m 256";
+/// A rate must be per second of the host, and include the time that the guest waits for its peer.
+const BENCHMARK_MACHINE: &str = "-m 512";
 
 pub struct Qemu {
     process: Child,
@@ -31,16 +34,16 @@ pub struct Qemu {
 
 impl Qemu {
     /// Resumes the guest at the point in its boot where it first needs to know which node it is.
-    pub fn resume(image: &Path, node: usize, disk: &Arc<Mutex<Disk>>, switch: SocketAddr) -> Outcome<Self> {
-        let memory = image.join("memory");
+    pub fn resume(setup: &Setup, node: usize, disk: &Arc<Mutex<Disk>>, switch: SocketAddr) -> Outcome<Self> {
+        let memory = setup.image().join(if setup.is_benchmark { "benchmark-memory" } else { "memory" });
         if !memory.exists() {
-            Self::start(image, node, disk, switch, None)?.save(&memory)?;
+            Self::start(setup, node, disk, switch, None)?.save(&memory)?;
         }
-        Self::start(image, node, disk, switch, Some(memory))
+        Self::start(setup, node, disk, switch, Some(memory))
     }
 
     fn start(
-        image: &Path,
+        setup: &Setup,
         node: usize,
         disk: &Arc<Mutex<Disk>>,
         switch: SocketAddr,
@@ -48,8 +51,9 @@ impl Qemu {
     ) -> Outcome<Self> {
         let (disk_listener, port_listener) =
             (listen(&format!("disk{node}.sock"))?, listen(&format!("port{node}.sock"))?);
+        let (image, machine) = (setup.image(), if setup.is_benchmark { BENCHMARK_MACHINE } else { MACHINE });
         let options = format!(
-            "-accel tcg {CLOCK} -cpu qemu64,+rdrand -m 256 -nodefaults -display none -no-reboot -monitor stdio \
+            "-accel tcg {machine} -cpu qemu64,+rdrand -nodefaults -display none -no-reboot -monitor stdio \
              -device virtio-serial-pci \
              -chardev file,id=log,path=console{node}.log,append=on -device virtconsole,chardev=log \
              -chardev socket,id=port,path=port{node}.sock -device virtserialport,chardev=port,nr=1 \

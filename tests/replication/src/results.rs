@@ -2,13 +2,19 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::path::Path;
+
+use crate::images::shell;
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/results.tsv");
+pub const PASSED: &str = "passed";
 
 pub struct Run {
     pub kind: String,
     pub kernel: String,
     pub seed: u64,
+    /// See [`engine`].
+    pub engine: String,
     pub verdict: String,
     /// Words of the form `name=value`.
     pub figures: String,
@@ -22,34 +28,34 @@ impl Run {
             .unwrap_or(0)
     }
 
-    pub fn append(&self, commit: &str) -> io::Result<()> {
-        let Self { kind, kernel, seed, verdict, figures } = self;
+    pub fn append(&self) -> io::Result<()> {
+        let Self { kind, kernel, seed, engine, verdict, figures } = self;
         let line = format!(
-            "{kind}\t{kernel}\t{seed}\t{commit}\t{}\t{figures}\n",
+            "{kind}\t{kernel}\t{seed}\t{engine}\t{}\t{figures}\n",
             verdict.replace(['\n', '\t'], " ")
         );
         print!("{line}");
         File::options().create(true).append(true).open(PATH)?.write_all(line.as_bytes())
     }
-}
 
-pub fn read() -> Vec<Run> {
-    let parse = |line: &str| {
-        let [kind, kernel, seed, _, verdict, figures] = line.split('\t').collect::<Vec<_>>()[..] else {
+    pub fn parse(line: &str) -> Option<Self> {
+        let [kind, kernel, seed, engine, verdict, figures] = line.split('\t').collect::<Vec<_>>()[..] else {
             return None;
         };
-        let [kind, kernel, verdict, figures] = [kind, kernel, verdict, figures].map(str::to_owned);
-        Some(Run { kind, kernel, seed: seed.parse().ok()?, verdict, figures })
-    };
-    fs::read_to_string(PATH).unwrap_or_default().lines().filter_map(parse).collect()
+        let [kind, kernel, engine, verdict, figures] =
+            [kind, kernel, engine, verdict, figures].map(str::to_owned);
+        Some(Self { kind, kernel, seed: seed.parse().ok()?, engine, verdict, figures })
+    }
 }
 
-/// Returns the latest run of each seed, so that a seed counts once, and a fixed failure no longer does.
-pub fn latest<'a>(runs: &'a [Run], kind: &str) -> Vec<&'a Run> {
-    let conclusive = runs.iter().filter(|run| run.kind == kind && !run.verdict.starts_with("inconclusive"));
-    conclusive
-        .map(|run| (run.seed, run))
-        .collect::<std::collections::BTreeMap<_, _>>()
-        .into_values()
-        .collect()
+/// Returns a digest of the helper's and the protocol's sources. A result says nothing about other sources.
+pub fn engine() -> io::Result<String> {
+    let script = "cd \"$1\"/../../agent/storage
+        find src protocol/src -name '*.rs' | LC_ALL=C sort | xargs cat | sha256sum | cut -c 1-8";
+    Ok(shell(script, Path::new(env!("CARGO_MANIFEST_DIR")))?.trim().to_owned())
+}
+
+pub fn read(engine: &str) -> Vec<Run> {
+    let file = fs::read_to_string(PATH).unwrap_or_default();
+    file.lines().filter_map(Run::parse).filter(|run| run.engine == engine).collect()
 }
