@@ -34,6 +34,8 @@ pub enum Step {
     },
     /// Renames the staging directory, which makes it the copy.
     CommitCopy,
+    /// Makes the copy blank in one rename.
+    ReplaceMetadata,
     BindLoops,
     UnbindLoops,
     AddDevice,

@@ -1,6 +1,6 @@
 //! The real [`Host`]: DRBD 8.4 on loop devices, with ext4 on top.
 //!
-//! Invariant: it changes only loop devices that are backed by its own files, and a DRBD minor that the kernel has
+//! Invariant: it changes only loop devices that it has bound to its own files, and a DRBD minor that the kernel has
 //! confirmed to be in its own resource.
 
 mod files;
@@ -26,14 +26,18 @@ const HANDLER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
 /// down to 4 MiB/s while the application uses the disk.
 const DISK_OPTIONS: &str = "--fencing=resource-and-stonith --on-io-error=detach --c-plan-ahead=5 \
     --c-fill-target=1M --resync-rate=4M --c-min-rate=4M";
-/// A silent peer is dropped after at most 1 + 3 seconds.
-const NET_OPTIONS: &str = "--protocol=C --ping-int=1 --ping-timeout=30 --connect-int=2 --verify-alg=crc32c";
+/// A silent peer is dropped after at most 1 + 3 seconds. The verification cannot use a CRC: all blocks that contain
+/// their own CRC, as those of ext4 and of many databases do, have the same one.
+const NET_OPTIONS: &str = "--protocol=C --ping-int=1 --ping-timeout=30 --connect-int=2 --verify-alg=md5";
+/// DRBD starts no handler on a primary whose disk has failed. If that one loses its peer, its writes must also wait.
+const RESOURCE_OPTIONS: &str = "--on-no-data-accessible=suspend-io";
 
 /// Checks the module's version, and makes this binary its handler.
 pub fn claim_module() -> io::Result<()> {
     let status = fs::read_to_string("/proc/drbd")
         .map_err(|error| io::Error::other(format!("cannot read /proc/drbd: {error}; run `modprobe drbd`")))?;
     procfs::check_version(&status)?;
+    procfs::check_kernel(fs::read_to_string("/proc/sys/kernel/osrelease")?.trim())?;
     let (current, own) = (fs::read_to_string(HANDLER_PARAMETER)?, std::env::current_exe()?);
     if ![Path::new(DEFAULT_HANDLER), &own].contains(&Path::new(current.trim())) {
         return Err(io::Error::other(format!(
@@ -174,15 +178,20 @@ impl Host for LinuxHost {
         let ends = format!("ipv4:{} ipv4:{}", self.spec.address, self.spec.peer_address);
         let backing_files = [self.durable("/data"), self.durable("/metadata")];
         match step {
-            Step::Store(record) => write_json(Path::new(&self.durable(".record")), record),
+            Step::Store(record) => files::write_sector(Path::new(&self.durable(".record")), record),
             Step::Publish(status) => write_json(&spec::status_file(&self.name), status),
             Step::StageData { is_formatted } => self.stage_data(*is_formatted),
             Step::StageMetadata { is_current } => self.stage_metadata(*is_current),
             Step::CommitCopy => files::commit_directory(&self.durable(".new"), &self.durable("")),
+            Step::ReplaceMetadata => {
+                files::recreate_directory(&self.durable(".new"))?;
+                self.stage_metadata(false)?;
+                files::commit_file(&self.durable(".new/metadata"), &self.durable("/metadata"))
+            }
             Step::BindLoops => backing_files.iter().try_for_each(|file| loops::bind(&self.tools, file)),
             Step::UnbindLoops => backing_files.iter().try_for_each(|file| loops::unbind(&self.tools, file)),
             Step::AddDevice => {
-                self.drbdsetup(&format!("new-resource {resource}"))?;
+                self.drbdsetup(&format!("new-resource {resource} {RESOURCE_OPTIONS}"))?;
                 // The kernel rejects this if the minor is in another resource.
                 self.drbdsetup(&format!("new-minor {resource} {minor} 0"))
             }

@@ -21,6 +21,7 @@ pub fn plan(action: Action) -> Vec<Task> {
         // The attachment is renewed first, so that a reattached disk never appears under the previous one.
         Action::Attach => local(&[BindLoops, AddDevice, ApplyActivityLog, RenewAttachment, AttachDisk]),
         Action::Detach => local(&[Disconnect, RemoveDevice, UnbindLoops]),
+        Action::Reset => local(&[Disconnect, RemoveDevice, UnbindLoops, ReplaceMetadata]),
         Action::Connect { discards } => local(&[Connect { discards }]),
         Action::Disconnect => local(&[Disconnect]),
         Action::Promote => local(&[Promote]),

@@ -13,6 +13,8 @@ use crate::plan::{Task, plan};
 const FROZEN_LIMIT: Duration = Duration::from_secs(5);
 /// A handshake transfers the bitmap, which is 32 MiB per TiB before compression.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(30);
+/// A single refusal also occurs while the nodes change roles.
+const REFUSAL_LIMIT: u32 = 3;
 
 /// What the helper remembers between passes. Losing it only repeats a wait or a verification.
 #[derive(Default)]
@@ -22,6 +24,8 @@ pub struct Volume {
     /// The verification in progress, and the connection on which it started.
     verifying: Option<(Pair, String)>,
     verified: Option<Pair>,
+    /// The attempts to connect since the last connection or other action. Only a refusal ends an attempt.
+    attempts: u32,
     published: Option<Status>,
 }
 
@@ -57,6 +61,7 @@ impl Volume {
             device: facts.device,
             verified: self.verified,
             is_stalled,
+            is_refused: self.is_refused(facts.device),
         };
         let action = decide(node, &view, &local);
 
@@ -74,6 +79,7 @@ impl Volume {
         execute(action, host, arbiter)
             .map_err(|error| io::Error::new(error.kind(), format!("{action:?}: {error}")))?;
         self.verifying = verifying.or(self.verifying.take());
+        self.attempts = if matches!(action, Action::Connect { .. }) { self.attempts + 1 } else { 0 };
         Ok(Some(action))
     }
 
@@ -97,6 +103,14 @@ impl Volume {
             self.verified = Some(pair);
         }
         Ok(())
+    }
+
+    fn is_refused(&mut self, device: Option<Device>) -> bool {
+        let link = device.map(|device| device.link);
+        if !matches!(link, Some(Link::StandAlone | Link::Connecting | Link::Handshake)) {
+            self.attempts = 0;
+        }
+        link == Some(Link::StandAlone) && self.attempts >= REFUSAL_LIMIT
     }
 
     fn is_stalled(&mut self, device: Option<Device>, now: Instant) -> bool {

@@ -4,22 +4,31 @@ use std::path::Path;
 
 use crate::clock::wait_for;
 use crate::images::{extract_copy, shell};
-use crate::lab::Lab;
+use crate::lab::{Lab, count_in_logs};
 use crate::ledger;
 use crate::verdict::{Failure, Outcome};
 
 const MIRRORED: &str = "cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate";
+/// The helper is restarted after a panic, and a kernel continues after an oops, so only the logs show these.
+const CRASHES: [&str; 4] = ["Kernel panic", "Oops", "BUG:", "panicked at"];
+/// See `guest/boot`.
+const CHECK_OTHER_DEVICES: &str = "grep -q ' 7: cs:Unconfigured' /proc/drbd && test -e /sys/block/loop7/loop";
 
 pub fn audit(lab: &Lab) -> Outcome {
     let (acknowledged, [first, second]) =
         wait_for("a quiet moment with two synced copies", || snapshot(lab))?;
     let violation = |reason| Err(Failure::Violation(reason));
-    let lost = ledger::lost(&acknowledged, &shell("debugfs -R 'cat ledger' $1", Path::new("copy0.img"))?);
+    let files =
+        shell("for file in ledger log; do debugfs -R \"cat $file\" $1; done", Path::new("copy0.img"))?;
+    let lost = ledger::lost(&acknowledged, &files);
     if let Some(id) = lost.first() {
         return violation(format!("{} acknowledged writes are lost, starting with {id}", lost.len()));
     }
     if let Some(node) = lab.shared.ledger.lock().second_writer {
         return violation(format!("node {node} acknowledged a write as a second writer"));
+    }
+    if let Some(crash) = CRASHES.iter().find(|text| count_in_logs(text) > 0) {
+        return violation(format!("a guest logged `{crash}`"));
     }
     if first != second {
         let blocks = first.chunks(4096).zip(second.chunks(4096)).filter(|(a, b)| a != b).count();
@@ -40,7 +49,9 @@ fn snapshot(lab: &Lab) -> Outcome<Option<Snapshot>> {
     let before = lab.run(primary, &format!("fsfreeze --freeze {} && cat /proc/drbd", mount.display()))?;
     for n in 0..2 {
         // Empties the journal, which debugfs does not read.
-        lab.run(n, "cd /var/lib && fsfreeze --freeze skein-storage && fsfreeze --unfreeze skein-storage")?;
+        let checkpoint =
+            "cd /var/lib && fsfreeze --freeze skein-storage && fsfreeze --unfreeze skein-storage";
+        lab.run(n, &format!("{checkpoint} && {CHECK_OTHER_DEVICES}"))?;
     }
     let copies = [extract_copy(0)?, extract_copy(1)?];
     let after = lab.run(primary, &format!("cat /proc/drbd && fsfreeze --unfreeze {}", mount.display()))?;

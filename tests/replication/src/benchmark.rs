@@ -7,10 +7,10 @@ use crate::lab::Lab;
 use crate::verdict::{Failure, Outcome};
 
 /// Large enough that a resynchronization outlasts its measurement.
-pub const SIZE_MIB: u64 = 384;
+pub const SIZE_MIB: u64 = 128;
 const ROUNDS: usize = 3;
-const SECONDS: u64 = 8;
-const RESYNC_SECONDS: u64 = 20;
+const SECONDS: u64 = 5;
+const RESYNC_SECONDS: u64 = 15;
 /// The ports of the two servers in `guest/pgbench`.
 const LOCAL: u16 = 5001;
 const REPLICATED: u16 = 5002;
@@ -22,6 +22,8 @@ type Measurement = (f64, f64);
 pub fn run(lab: &Lab) -> Outcome<String> {
     let primary = lab.primary();
     lab.shared.is_writing.store(false, Relaxed);
+    // The fastest disk is the hardest case for the ratio.
+    lab.shared.nodes.iter().for_each(|node| node.disk.lock().flush_ms = 0);
     for step in ["install", "initialize", "start"] {
         println!("PostgreSQL: {step}");
         lab.run(primary, &format!("sh -e /rig/pgbench {step}"))?;

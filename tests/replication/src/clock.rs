@@ -12,13 +12,22 @@ use crate::verdict::{Failure, Outcome};
 
 /// Several times the helper's longest watchdog.
 pub const HANG_LIMIT: Duration = Duration::from_secs(180);
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The process IDs of the running guests.
 pub static GUESTS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
 pub fn pause(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds)); // polls: for every loop of the rig
+}
+
+/// Lets the guests run for that long.
+pub fn let_run(milliseconds: u64) {
+    let mut clock = GuestClock::start();
+    pause(milliseconds);
+    while clock.elapsed() + SAMPLE_INTERVAL < Duration::from_millis(milliseconds) {
+        pause(100);
+    }
 }
 
 pub struct GuestClock {

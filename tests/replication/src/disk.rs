@@ -9,6 +9,7 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
+use crate::clock::pause;
 use crate::random::Random;
 
 const BLOCK: usize = 4096;
@@ -19,12 +20,15 @@ pub struct Disk {
     /// The content of each dirty block at the last flush.
     flushed: BTreeMap<u64, [u8; BLOCK]>,
     pub is_broken: bool,
+    /// Gives a fault time to interrupt a flush.
+    pub flush_ms: u64,
+    pub bytes_per_ms: u64,
 }
 
 impl Disk {
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(path)?;
-        Ok(Self { file, flushed: BTreeMap::new(), is_broken: false })
+        Ok(Self { file, flushed: BTreeMap::new(), is_broken: false, flush_ms: 5, bytes_per_ms: 1 << 20 })
     }
 
     fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -57,6 +61,7 @@ pub fn serve(disk: &Mutex<Disk>, mut client: &UnixStream) -> io::Result<()> {
     ];
     client.write_all(&greeting.concat())?;
     let mut requests = BufReader::with_capacity(1 << 16, client);
+    let mut unpaid_bytes: u64 = 0;
     loop {
         let mut header = [0; 28];
         requests.read_exact(&mut header)?;
@@ -66,19 +71,29 @@ pub fn serve(disk: &Mutex<Disk>, mut client: &UnixStream) -> io::Result<()> {
         if kind == 1 {
             requests.read_exact(&mut data)?;
         }
-        let (mut disk, mut error) = (disk.lock(), 0);
+        let (mut state, mut error, mut delay) = (disk.lock(), 0, 0);
         match kind {
-            0 => disk.file.read_exact_at(&mut data, offset)?,
-            1 | 3 if disk.is_broken => error = EIO,
-            1 => disk.write(offset, &data)?,
-            3 => disk.flushed.clear(),
+            0 => state.file.read_exact_at(&mut data, offset)?,
+            1 | 3 if state.is_broken => error = EIO,
+            1 => {
+                state.write(offset, &data)?;
+                unpaid_bytes += data.len() as u64;
+                (delay, unpaid_bytes) =
+                    (unpaid_bytes / state.bytes_per_ms, unpaid_bytes % state.bytes_per_ms);
+            }
+            3 => delay = state.flush_ms,
             _ => return Ok(()),
         }
-        drop(disk);
+        drop(state);
+        pause(delay);
         let payload = if kind == 0 { &data[..] } else { &[] };
         client.write_all(
             &[&0x6744_6698_u32.to_be_bytes(), &error.to_be_bytes(), &header[8..16], payload].concat(),
         )?;
+        // Only now, because a flush that the guest never saw complete promises nothing.
+        if (kind, error) == (3, 0) {
+            disk.lock().flushed.clear();
+        }
     }
 }
 

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::audit::audit;
-use crate::clock::{pause, wait_for};
+use crate::clock::{let_run, wait_for, wait_until};
 use crate::images::shell;
-use crate::lab::Lab;
+use crate::lab::{Lab, count_in_logs};
 use crate::random::Random;
 use crate::verdict::Outcome;
 
@@ -30,6 +30,8 @@ pub enum Fault {
     FalseVerdict,
     /// The link is cut without a quorum, and the handler is killed while it waits.
     KilledHandler,
+    /// The link is cut, and every start of the handler fails.
+    FailingHandler,
     /// The link is cut and the primary declared down, while commands time out. They are committed later.
     LateCommands,
     KilledHelper(Role),
@@ -38,6 +40,10 @@ pub enum Fault {
     DiskError(Role),
     /// The standby boots from an earlier snapshot of its disk.
     Rollback,
+    /// The same, but the snapshot is older than any data generation that DRBD remembers.
+    FarRollback,
+    /// The primary is isolated while neither node's file system has a free block.
+    FullDisks,
 }
 
 use Fault::*;
@@ -45,13 +51,14 @@ use Role::*;
 
 /// Any combination of these must be survived.
 #[rustfmt::skip]
-const OVERLAPPING: [Fault; 17] = [
+const OVERLAPPING: [Fault; 18] = [
     PowerLoss(Primary), PowerLoss(Standby), Isolation(Primary), Isolation(Standby), Pause(Primary), Pause(Standby),
     Mute(Primary), Mute(Standby), LinkCut, Blackout, FalseVerdict, KilledHandler, LateCommands, KilledHelper(Primary),
-    KilledHelper(Standby), Handover, ClusterRestore,
+    KilledHelper(Standby), Handover, ClusterRestore, FailingHandler,
 ];
-/// These destroy one copy, so a second fault could destroy the other.
-const DESTRUCTIVE: [Fault; 3] = [DiskError(Primary), DiskError(Standby), Rollback];
+/// These damage a disk, so a second fault could destroy the other copy.
+const DESTRUCTIVE: [Fault; 5] = [DiskError(Primary), DiskError(Standby), Rollback, FarRollback, FullDisks];
+const HANDLER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
 
 /// Returns one fault, or up to three that overlap.
 pub fn choose_round(random: &mut Random) -> Vec<Fault> {
@@ -66,16 +73,19 @@ pub fn run_round(lab: &mut Lab, faults: &[Fault]) -> Outcome {
     for (index, fault) in faults.iter().enumerate() {
         // A later fault hits either the outage of the earlier ones, or the recovery from it.
         let is_during_recovery = lab.random.below(2) == 0;
-        // These need a guest that runs scripts.
-        if index > 0 && (is_during_recovery || matches!(fault, KilledHandler | KilledHelper(_))) {
+        if index > 0 && (is_during_recovery || needs_repair(lab, *fault)) {
             heal(lab)?;
         }
         lab.shared.is_bursting.store(true, Relaxed);
-        pause(300 + lab.random.below(1500));
+        let_run(300 + lab.random.below(1500));
+        if index == 0 {
+            // A busy host can break the link, which would make this a second fault.
+            lab.wait_until_protected()?;
+        }
         println!("  {fault:?}, with node {} as the primary", lab.primary());
         inject(lab, *fault)?;
         lab.shared.is_bursting.store(false, Relaxed);
-        pause(lab.random.below(5000));
+        let_run(lab.random.below(5000));
     }
     // A single fault must not stop the writes until it is repaired, unless it takes away two of the three votes.
     if matches!(faults, [fault] if ![Blackout, LateCommands].contains(fault)) {
@@ -85,38 +95,49 @@ pub fn run_round(lab: &mut Lab, faults: &[Fault]) -> Outcome {
     audit(lab)
 }
 
+/// Returns whether `fault` would have no effect before the earlier ones are repaired.
+fn needs_repair(lab: &Lab, fault: Fault) -> bool {
+    let primary = lab.primary();
+    let node = |role| if role == Primary { primary } else { 1 - primary };
+    match fault {
+        PowerLoss(role) => !lab.is_on(node(role)),
+        Blackout => !(0..2).any(|n| lab.is_on(n)),
+        Pause(role) | Isolation(role) => !lab.is_running(node(role)),
+        Mute(_) | LinkCut => {
+            (0..2).any(|n| !lab.is_running(n) || lab.shared.switch.is_muted[n].load(Relaxed))
+        }
+        FalseVerdict => lab.shared.masters.lock().is_accused[primary],
+        LateCommands | Handover | ClusterRestore => false,
+        // The others need a guest that runs scripts.
+        _ => true,
+    }
+}
+
+fn cut_link(lab: &Lab) {
+    lab.shared.switch.is_muted.iter().for_each(|is_muted| is_muted.store(true, Relaxed));
+}
+
 fn inject(lab: &mut Lab, fault: Fault) -> Outcome {
     let (shared, primary) = (std::sync::Arc::clone(&lab.shared), lab.primary());
     let node = |role| if role == Primary { primary } else { 1 - primary };
-    let cut = || shared.switch.is_muted.iter().for_each(|is_muted| is_muted.store(true, Relaxed));
     let accuse = |n: usize| shared.masters.lock().is_accused[n] = true;
     match fault {
         PowerLoss(role) => lab.power_off(node(role)).map(|()| accuse(node(role)))?,
         Isolation(role) => {
             shared.masters.lock().is_unreachable[node(role)] = true;
-            cut();
+            cut_link(lab);
             accuse(node(role));
         }
         Pause(role) => lab.set_paused(node(role), true).map(|()| accuse(node(role)))?,
         Mute(role) => shared.switch.is_muted[node(role)].store(true, Relaxed),
-        LinkCut => cut(),
+        LinkCut => cut_link(lab),
         Blackout => lab.power_off(primary).and(lab.power_off(1 - primary))?,
         FalseVerdict => accuse(primary),
-        KilledHandler => {
-            // Only a primary with a current peer starts a handler.
-            lab.settle()?;
-            let primary = lab.primary();
-            shared.masters.lock().is_unreachable = [true; 2];
-            cut();
-            lab.run(
-                primary,
-                "until pid=$(ps | awk '/[f]ence.peer skein/ {print $1}'); kill -9 $pid; do sleep 1; done",
-            )?;
-            shared.masters.lock().is_unreachable = [false; 2];
-        }
+        KilledHandler => kill_handler(lab)?,
+        FailingHandler => break_handler(lab)?,
         LateCommands => {
             shared.masters.lock().delayed.get_or_insert_default();
-            cut();
+            cut_link(lab);
             accuse(primary);
         }
         KilledHelper(role) => {
@@ -130,8 +151,9 @@ fn inject(lab: &mut Lab, fault: Fault) -> Outcome {
         DiskError(role) => {
             let n = node(role);
             shared.nodes[n].disk.lock().is_broken = true;
-            let has_failed =
-                || lab.run(n, "dmesg | grep -c 'drbd.*-> Failed'; true").map(|count| count.trim() != "0");
+            let has_failed = || {
+                lab.run(n, "dmesg | grep -c 'drbd.* disk(.*-> Failed'; true").map(|count| count.trim() != "0")
+            };
             wait_for("the disk error", || Ok(has_failed()?.then_some(())))?;
             lab.wait_for_writes()?;
             // The node's own file system has aborted, so the repair includes a reboot.
@@ -139,17 +161,60 @@ fn inject(lab: &mut Lab, fault: Fault) -> Outcome {
             shared.nodes[n].disk.lock().is_broken = false;
             accuse(n);
         }
-        Rollback => roll_back(lab, 1 - primary)?,
+        Rollback => roll_back(lab, 1 - primary, 0)?,
+        FarRollback => roll_back(lab, 1 - primary, 2)?,
+        FullDisks => {
+            let on_both = |lab: &Lab, script: &str| {
+                (0..2).try_for_each(|n| lab.run(n, &format!("cd /var/lib/skein-storage; {script}")).map(drop))
+            };
+            on_both(lab, "fallocate -l 2G filler; cat /dev/zero >rest; sync; ! echo >last")?;
+            inject(lab, Isolation(Primary))?;
+            lab.wait_for_writes()?;
+            on_both(lab, "rm filler rest last")?;
+        }
     }
     Ok(())
 }
 
-fn roll_back(lab: &mut Lab, standby: usize) -> Outcome {
+fn kill_handler(lab: &Lab) -> Outcome {
+    // Only a primary with a current peer starts a handler.
+    lab.settle()?;
+    let primary = lab.primary();
+    lab.shared.masters.lock().is_unreachable = [true; 2];
+    cut_link(lab);
+    lab.run(
+        primary,
+        "until pid=$(ps | awk '/[f]ence.peer skein/ {print $1}'); kill -9 $pid; do sleep 1; done",
+    )?;
+    lab.shared.masters.lock().is_unreachable = [false; 2];
+    Ok(())
+}
+
+/// DRBD starts a killed handler a second time, so only this fault makes the helper do the handler's work.
+fn break_handler(lab: &Lab) -> Outcome {
+    lab.settle()?;
+    let (primary, thaws) = (lab.primary(), || count_in_logs("action=Thaw"));
+    let before = thaws();
+    lab.run(primary, &format!("printf /bin/false >{HANDLER_PARAMETER}"))?;
+    cut_link(lab);
+    wait_until("the helper's thaw", || thaws() > before)?;
+    lab.run(primary, &format!("printf /rig/skein-storage >{HANDLER_PARAMETER}")).map(drop)
+}
+
+fn roll_back(lab: &mut Lab, standby: usize, resynchronizations: usize) -> Outcome {
     let image = format!("disk{standby}.img");
     let disk = lab.shared.nodes[standby].disk.lock();
     shell("cp --sparse=always $1 snapshot.img", Path::new(&image))?;
     drop(disk);
+    for _ in 0..resynchronizations {
+        cut_link(lab);
+        lab.wait_for_writes()?;
+        heal(lab)?;
+        lab.settle()?;
+    }
     lab.wait_for_writes()?;
+    // Blocks that are written after the power loss are in DRBD's bitmap, and would need no verification.
+    lab.run(1 - standby, "sync")?;
     lab.power_off(standby)?;
     Ok(shell("cp --sparse=always snapshot.img $1", Path::new(&image)).map(drop)?)
 }
@@ -167,7 +232,7 @@ fn heal(lab: &mut Lab) -> Outcome {
     masters.is_accused = [false; 2];
     let Some(mut late) = masters.delayed.take() else { return Ok(()) };
     drop(masters);
-    pause(delay);
+    let_run(delay);
     late.sort_by_cached_key(|_| order.below(u64::MAX));
     for (sender, command) in late {
         lab.shared.masters.lock().commit(sender, command);

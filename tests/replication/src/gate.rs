@@ -57,7 +57,8 @@ pub fn complete(target: &Path, width: u64) -> io::Result<bool> {
 
 /// A seed does not fix the timing, so a later pass of the same seed does not excuse a failure.
 fn first_failure(runs: &[Run]) -> Option<&Run> {
-    runs.iter().find(|run| run.verdict != PASSED && !run.verdict.starts_with("inconclusive"))
+    let mut counted = runs.iter().filter(|run| NEEDS.iter().any(|need| need.0 == run.kind));
+    counted.find(|run| run.verdict != PASSED && !run.verdict.starts_with("inconclusive"))
 }
 
 fn next_job(runs: &[Run], running: &[Job]) -> Option<Job> {

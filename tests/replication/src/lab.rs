@@ -32,6 +32,7 @@ pub struct Node {
     /// Lines for the guest. A queue, because a paused guest does not read them.
     input: Mutex<Option<mpsc::Sender<String>>>,
     is_up: AtomicBool,
+    is_paused: AtomicBool,
     /// The client's intervals since this node's last acknowledgment.
     silent_intervals: AtomicU64,
 }
@@ -69,6 +70,7 @@ impl Lab {
                 qemu: Mutex::default(),
                 input: Mutex::default(),
                 is_up: false.into(),
+                is_paused: false.into(),
                 silent_intervals: 0.into(),
             })
         };
@@ -128,6 +130,10 @@ impl Lab {
         self.shared.nodes[n].qemu.lock().is_some()
     }
 
+    pub fn is_running(&self, n: usize) -> bool {
+        self.is_on(n) && !self.shared.nodes[n].is_paused.load(Relaxed)
+    }
+
     pub fn power_off(&mut self, n: usize) -> Outcome {
         let node = &self.shared.nodes[n];
         (*node.qemu.lock(), *node.input.lock()) = (None, None);
@@ -138,6 +144,7 @@ impl Lab {
     }
 
     pub fn set_paused(&self, n: usize, is_paused: bool) -> Outcome {
+        self.shared.nodes[n].is_paused.store(is_paused, Relaxed);
         let mut qemu = self.shared.nodes[n].qemu.lock();
         Ok(qemu.as_mut().map_or(Ok(()), |qemu| qemu.monitor(if is_paused { "stop" } else { "cont" }))?)
     }
@@ -148,7 +155,7 @@ impl Lab {
         let number = shared.scripts.fetch_add(1, Relaxed);
         shared.send(n, format!("run {number} {script}"));
         move || match shared.results.lock().remove(&number) {
-            Some((false, output)) => Err(Failure::Inconclusive(format!("`{script}` failed: {output}"))),
+            Some((false, output)) => Err(Failure::Violation(format!("`{script}` failed: {output}"))),
             result => Ok(result.map(|(_, output)| output)),
         }
     }
@@ -169,10 +176,18 @@ impl Lab {
     }
 
     pub fn settle(&self) -> Outcome {
-        // Reports from before the last fault prove nothing.
-        self.shared.masters.lock().reports = [PeerStatus::Unknown; 2];
-        wait_until("two synced copies", || self.shared.masters.lock().is_protected())?;
-        self.wait_for_writes()
+        // The record can still be synced while a node is about to act on the last fault.
+        wait_for("a stable pair of synced copies", || {
+            // Reports from before the last fault prove nothing.
+            self.shared.masters.lock().reports = [PeerStatus::Unknown; 2];
+            let epoch = self.wait_until_protected()?;
+            self.wait_for_writes()?;
+            Ok((self.shared.masters.lock().protected_epoch() == Some(epoch)).then_some(()))
+        })
+    }
+
+    pub fn wait_until_protected(&self) -> Outcome<u64> {
+        wait_for("two synced copies", || Ok(self.shared.masters.lock().protected_epoch()))
     }
 }
 
@@ -226,6 +241,12 @@ impl Shared {
         }
         None
     }
+}
+
+/// Returns how often `text` occurs in the logs of both guests.
+pub fn count_in_logs(text: &str) -> usize {
+    let log = |n| std::fs::read(format!("console{n}.log")).unwrap_or_default();
+    (0..2).map(|n| String::from_utf8_lossy(&log(n)).matches(text).count()).sum()
 }
 
 /// Replies go to the boot that asked, and never to a later one.

@@ -26,7 +26,7 @@ use std::{env, fs, io};
 
 use crate::faults::{Fault, Role};
 use crate::images::Setup;
-use crate::lab::Lab;
+use crate::lab::{Lab, count_in_logs};
 use crate::random::Random;
 use crate::results::Run;
 use crate::verdict::{Failure, Outcome};
@@ -106,7 +106,11 @@ fn inject_faults(lab: &mut Lab, seed: u64) -> Outcome<String> {
         faults::run_round(lab, &round)?;
         injected.extend(round);
     }
-    Ok(format!("faults={} role_changes={}", injected.len(), lab.shared.masters.lock().term))
+    let (role_changes, repairs) = (lab.shared.masters.lock().term, count_in_logs("Online verify found"));
+    Ok(format!(
+        "faults={} role_changes={role_changes} verifications_with_differences={repairs}",
+        injected.len()
+    ))
 }
 
 /// Disables rule 1 (seeds 0 and 1) or rule 4 (seeds 2 and 3), and passes only if the audit finds lost writes.

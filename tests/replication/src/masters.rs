@@ -38,13 +38,14 @@ impl Masters {
         usize::from(self.record.primary == "1")
     }
 
-    /// Returns whether the record is synced for the attachments that the nodes report.
-    pub fn is_protected(&self) -> bool {
+    /// Returns the epoch, if the record is synced for the attachments that the nodes report.
+    pub fn protected_epoch(&self) -> Option<u64> {
         let is_current = |Pair { primary, standby }| {
             [self.reports[self.primary()], self.reports[1 - self.primary()]]
                 == [primary, standby].map(PeerStatus::Attached)
         };
-        self.restore.is_none() && self.leaving.is_none() && self.record.synced().is_some_and(is_current)
+        let is_idle = self.restore.is_none() && self.leaving.is_none();
+        (is_idle && self.record.synced().is_some_and(is_current)).then_some(self.record.epoch)
     }
 
     pub fn respond(&mut self, node: usize, request: Request) -> Response {

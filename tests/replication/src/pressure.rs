@@ -10,6 +10,8 @@ use crate::verdict::{Failure, Outcome};
 pub const SIZE_MIB: u64 = 96;
 /// Less than half of what each pass writes, so that writers must wait for writeback.
 const AVAILABLE_MIB: u64 = 20;
+/// Slower than the writers, so that dirty pages pile up in front of the loop device.
+const DISK_BYTES_PER_MS: u64 = 3 << 10;
 
 /// Returns the figures of the run. `duration` excludes the time that the guests wait for a CPU.
 pub fn run(lab: &Lab, duration: Duration) -> Outcome<String> {
@@ -18,6 +20,7 @@ pub fn run(lab: &Lab, duration: Duration) -> Outcome<String> {
          dd if=/dev/zero of=/hog/pages bs=1M count=$(awk '/MemAvailable/ {{print int($2 / 1024) - {AVAILABLE_MIB}}}' /proc/meminfo)"
     );
     (0..2).try_for_each(|n| lab.run(n, &hog).map(drop))?;
+    lab.shared.nodes.iter().for_each(|node| node.disk.lock().bytes_per_ms = DISK_BYTES_PER_MS);
     let volume = skein_storage::spec::mount_point("db");
     // Each pass has its own content, so that a block that misses the standby shows in the comparison.
     let fill = |directory: &str, pass: u64| {

@@ -19,7 +19,7 @@ use crate::verdict::{Failure, Outcome};
 
 /// The mitigations and self-tests only slow the emulation down.
 const KERNEL_OPTIONS: &str = "console=hvc0 loglevel=7 panic=-1 mitigations=off cryptomgr.notests no_timer_check \
-    tsc=reliable tsc_early_khz=1000000 init_on_alloc=0";
+    tsc=reliable init_on_alloc=0";
 /// A busy guest's clock advances by 2 ns per instruction. With the host's clock, a guest that gets little CPU time
 /// spends all of it on timers and polling.
 const MACHINE: &str = "-icount shift=1,sleep=on -m 256";
@@ -65,7 +65,9 @@ impl Qemu {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "qemu-system-x86_64"]).args(options.split_whitespace());
         command.arg("-kernel").arg(image.join("kernel")).arg("-initrd").arg(image.join("initramfs"));
-        command.args(["-append", KERNEL_OPTIONS]);
+        // Only the counter that follows the instructions has this frequency.
+        let frequency = if setup.is_benchmark { "" } else { "tsc_early_khz=1000000" };
+        command.args(["-append", &format!("{KERNEL_OPTIONS} {frequency}")]);
         if let Some(memory) = memory {
             command.args(["-incoming", &format!("exec:cat '{}'", memory.display())]);
         }

@@ -36,6 +36,8 @@ pub struct Observation {
     pub verified: Option<Pair>,
     /// The device has been frozen, or in a handshake, for longer than either normally takes.
     pub is_stalled: bool,
+    /// DRBD has ended several handshakes in a row by itself.
+    pub is_refused: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -48,6 +50,8 @@ pub enum Action {
     Attach,
     /// Remove the device, which ends its attachment.
     Detach,
+    /// Detach, and replace the metadata with that of a blank copy, for the peer to fill.
+    Reset,
     /// With `discards`, this copy loses if both have changed.
     Connect {
         discards: bool,
@@ -105,7 +109,7 @@ struct Situation<'a, N> {
 impl<N: Clone + PartialEq> Situation<'_, N> {
     fn stand_by(&self) -> Option<Action> {
         let (record, device) = (&self.view.record, self.device);
-        let Some(pair) = record.synced() else { return self.keep_connected(true) };
+        let Some(pair) = record.synced() else { return self.catch_up() };
         if pair.standby != device.attachment {
             // Rule 7: DRBD could choose this copy as the source. A primary that is still attached goes alone first.
             return self.keep_connected(false).filter(|_| self.is_peer_reattached(pair.primary));
@@ -122,6 +126,16 @@ impl<N: Clone + PartialEq> Situation<'_, N> {
             epoch: record.epoch,
             attachment: device.attachment,
         }))
+    }
+
+    /// DRBD remembers only two earlier generations, and refuses a copy from an older snapshot as unrelated.
+    fn catch_up(&self) -> Option<Action> {
+        // After a reattachment, the primary's copy could be the one from a snapshot.
+        let verified = self.view.record.verified.map(|pair| PeerStatus::Attached(pair.primary));
+        if self.local.is_refused && verified == Some(self.view.peer) {
+            return Some(Action::Reset);
+        }
+        self.keep_connected(true)
     }
 
     fn take_office(&self) -> Option<Action> {
@@ -231,7 +245,7 @@ mod tests {
     use super::*;
 
     const NOTHING: Observation =
-        Observation { has_copy: false, device: None, verified: None, is_stalled: false };
+        Observation { has_copy: false, device: None, verified: None, is_stalled: false, is_refused: false };
 
     fn view(epoch: u64) -> View<char> {
         let record = Record { epoch, ..Record::new('a', 'b') };

@@ -7,6 +7,8 @@ use std::path::Path;
 
 use serde::{Serialize, de::DeserializeOwned};
 
+const SECTOR: usize = 512;
+
 pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -15,9 +17,28 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 }
 
 pub fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    replace(path, &serde_json::to_vec(value)?)
+}
+
+/// Also works on a full file system, which must not prevent a failover. There it relies on the disk writing a sector
+/// completely or not at all.
+pub fn write_sector(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let mut bytes = serde_json::to_vec(value)?;
+    bytes.resize(bytes.len().max(SECTOR), b' ');
+    match replace(path, &bytes) {
+        Err(error) if error.kind() == io::ErrorKind::StorageFull && bytes.len() == SECTOR => {
+            let mut file = File::options().write(true).open(path)?;
+            file.write_all(&bytes)?;
+            file.sync_data()
+        }
+        result => result,
+    }
+}
+
+fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
-    file.write_all(&serde_json::to_vec(value)?)?;
+    file.write_all(bytes)?;
     file.sync_all()?;
     rename(&temporary, path)
 }
@@ -35,6 +56,11 @@ pub fn commit_directory(staging: &str, target: &str) -> io::Result<()> {
     for file in fs::read_dir(staging)? {
         File::open(file?.path())?.sync_all()?;
     }
+    File::open(staging)?.sync_all()?;
+    rename(Path::new(staging), Path::new(target))
+}
+
+pub fn commit_file(staging: &str, target: &str) -> io::Result<()> {
     File::open(staging)?.sync_all()?;
     rename(Path::new(staging), Path::new(target))
 }

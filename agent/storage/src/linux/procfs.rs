@@ -19,6 +19,15 @@ pub fn check_version(status: &str) -> io::Result<()> {
     }
 }
 
+/// The module has kept its version number through many changes of its code.
+pub fn check_kernel(release: &str) -> io::Result<()> {
+    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
+    if (numbers.next(), numbers.next()) >= (Some(6), Some(1)) {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("Linux {release} is not supported; install Linux 6.1 or later")))
+}
+
 /// Returns the device without its attachment and mount, which DRBD does not know.
 pub fn device(status: &str, minor: u32) -> io::Result<Option<Device>> {
     let prefix = format!("{minor}: cs:");
@@ -111,6 +120,12 @@ mod tests {
         {
             assert!(check_version(status).is_err(), "{status}");
         }
+        let releases =
+            ["5.15.0-91-generic", "6.0.19", "", "6.1.0-37-cloud-amd64", "6.12.48+deb13", "7.0-rc1"];
+        assert_eq!(
+            releases.map(|release| check_kernel(release).is_ok()),
+            [false, false, false, true, true, true]
+        );
     }
 
     #[test]

@@ -17,6 +17,8 @@ pub struct Machine {
     /// Whether the staged data is formatted, and whether it has metadata.
     pub staged: Option<(bool, bool)>,
     pub is_formatted: bool,
+    /// The peer refuses the copy's metadata.
+    pub is_unrelated: bool,
     pub has_loops: bool,
     pub has_minor: bool,
     pub is_log_applied: bool,
@@ -52,12 +54,10 @@ impl World {
 
     /// Lets a cooperative peer finish whatever the link is waiting for.
     pub fn advance_link(&mut self) {
-        if self
-            .machine
-            .facts
-            .device
-            .is_some_and(|device| matches!(device.link, Link::Connecting | Link::Verifying))
-        {
+        let link = self.machine.facts.device.map(|device| device.link);
+        if link == Some(Link::Connecting) && self.machine.is_unrelated {
+            self.device().link = Link::StandAlone;
+        } else if matches!(link, Some(Link::Connecting | Link::Verifying)) {
             self.machine.connections += u32::from(self.device().link == Link::Connecting);
             let device = self.device();
             (device.link, device.disk, device.peer_disk) = (Link::Connected, Disk::UpToDate, Disk::UpToDate);
@@ -66,9 +66,10 @@ impl World {
 
     pub fn power_cycle(&mut self) {
         let old = std::mem::take(&mut self.machine);
-        let Machine { staged, is_formatted, attachments, .. } = old;
+        let Machine { staged, is_formatted, is_unrelated, attachments, .. } = old;
         let facts = Facts { device: None, ..old.facts };
-        self.machine = Machine { facts, staged, is_formatted, attachments, ..Machine::default() };
+        self.machine =
+            Machine { facts, staged, is_formatted, is_unrelated, attachments, ..Machine::default() };
     }
 
     fn burn_fuel(&mut self) -> io::Result<()> {
@@ -88,6 +89,10 @@ impl World {
                 let (is_formatted, has_metadata) = machine.staged.take().expect("staged files");
                 assert!(has_metadata && !machine.facts.has_copy);
                 (machine.facts.has_copy, machine.is_formatted) = (true, is_formatted);
+            }
+            Step::ReplaceMetadata => {
+                assert!(!machine.has_loops);
+                (machine.is_formatted, machine.is_unrelated) = (false, false);
             }
             Step::BindLoops => machine.has_loops = machine.facts.has_copy,
             Step::UnbindLoops => machine.has_loops = machine.facts.device.is_some(),

@@ -127,6 +127,18 @@ fn a_failed_disk_is_reattached_despite_crashes() {
 }
 
 #[test]
+fn a_refused_standby_is_reset_only_while_the_primary_has_its_verified_attachment() {
+    let mut world = taken_over(serving());
+    world.power_cycle();
+    world.machine.is_unrelated = true;
+    crash_at_every_step(&world, |_| (), is_standby);
+    for peer in [PeerStatus::Attached(Attachment(101)), PeerStatus::Down, PeerStatus::Unknown] {
+        world.view.peer = peer;
+        assert!(run(world.clone()).machine.is_formatted, "{peer:?}");
+    }
+}
+
+#[test]
 fn a_node_that_cannot_store_the_record_still_steps_down() {
     let mut world = taken_over(frozen());
     world.machine.is_disk_broken = true;

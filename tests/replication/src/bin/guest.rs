@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use skein_storage::{Status, arbiter, spec};
 
 const RECORD_BYTES: u64 = 256;
+const LOG_BYTES: u64 = 256 << 10;
 
 static WRITER: Mutex<Option<Child>> = Mutex::new(None);
 static CALLERS: Mutex<BTreeMap<u64, UnixStream>> = Mutex::new(BTreeMap::new());
@@ -96,24 +97,35 @@ fn supervise_writer() {
     }
 }
 
-/// Appends each ID to the ledger, and acknowledges it after `fdatasync`.
+/// Stores each ID, and acknowledges it after `fdatasync`. Half of them extend the file `ledger`, which commits ext4's
+/// journal. The others overwrite zeros in `log`, as a database does, which needs only a flush.
 fn write_ledger() -> io::Result<()> {
     fs::write("/sys/fs/cgroup/writers/cgroup.procs", "0")?;
     std::env::set_current_dir(spec::mount_point("db"))?;
     // Fails if nothing is mounted.
     fs::metadata("lost+found")?;
     let open = |name| File::options().create(true).write(true).truncate(false).open(name);
-    let (ledger, scratch) = (open("ledger")?, open("scratch")?);
+    let (ledger, log, scratch) = (open("ledger")?, open("log")?, open("scratch")?);
+    for offset in (log.metadata()?.len()..LOG_BYTES).step_by(4096) {
+        log.write_all_at(&[0; 4096], offset)?;
+    }
+    log.sync_all()?;
     File::open(".")?.sync_all()?;
     for (index, id) in (ledger.metadata()?.len().div_ceil(RECORD_BYTES)..).zip(io::stdin().lines()) {
         let id: u64 = id?.parse().map_err(io::Error::other)?;
-        let record =
-            format!("\n{id:<width$}\n", width = usize::try_from(RECORD_BYTES - 2).map_err(io::Error::other)?);
         // Random writes without fsync, so that a resynchronization must also copy blocks outside the ledger.
-        scratch.write_all_at(record.as_bytes(), id * 389 % 512 * 4096)?;
-        ledger.write_all_at(record.as_bytes(), index * RECORD_BYTES)?;
-        ledger.sync_data()?;
+        scratch.write_all_at(&with_checksum(id), id * 389 % 512 * 4096)?;
+        let is_logged = index % 2 == 0 && id * 16 < LOG_BYTES;
+        let (file, offset) = if is_logged { (&log, id * 16) } else { (&ledger, index * RECORD_BYTES) };
+        file.write_all_at(format!("\n{id:<14}\n").as_bytes(), offset)?;
+        file.sync_data()?;
         send(&format!("ack {id}"))?;
     }
     Ok(())
+}
+
+/// Appends a CRC-32C, so that no verification with that checksum can tell two blocks of `scratch` apart.
+fn with_checksum(id: u64) -> Vec<u8> {
+    let checksum = (0..64).fold(id, |rest, _| (rest >> 1) ^ ((rest & 1) * 0x82f6_3b78));
+    [&id.to_le_bytes(), &checksum.to_le_bytes()[..4]].concat()
 }

@@ -22,6 +22,9 @@ pub struct Replica {
     pub is_durable: bool,
     /// Lacks writes that no bitmap lists.
     pub is_corrupt: bool,
+    /// Shares no data generation with the peer.
+    pub is_unrelated: bool,
+    pub was_refused: bool,
     /// The metadata: has a newer data generation, is inconsistent or outdated, crashed as the primary, and records
     /// the peer as outdated.
     pub is_ahead: bool,
@@ -54,6 +57,8 @@ impl Drbd {
             is_complete: true,
             is_durable: true,
             is_corrupt: false,
+            is_unrelated: false,
+            was_refused: false,
             is_ahead: false,
             is_behind: false,
             has_crashed: false,
@@ -105,8 +110,17 @@ impl Drbd {
     }
 
     pub fn detach(&mut self, n: usize) {
-        self.nodes[n] = Replica { device: None, handler: None, discards: false, ..self.nodes[n] };
+        self.nodes[n] =
+            Replica { device: None, handler: None, discards: false, was_refused: false, ..self.nodes[n] };
         self.is_linked = false;
+    }
+
+    /// Every block counts as missing, so the next resynchronization copies all of them.
+    pub fn reset(&mut self, n: usize) {
+        let (attachments, blank) = (self.nodes[n].attachments, Self::mirrored().nodes[1]);
+        self.nodes[n] =
+            Replica { attachments, is_complete: false, is_durable: false, is_behind: true, ..blank };
+        self.detach(n);
     }
 
     pub fn attach(&mut self, n: usize) {
@@ -226,7 +240,10 @@ impl Drbd {
             only(&|node| node.is_ahead).or(only(&|node| !node.is_behind)).or(crashed)
         };
         let is_refused = source.map_or(is_split, |n| devices[1 - n].is_promoted || self.nodes[n].is_behind);
-        if is_refused || devices.iter().all(|device| device.is_promoted) {
+        let is_unrelated = self.nodes.iter().any(|node| node.is_unrelated);
+        let is_refused = is_refused || is_unrelated || devices.iter().all(|device| device.is_promoted);
+        self.nodes.iter_mut().for_each(|node| node.was_refused = is_refused);
+        if is_refused {
             return self.drop_link(0, Link::StandAlone).and(self.drop_link(1, Link::StandAlone));
         }
         let frozen = (0..2).find(|&n| devices[n].is_frozen && devices[1 - n].disk == Disk::Consistent);

@@ -157,3 +157,8 @@ fn without_the_helpers_thaw_a_killed_handler_freezes_the_volume() {
 fn without_the_watchdog_a_handshake_hangs() {
     assert_violated(Rule::Watchdog, 0, HEALS);
 }
+
+#[test]
+fn without_a_reset_a_standby_from_an_old_snapshot_never_rejoins() {
+    assert_violated(Rule::Reset, 0, HEALS);
+}

@@ -69,8 +69,13 @@ impl World {
             }
         }
         // The model has no clock, so the watchdog may always have expired.
-        let local =
-            Observation { has_copy: true, device, verified: self.helpers[n].verified, is_stalled: true };
+        let local = Observation {
+            has_copy: true,
+            device,
+            verified: self.helpers[n].verified,
+            is_stalled: true,
+            is_refused: self.drbd.nodes[n].was_refused && !self.lacks(Rule::Reset),
+        };
         decide(&n, &view, &local).filter(|_| {
             let is_hung = device.is_some_and(|device| device.link == Link::Handshake);
             let is_frozen = device.is_some_and(|device| device.is_frozen);
@@ -84,6 +89,7 @@ impl World {
             Action::Create { .. } => unreachable!("both nodes have a copy"),
             Action::Attach => self.drbd.attach(n),
             Action::Detach => self.drbd.detach(n),
+            Action::Reset => self.drbd.reset(n),
             Action::Connect { discards } => {
                 self.drbd.device(n)?.link = Link::Connecting;
                 self.drbd.nodes[n].discards = discards;

@@ -18,6 +18,7 @@ pub enum Rule {
     EpochFirst,
     RetryHandler,
     Watchdog,
+    Reset,
 }
 
 /// A partition from the masters, or a paused machine, is a pass that does not advance.
@@ -78,6 +79,7 @@ pub enum Event {
     CutLink,
     HangHandshake,
     RollBackStandby,
+    RollBackStandbyFar,
     RestoreCluster,
     RequestHandover,
 }
@@ -88,12 +90,12 @@ impl Event {
         Self::WithdrawVerdict, Self::DeliverLate, Self::NoticeLoss(0), Self::NoticeLoss(1), Self::Handler(0),
         Self::Handler(1), Self::Helper(0), Self::Helper(1), Self::Handshake, Self::FinishResync,
     ];
-    pub const FAULTS: [Self; 19] = [
+    pub const FAULTS: [Self; 20] = [
         Self::PowerLoss(0), Self::PowerLoss(1), Self::DiskError(0), Self::DiskError(1), Self::KillHelper(0),
         Self::KillHelper(1), Self::KillHandler(0), Self::KillHandler(1), Self::DelayHelpersCommand(0),
         Self::DelayHelpersCommand(1), Self::DelayHandlersCommand(0), Self::DelayHandlersCommand(1), Self::Verdict(0),
         Self::Verdict(1), Self::CutLink, Self::HangHandshake, Self::RollBackStandby, Self::RestoreCluster,
-        Self::RequestHandover,
+        Self::RequestHandover, Self::RollBackStandbyFar,
     ];
 }
 
@@ -186,6 +188,12 @@ impl World {
                 self.drbd.device(self.record.standby)?.link = Link::Handshake;
             }
             Event::RollBackStandby => self.roll_back_standby()?,
+            Event::RollBackStandbyFar => {
+                // A known limit: without the primary's verified attachment, a person must say which copy is the good one.
+                let primary = self.drbd.device(self.record.primary)?.attachment;
+                (self.record.verified?.primary == primary).then(|| self.roll_back_standby())??;
+                self.drbd.nodes[self.record.standby].is_unrelated = true;
+            }
             Event::RestoreCluster => {
                 // A known limit: a restore forgets the attachments, so rule 7 no longer protects the primary's copy.
                 let primary = Record::restored(&self.helpers[0].stored, &self.helpers[1].stored).primary;
