@@ -21,6 +21,8 @@
 #   tests/setup.sh firewalls    the packages of ufw and firewalld, which a test installs on its machines
 #   tests/setup.sh sshd         the packages of OpenSSH and sudo, which tests install on their machines
 #   tests/setup.sh guest        qemu, and a virtual machine with Debian 13
+#   tests/setup.sh bind         the packages of BIND, for the tests of the entry point
+#   tests/setup.sh docker-package  the package of Docker, for a test machine without it
 #   tests/setup.sh replication  qemu, and the kernels and tools for the guests of `make replication`
 #   tests/setup.sh clouds       the aws program, moto and Hetzner's client, for the tests of pool providers
 #   tests/setup.sh packaging    the tools that `make packages` needs
@@ -893,6 +895,8 @@ case "${1:-all}" in
     current-docker) ensure_current_docker ;;
     firewalls) ensure_firewalls ;;
     sshd) ensure_sshd ;;
+    bind) download_packages bind bind9 bind9-dnsutils ;;
+    docker-package) download_packages docker-package docker.io ;;
     guest) ensure_guest ;;
     replication) ensure_replication ;;
     clouds) ensure_clouds ;;
@@ -902,5 +906,5 @@ case "${1:-all}" in
     schema) ensure_schema_validator ;;
     fuzz) ensure_command c++ g++ ;;
     rivals) ensure_rivals ;;
-    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|guest|replication|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
+    *) echo "usage: tests/setup.sh [all|docker|images|postgres|stand-ins|registry|busybox|nginx|compose|traefik|node|console|etcd|alertmanager|prometheus|faketime|clients|machines|servers|databases|wordpress|django|gitea|failover|current-docker|firewalls|sshd|bind|docker-package|guest|replication|clouds|packaging|macos|actionlint|schema|fuzz|rivals]" >&2; exit 64 ;;
 esac

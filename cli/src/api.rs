@@ -92,6 +92,7 @@ macro_rules! pages {
 
 mod backups;
 mod certificates;
+mod entry_point;
 mod images;
 mod keys;
 mod machines;

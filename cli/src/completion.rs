@@ -94,6 +94,7 @@ fn of_cluster(kinds: &[NameKind]) -> Vec<String> {
     let given = given.split(',').filter(|master| !master.is_empty()).map(str::to_owned).collect();
     let (given, context) = target::named(given, value_of(&words, &["--context"]), &environment);
     let Ok(target) = target::choose(&given, context.as_deref(), &environment) else { return Vec::new() };
+    crate::ssh_tunnel::forbid_prompts();
     let masters = FailoverClient::new(target.addresses, target.access, FETCH_TIMEOUT, Box::new(|_| {}));
     let api = ApiClient::new(masters, true);
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {

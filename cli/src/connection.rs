@@ -1,4 +1,4 @@
-//! Opens connections to masters over TLS, in plaintext, or through a master's local socket.
+//! Opens connections to masters over TLS, in plaintext, through SSH, or through a master's local socket.
 //!
 //! Invariant: a token is sent only over an encrypted connection to a master that has proved that it belongs to the
 //! cluster. See `target` for choosing the masters and credentials, and `masters` for failover.
@@ -15,6 +15,8 @@ use tonic::{
     service::{Interceptor, interceptor::InterceptedService},
     transport::{Channel, Endpoint, Uri},
 };
+
+use crate::ssh_tunnel::{self, SshTunnel};
 
 /// Longer than a master on the same continent needs to respond to a SYN.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -116,14 +118,14 @@ impl ClientCredentials {
         self.trust.is_plain() && !is_socket(address)
     }
 
-    /// Connects to `HOST:PORT` or `unix:PATH`.
+    /// Connects to `HOST:PORT`, `ssh://DESTINATION/HOST:PORT` or `unix:PATH`.
     ///
     /// # Errors
     /// Why this master cannot be used.
     pub async fn connect(&self, address: &str) -> Result<Connection, MasterProblem> {
         // A master treats anyone who can open its socket as root.
         if is_socket(address) {
-            let channel = open(&ConnectionTrust::Plain, address.to_owned(), None).await?;
+            let channel = open(&ConnectionTrust::Plain, address.to_owned(), None, CONNECT_TIMEOUT).await?;
             return Ok(InterceptedService::new(channel, BearerInterceptor::default()));
         }
         let channel = open_first(&self.trust, address).await?;
@@ -142,10 +144,16 @@ async fn resolve(address: &str) -> Result<Vec<String>, String> {
 
 /// Tries all IP addresses of a name concurrently, because some of them may silently drop packets.
 async fn open_first(trust: &ConnectionTrust, address: &str) -> Result<Channel, MasterProblem> {
+    if let Some((destination, api)) = ssh_tunnel::split(address) {
+        return Box::pin(open_through_ssh(trust, destination, api)).await;
+    }
     // A proxy in front of the masters may route by the name.
     let origin = format!("http://{address}").parse::<Uri>().ok();
-    let mut attempts: FuturesUnordered<_> =
-        resolve(address).await?.into_iter().map(|uri| open(trust, uri, origin.clone())).collect();
+    let mut attempts: FuturesUnordered<_> = resolve(address)
+        .await?
+        .into_iter()
+        .map(|uri| open(trust, uri, origin.clone(), CONNECT_TIMEOUT))
+        .collect();
     let mut reason = MasterProblem::Other("the name has no address".to_owned());
     while let Some(result) = attempts.next().await {
         match result {
@@ -157,11 +165,30 @@ async fn open_first(trust: &ConnectionTrust, address: &str) -> Result<Channel, M
     Err(reason)
 }
 
-async fn open(trust: &ConnectionTrust, uri: String, origin: Option<Uri>) -> Result<Channel, MasterProblem> {
+async fn open_through_ssh(
+    trust: &ConnectionTrust,
+    destination: &str,
+    api: &str,
+) -> Result<Channel, MasterProblem> {
+    let tunnel =
+        SshTunnel::open(destination, api).await.map_err(|error| format!("cannot run ssh: {error}"))?;
+    let (uri, origin) = (format!("http://{}", tunnel.entrance), format!("http://{api}").parse().ok());
+    match open(trust, uri, origin, ssh_tunnel::CONNECT_TIMEOUT).await {
+        Err(problem) => Err(tunnel.failure().await.map_or(problem, MasterProblem::Other)),
+        opened => opened,
+    }
+}
+
+async fn open(
+    trust: &ConnectionTrust,
+    uri: String,
+    origin: Option<Uri>,
+    limit: Duration,
+) -> Result<Channel, MasterProblem> {
     let silence = if is_socket(&uri) { SOCKET_SILENCE } else { KEEP_ALIVE };
     let mut endpoint = Endpoint::from_shared(uri)
         .map_err(|error| last_source(&error))?
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(limit)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(silence)
@@ -169,11 +196,11 @@ async fn open(trust: &ConnectionTrust, uri: String, origin: Option<Uri>) -> Resu
     if let Some(origin) = origin {
         endpoint = endpoint.origin(origin);
     }
-    match timeout(CONNECT_TIMEOUT, trust.connect(&endpoint)).await {
+    match timeout(limit, trust.connect(&endpoint)).await {
         Ok(result) => result.map_err(|error| {
             HandshakeFault::of(&error).map_or_else(|| last_source(&error).into(), MasterProblem::Handshake)
         }),
-        Err(_) => Err(format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()).into()),
+        Err(_) => Err(format!("no connection within {} s", limit.as_secs()).into()),
     }
 }
 

@@ -279,6 +279,14 @@ impl fmt::Display for Failure {
                         "\nnext: run skein doctor on a master, and check that no firewall blocks this port",
                     );
                 }
+                if let Some((destination, _)) =
+                    attempts.iter().find_map(|one| crate::ssh_tunnel::split(&one.address))
+                {
+                    return write!(
+                        f,
+                        "\nnext: check that ssh {destination} works, and run skein doctor there"
+                    );
+                }
                 f.write_str("\nnext: specify the masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein \
                     context --help; to set up this machine, run skein init or skein join, or skein up for a trial")
             }

@@ -25,6 +25,10 @@ enum MembershipProbe {
 
 /// Returns why the masters cannot serve requests. Never completes while they still might.
 pub async fn detect_unformed_cluster(masters: &FailoverClient) -> Failure {
+    // Each probe would be another SSH login. Only a formed cluster is reached that way.
+    if masters.is_tunneled() {
+        return std::future::pending().await;
+    }
     sleep(ASK_AFTER).await;
     let answers =
         join_all(masters.addresses().iter().map(|address| probe_membership(masters.access(), address))).await;

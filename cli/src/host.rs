@@ -8,7 +8,7 @@ pub mod checks;
 mod conflicts;
 pub mod docker;
 pub mod name_check;
-mod public_address;
+pub mod public_address;
 pub mod ranges;
 mod routed;
 pub mod settings_file;

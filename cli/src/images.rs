@@ -5,6 +5,7 @@
 mod build_order;
 mod builds;
 pub mod docker;
+mod dockerfile;
 pub mod local;
 mod platform;
 pub mod push;

@@ -25,6 +25,7 @@ mod progress;
 mod project;
 mod restart;
 mod run;
+mod ssh_tunnel;
 mod stop_timeout;
 mod swarm;
 mod target;

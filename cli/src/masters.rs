@@ -21,6 +21,7 @@ use tonic_types::StatusExt as _;
 use crate::{
     connection::{ClientCredentials, Connection, MasterProblem, expects_encryption, is_socket, last_source},
     failure::{ApiRejection, FailedMasterAttempt, Failure},
+    ssh_tunnel,
 };
 
 pub const DEFAULT_PORT: u16 = 7070;
@@ -64,7 +65,8 @@ pub struct FailoverClient {
     notice: NoticeCallback,
 }
 
-/// Parses `host`, `host:port` or `http://host:port`, and returns `host:port`. `unix:/path` is returned unchanged.
+/// Parses `host`, `host:port` or `http://host:port`, and returns `host:port`. `unix:/path` and `ssh://destination/` keep
+/// their prefixes.
 ///
 /// # Errors
 /// When the address is invalid.
@@ -72,6 +74,12 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     let bare = text.trim();
     if is_socket(bare) {
         return Ok(bare.replacen("unix:///", "unix:/", 1));
+    }
+    if ssh_tunnel::is_tunnel(bare) {
+        let invalid =
+            || format!("{text:?} is not a valid master address: expected ssh://[USER@]HOST/API_HOST:PORT");
+        let (destination, api) = ssh_tunnel::split(bare).ok_or_else(invalid)?;
+        return Ok(ssh_tunnel::address(destination, &parse_address(api)?));
     }
     let bare = bare.strip_prefix("http://").unwrap_or(bare).trim_end_matches('/');
     if bare.starts_with("https://") {
@@ -152,6 +160,11 @@ impl FailoverClient {
 
     pub fn addresses(&self) -> &[String] {
         &self.addresses
+    }
+
+    /// Whether the masters are reached through SSH, so that the addresses they report are of no use here.
+    pub fn is_tunneled(&self) -> bool {
+        self.addresses.iter().any(|address| ssh_tunnel::is_tunnel(address))
     }
 
     pub const fn access(&self) -> &ClientCredentials {
@@ -397,10 +410,23 @@ mod tests {
             ("[::1]", "[::1]:7070"),
             ("unix:///run/skein/m1.sock", "unix:/run/skein/m1.sock"),
             ("unix:80", "unix:80"),
+            ("ssh://root@a/10.0.0.1", "ssh://root@a/10.0.0.1:7070"),
         ] {
             assert_eq!(parse_address(text).as_deref(), Ok(address), "{text}");
         }
-        for text in ["", "m1:", "m1:x", "m1:70000", "::1", "https://m1", "a b", "http://", "unix:m1"] {
+        for text in [
+            "",
+            "m1:",
+            "m1:x",
+            "m1:70000",
+            "::1",
+            "https://m1",
+            "a b",
+            "http://",
+            "unix:m1",
+            "ssh://a",
+            "ssh://a/",
+        ] {
             assert!(parse_address(text).is_err(), "{text}");
         }
     }

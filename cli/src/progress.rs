@@ -7,6 +7,7 @@ pub mod deployment;
 pub mod leaving;
 pub mod moves;
 pub mod poll;
+pub mod probes;
 pub mod replacements;
 
 use std::{collections::BTreeMap, time::Duration};

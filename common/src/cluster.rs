@@ -2,6 +2,7 @@
 
 mod certificates;
 mod config;
+pub mod entry_point;
 mod maintenance;
 mod networking;
 mod rebalance;
@@ -13,6 +14,7 @@ pub use self::config::{
     ClusterConfig, MAX_MIN_GAIN_PERCENT, MIN_REBALANCE_INTERVAL, MonitoringConfig, RebalanceConfig,
     SchedulingConfig, ScoreWeight, ScoreWeights,
 };
+pub use self::entry_point::EntryPointConfig;
 pub use self::maintenance::MaintenanceConfig;
 pub use self::networking::{NetworkMode, NetworkingConfig};
 pub use self::rebalance::{RebalanceGoal, RebalanceRun};

@@ -141,7 +141,7 @@ struct Settings {
     /// Interval at which the autoscaler evaluates all services, from 500ms to 1m [default: 5s]
     #[arg(long, env = "SKEIN_MASTER_AUTOSCALE_PERIOD", value_name = "DURATION")]
     autoscale_period: Option<DurationSetting>,
-    /// Directory of provider executables that node pools and DNS challenges can run; install the same executables on
+    /// Directory of provider executables that node pools, DNS challenges and the entry point can run; install the same executables on
     /// every master [default: disabled]
     #[arg(long, env = "SKEIN_MASTER_PROVIDER_DIR", value_name = "DIR")]
     provider_dir: Option<PathBuf>,

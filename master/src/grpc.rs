@@ -24,10 +24,13 @@ mod node;
 pub mod pool;
 pub mod request;
 pub mod response;
+mod route_hosts;
 pub mod service;
 mod stack;
 pub mod usage;
 mod volume;
+
+use std::path::PathBuf;
 
 use skein_master_consensus::{shared::ErasedArc, store::Store};
 use tokio_util::sync::CancellationToken;
@@ -93,6 +96,7 @@ pub struct ApiParts {
     exec: ExecCalls,
     security: Security,
     credentials: CredentialReader,
+    provider_dir: Option<PathBuf>,
     backups: BackupManager,
     backup_senders: backup::BackupStreamLimiter,
 }
@@ -106,11 +110,24 @@ impl ApiParts {
         security: Security,
         backups: BackupManager,
         credentials: CredentialReader,
+        provider_dir: Option<PathBuf>,
     ) -> Self {
         let forwarder = Forwarder::new(store.clone(), leader.clone(), security.clone());
         let logs = LogCalls::new(store.clone(), forwarder.clone());
         let exec = ExecCalls::new(store.clone(), forwarder.clone());
         let backup_senders = backup::BackupStreamLimiter::default();
-        Self { store, leader, watches, forwarder, logs, exec, security, credentials, backups, backup_senders }
+        Self {
+            store,
+            leader,
+            watches,
+            forwarder,
+            logs,
+            exec,
+            security,
+            credentials,
+            provider_dir,
+            backups,
+            backup_senders,
+        }
     }
 }

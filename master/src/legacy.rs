@@ -51,6 +51,7 @@ pub fn keep_omitted_sections(config: &mut v1::ClusterConfig, state: &ClusterStat
     config.console = config.console.take().or(current.console);
     // Nor may an older client lift the cost limit.
     config.pools = config.pools.take().or(current.pools);
+    config.entry_point = config.entry_point.take().or(current.entry_point);
 }
 
 /// A file that deployed with version 0.4, which ignored these flags, must also deploy during the upgrade.

@@ -7,6 +7,7 @@
 
 mod boot_script;
 pub mod dns;
+pub mod entry_point;
 pub mod exec;
 pub mod externalgrpc;
 mod hetzner;

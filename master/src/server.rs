@@ -325,8 +325,9 @@ impl BoundMaster {
         self.spawn_membership(&store, &security, others, &tracker, &stop_servers);
         self.spawn_upkeep(&store, &security, &leader, &tracker, &stop_servers);
         let watches = self.watch_spawner(&store, &tracker, &stop_servers);
+        let (keys, providers) = (security.clone(), self.config.provider_dir.clone());
         let parts =
-            ApiParts::new(store.clone(), leader.clone(), watches, security.clone(), backups, credentials);
+            ApiParts::new(store.clone(), leader.clone(), watches, keys, backups, credentials, providers);
         let api = Arc::new(Api::new(parts));
         let (health, health_service) = tonic_health::server::health_reporter();
         let routes = api_routes(&api, self.config.limits.request_bytes, health_service);

@@ -1931,6 +1931,91 @@ impl BackupFileAction {
         }
     }
 }
+/// How DNS records or a floating address follow the ready nodes.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EntryPointConfig {
+    /// rfc2136, cloudflare, hetzner, or an executable in the masters' provider directory. If empty, nothing is changed.
+    #[prost(string, tag = "1")]
+    pub provider: ::prost::alloc::string::String,
+    /// The DNS names or floating addresses that the provider may change. Required with a provider.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// KEY=VALUE pairs for the provider. Viewers can read them.
+    #[prost(string, repeated, tag = "3")]
+    pub options: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Name of a secret whose content the provider receives.
+    #[prost(string, tag = "4")]
+    pub secret: ::prost::alloc::string::String,
+    /// The TTL of the records, up to 10 minutes. A leaving node keeps serving this long after its withdrawal. Default: 60 s,
+    /// or 0 for floating addresses.
+    #[prost(message, optional, tag = "5")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Use the nodes' advertised addresses even if they are private. Default: false.
+    #[prost(bool, optional, tag = "6")]
+    pub private: ::core::option::Option<bool>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetEntryPointRequest {
+    /// How current the result must be.
+    #[prost(enumeration = "Consistency", tag = "1")]
+    pub consistency: i32,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetEntryPointResponse {
+    /// The settings, with their defaults.
+    #[prost(message, optional, tag = "1")]
+    pub config: ::core::option::Option<EntryPointConfig>,
+    /// All nodes, sorted by name.
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<EntryNode>,
+    /// Why the provider's last call failed. Empty if it succeeded.
+    #[prost(string, tag = "3")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// A node's part in the entry point.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EntryNode {
+    /// Name of the node.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The addresses at which visitors reach it. Empty if it is no entry node.
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the provider's last successful call included it.
+    #[prost(bool, tag = "3")]
+    pub is_published: bool,
+    /// Why it should not receive visitors. Empty if it should.
+    #[prost(string, tag = "4")]
+    pub obstacle: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct TestEntryPointRequest {
+    /// The settings to try. Default: the cluster's.
+    #[prost(message, optional, tag = "1")]
+    pub config: ::core::option::Option<EntryPointConfig>,
+    /// If set, the provider receives this instead of the secret that the settings name.
+    #[prost(string, tag = "2")]
+    pub secret_content: ::prost::alloc::string::String,
+    /// Name of the master that calls the provider. Default: the one that receives the request.
+    #[prost(string, tag = "3")]
+    pub master: ::prost::alloc::string::String,
+}
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct TestEntryPointResponse {
+    /// Why the call failed. Empty if it succeeded.
+    #[prost(string, tag = "1")]
+    pub problem: ::prost::alloc::string::String,
+}
 /// When machines are rebooted automatically.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2394,6 +2479,9 @@ pub struct ClusterConfig {
     /// Where volume backups are stored.
     #[prost(message, optional, tag = "4")]
     pub volume_backups: ::core::option::Option<VolumeBackupConfig>,
+    /// How DNS records or a floating address follow the ready nodes. An update that omits this section keeps it.
+    #[prost(message, optional, tag = "82")]
+    pub entry_point: ::core::option::Option<EntryPointConfig>,
 }
 /// Where volume backups are stored. Backups use the restic format.
 #[derive(Debug)]
@@ -3352,6 +3440,27 @@ pub mod cluster_service_client {
         > {
             crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/UpdateClusterConfig", request.into_request()).await
         }
+        /// Returns the entry nodes, and which of them the entry point leads to. Requires version 0.7.
+        pub async fn get_entry_point(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetEntryPointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetEntryPointResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/GetEntryPoint", request.into_request()).await
+        }
+        /// Makes one master call a provider with the ready entry nodes, as the leader would. This changes the names or
+        /// addresses, but stores nothing. Requires version 0.7.
+        pub async fn test_entry_point(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TestEntryPointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TestEntryPointResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/skein.v1.ClusterService/TestEntryPoint", request.into_request()).await
+        }
         /// Moves instances to better nodes, a few at a time, until no move is worthwhile. Returns immediately with the planned
         /// moves, which can change as the cluster changes. Fails with FAILED_PRECONDITION if a rebalance with a different goal
         /// is in progress.
@@ -3456,6 +3565,23 @@ pub mod cluster_service_server {
             request: tonic::Request<super::UpdateClusterConfigRequest>,
         ) -> std::result::Result<
             tonic::Response<super::UpdateClusterConfigResponse>,
+            tonic::Status,
+        >;
+        /// Returns the entry nodes, and which of them the entry point leads to. Requires version 0.7.
+        async fn get_entry_point(
+            &self,
+            request: tonic::Request<super::GetEntryPointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetEntryPointResponse>,
+            tonic::Status,
+        >;
+        /// Makes one master call a provider with the ready entry nodes, as the leader would. This changes the names or
+        /// addresses, but stores nothing. Requires version 0.7.
+        async fn test_entry_point(
+            &self,
+            request: tonic::Request<super::TestEntryPointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TestEntryPointResponse>,
             tonic::Status,
         >;
         /// Moves instances to better nodes, a few at a time, until no move is worthwhile. Returns immediately with the planned
@@ -3583,6 +3709,12 @@ pub mod cluster_service_server {
                 }
                 "/skein.v1.ClusterService/UpdateClusterConfig" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::update_cluster_config(it, req)))
+                }
+                "/skein.v1.ClusterService/GetEntryPoint" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::get_entry_point(it, req)))
+                }
+                "/skein.v1.ClusterService/TestEntryPoint" => {
+                    server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::test_entry_point(it, req)))
                 }
                 "/skein.v1.ClusterService/Rebalance" => {
                     server.answer(req, crate::unary::Handler::new(&self.inner, |it, req| T::rebalance(it, req)))
@@ -16915,6 +17047,9 @@ pub struct ExplainAvailabilityResponse {
     /// Number of nodes beyond that limit.
     #[prost(uint32, tag = "2")]
     pub omitted_nodes: u32,
+    /// Whether a provider leads visitors away from a lost node.
+    #[prost(bool, tag = "3")]
+    pub has_entry_point: bool,
 }
 /// What would happen to a stack if one node were lost now, and no pool added a machine.
 #[derive(Debug)]
@@ -16933,6 +17068,9 @@ pub struct NodeLossForecast {
     /// The stack's volumes and host paths on the node.
     #[prost(message, repeated, tag = "4")]
     pub data: ::prost::alloc::vec::Vec<DataForecast>,
+    /// The hosts of the stack's routes that resolve only to this node, and that no provider would move.
+    #[prost(string, repeated, tag = "5")]
+    pub unreachable_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What the loss of a node does to one service.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

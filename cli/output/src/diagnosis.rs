@@ -4,13 +4,14 @@
 
 mod client_addresses;
 mod data;
+mod entry_point;
 
 use std::{collections::HashMap, net::SocketAddr};
 
 use skein_common::Timestamp;
 use skein_proto::v1::{
-    AlertConfig, AlertRoute, GetStatusResponse, ListNodeConditionsResponse, ListVolumesResponse, Liveness,
-    Member, MemberHealth, MemberRole, Node, Service,
+    AlertConfig, AlertRoute, GetEntryPointResponse, GetStatusResponse, ListNodeConditionsResponse,
+    ListVolumesResponse, Liveness, Member, MemberHealth, MemberRole, Node, Service,
 };
 
 use crate::{
@@ -33,6 +34,10 @@ pub struct ClusterFacts {
     pub volumes: Option<ListVolumesResponse>,
     /// `None` if the call failed.
     pub conditions: Option<ListNodeConditionsResponse>,
+    /// `None` for masters before version 0.7.
+    pub entry_point: Option<GetEntryPointResponse>,
+    /// The hosts of routes that resolve to only one node, and that node.
+    pub single_node_hosts: Vec<(String, String)>,
 }
 
 /// `facts` is an error message if the state could not be read, as in a cluster without a quorum.
@@ -111,6 +116,7 @@ fn cluster(facts: &ClusterFacts, now: Timestamp) -> Vec<CheckResult> {
     }
     results.extend(data::check(&facts.nodes, &facts.services));
     results.extend(client_addresses::check(&facts.services));
+    results.extend(entry_point::check(facts.entry_point.as_ref(), &facts.single_node_hosts));
     results.push(match &facts.alerts {
         Some(config) => alert_receivers(config),
         None => Skipped.of("alerts", "restricted users cannot read the alert configuration", ""),

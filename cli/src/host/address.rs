@@ -34,10 +34,23 @@ fn is_anchor(interface: &str, address: Ipv4Addr, all: &[(String, Ipv4Addr)]) -> 
     address.is_private() && all.iter().any(|(name, other)| name == interface && !other.is_private())
 }
 
+fn candidates() -> Vec<(String, Ipv4Addr)> {
+    interfaces().into_iter().filter(|(interface, address)| is_candidate(interface, *address)).collect()
+}
+
+/// The addresses at which other machines may reach this one.
+pub fn usable() -> Vec<Ipv4Addr> {
+    let found = candidates();
+    found
+        .iter()
+        .filter(|(name, address)| !is_anchor(name, *address, &found))
+        .map(|(_, address)| *address)
+        .collect()
+}
+
 /// Returns the only candidate, or prompts for one.
 pub fn choose(terminal: &Terminal) -> Result<String, Failure> {
-    let mut found = interfaces();
-    found.retain(|(interface, address)| is_candidate(interface, *address));
+    let found = candidates();
     let list: String = (1..)
         .zip(&found)
         .map(|(number, (name, address))| {

@@ -256,13 +256,13 @@ fn firewall(roles: MachineRoles) -> CheckResult {
         return CheckStatus::Ok.of("firewall", "found no local rules that block incoming traffic", "");
     }
     let master = roles.master.then_some("TCP 7070 and 7071 from the cluster's machines");
-    let node = roles.node.then_some(
-        if routed::is_active() {
-"published ports, and the tunnel and instances unless it is ufw, firewalld or iptables (docs/operate/production.md)"
-} else {
-"published ports, and in host-ports mode 20000-32000 and 32768-65535 from other nodes and all traffic from docker0"
-}
-    );
+    let node = roles.node.then_some(if roles.routed || routed::is_active() {
+        "published ports, and unless it is ufw, firewalld or iptables, UDP 7072 from other nodes and the instances' \
+         traffic (docs/operate/production.md)"
+    } else {
+        "published ports, and in host-ports mode 20000-32000 and 32768-65535 from other nodes and all traffic from \
+         docker0"
+    });
     let ports: Vec<_> = master.into_iter().chain(node).collect();
     Warning.of(
         "firewall",

@@ -1,4 +1,4 @@
-//! The address at which NAT exposes a master, as on most clouds, where machines have only their private address.
+//! The address at which users outside the cluster's network reach a master: on a second interface, or through NAT.
 //!
 //! The user states it. Skein queries neither a metadata service nor an external one.
 
@@ -12,6 +12,7 @@ use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT};
 
 /// Masters that join together change the same setting.
 const MAX_CONFLICTS: usize = 5;
+const ALL_ADDRESSES: [&str; 2] = ["0.0.0.0:7070", "[::]:7070"];
 
 /// Parses `--public-address`, and returns `HOST:PORT`.
 pub fn parse(text: &str) -> Result<String, &'static str> {
@@ -31,6 +32,31 @@ pub fn add_to_certificate(master: &mut SettingsFile, public: &str) {
     if !names.contains(&host) {
         names.push(host);
         master.set("api-names", names.join(","));
+    }
+}
+
+/// Without NAT, the master must itself listen on the public address. Keeps a listener that was configured by hand.
+pub fn listen(master: &mut SettingsFile, public: &str) {
+    let host = address::host_of(public);
+    let Some(own) = master.get("address").filter(|own| *own != host && master.get("api-address").is_none())
+    else {
+        return;
+    };
+    if address::is_local(host) {
+        let advertised = own.parse().map_or_else(|_| own.to_owned(), |own: Ipv6Addr| format!("[{own}]"));
+        let all =
+            if public.starts_with('[') || own.contains(':') { ALL_ADDRESSES[1] } else { ALL_ADDRESSES[0] };
+        master.set("advertise-api-address", format!("{advertised}:{DEFAULT_PORT}"));
+        master.set("api-address", all);
+    }
+}
+
+/// Undoes [`listen`], so that the machine's next cluster is not exposed without a request.
+pub fn stop_listening(master: &mut SettingsFile) {
+    let is_own = master.get("address").is_some()
+        && master.get("api-address").is_some_and(|at| ALL_ADDRESSES.contains(&at));
+    if is_own {
+        master.unset(&["api-address", "advertise-api-address"]);
     }
 }
 

@@ -36,7 +36,7 @@ pub struct MachineArgs {
     /// IP address or interface at which other machines reach this one [default: detected]
     #[arg(long, alias = "advertise-addr", value_parser = address::parse)]
     pub address: Option<String>,
-    /// Address that NAT forwards to this master, as on AWS or GCP; login and join commands include it
+    /// Public address at which this master also serves its API, directly or through NAT; login and join commands include it
     #[arg(long, value_name = "HOST[:PORT]", value_parser = public_address::parse)]
     pub public_address: Option<String>,
     /// Name of this machine, unique in the cluster [default: the hostname]
@@ -191,6 +191,7 @@ impl MachineSetup<'_> {
         }
         if let Some(public) = &self.args.public_address {
             public_address::add_to_certificate(&mut host.master.settings, public);
+            public_address::listen(&mut host.master.settings, public);
         }
         self.start(&mut host.master)?;
         let api = host.master_api(EXPLAIN_AFTER);

@@ -5,10 +5,10 @@
 //! With Docker's classic builder, builds that share a step also keep it. That builder would cache two results of the
 //! step and later pick either, so that a rebuild of unchanged sources would replace containers.
 
-use std::fs;
-
 use skein_common::image::with_tag;
 use skein_compose::ImageBuild;
+
+use super::dockerfile;
 
 /// The repositories that a build writes and reads.
 #[derive(Debug)]
@@ -70,12 +70,8 @@ fn first_steps(dockerfile: &str) -> Vec<String> {
 
 impl BuildFootprint {
     pub fn of(image: &str, build: &ImageBuild) -> Self {
-        let default = format!("{}/Dockerfile", build.context);
-        let path = values(build, "--file=").last().unwrap_or(&default);
         // A remote Dockerfile can start from any image.
-        let local = || fs::read_to_string(path).ok().filter(|_| build.context.starts_with('/'));
-        let dockerfile =
-            build.dockerfile_inline.clone().or_else(local).unwrap_or_else(|| "FROM $".to_owned());
+        let dockerfile = dockerfile::read(build).unwrap_or_else(|| "FROM $".to_owned());
         let contexts = values(build, "--build-context=").filter_map(|pair| Some(pair.split_once('=')?.1));
         let caches = |option| values(build, option).flat_map(|cache| cache.split(','));
         let locations = |option| {

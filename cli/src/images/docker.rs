@@ -16,6 +16,7 @@ use tokio::{
     task,
 };
 
+use super::dockerfile;
 use crate::{app::App, failure::Failure, terminal::Terminal};
 
 /// `/tmp` is often in memory, and an image can be larger than that.
@@ -82,6 +83,9 @@ pub(super) async fn build(
         command
             .args(["build", &format!("--tag={image}"), &format!("--platform={platform}")])
             .args(&build.options);
+        if dockerfile::needs_buildkit(build) && !app.environment.contains_key("DOCKER_BUILDKIT") {
+            command.env("DOCKER_BUILDKIT", "1");
+        }
         // A builder in a container keeps its result to itself, and the tag would still refer to the previous image.
         if supports("build", "--load").await {
             command.arg("--load");

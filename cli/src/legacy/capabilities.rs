@@ -65,6 +65,16 @@ pub async fn require_implicit_backups(app: &App) -> Result<(), Failure> {
     Ok(())
 }
 
+/// An older master would drop the settings.
+pub async fn require_entry_point(app: &App) -> Result<(), Failure> {
+    if !Capability::EntryPoint.is_enabled_at(app.api.status().await?.level) {
+        let message =
+            "an entry point requires all masters to run version 0.7 or later\nnext: skein cluster status";
+        return Err(Failure::Failed(message.to_owned()));
+    }
+    Ok(())
+}
+
 /// A master of version 0.2 would ignore the options of a restore and replace all of the replica's data. It fails this
 /// call.
 pub async fn require_restore_options(app: &App) -> Result<(), Failure> {

@@ -52,5 +52,6 @@ async fn facts(app: &App) -> Result<ClusterFacts, Failure> {
         alerts,
         volumes: app.api.volumes().await.ok(),
         conditions: app.api.node_conditions().await.ok(),
+        ..ClusterFacts::default()
     })
 }

@@ -16,7 +16,7 @@ use skein_compose::diagnostic::suggest;
 use skein_os::durable_file::StagedFile;
 use skein_output::{Column, TableRow, column};
 
-use crate::{failure::Failure, files, masters::parse_address};
+use crate::{failure::Failure, files, masters::parse_address, ssh_tunnel};
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -123,7 +123,10 @@ impl ContextsFile {
             .or_else(|| find(&|known| known.has_one_of(&context.masters)));
         let new = || {
             let address = context.masters.first().map_or("default", String::as_str);
-            let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+            let destination =
+                ssh_tunnel::split(address).and_then(|(destination, _)| destination.rsplit('@').next());
+            let host =
+                destination.unwrap_or_else(|| address.rsplit_once(':').map_or(address, |(host, _)| host));
             if self.contexts.contains_key(host) { address.to_owned() } else { host.to_owned() }
         };
         let name = name.map(str::to_owned).or(known).unwrap_or_else(new);
@@ -147,6 +150,12 @@ impl ContextsFile {
             }
         }
         changed
+    }
+
+    /// The addresses in the contexts that have this pin.
+    pub fn masters_of(&self, pin: Digest) -> Vec<String> {
+        let same_pin = self.contexts.values().filter(|context| context.pin == Some(pin.to_string()));
+        same_pin.flat_map(|context| context.masters.clone()).collect()
     }
 
     /// Replaces a cluster's old pin with its new one. Returns whether any context had the old pin.

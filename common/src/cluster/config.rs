@@ -11,7 +11,8 @@ use std::{fmt, str::FromStr, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AcmeConfig, ConsoleConfig, MaintenanceConfig, NetworkingConfig, SizingConfig, VolumeBackupConfig,
+    AcmeConfig, ConsoleConfig, EntryPointConfig, MaintenanceConfig, NetworkingConfig, SizingConfig,
+    VolumeBackupConfig,
 };
 use crate::{
     Violations,
@@ -55,6 +56,8 @@ pub struct ClusterConfig {
     #[serde(skip_serializing_if = "ConsoleConfig::is_unset")]
     pub console: ConsoleConfig,
     pub volume_backups: VolumeBackupConfig,
+    #[serde(skip_serializing_if = "EntryPointConfig::is_unset")]
+    pub entry_point: EntryPointConfig,
 }
 
 /// How metrics are sampled, stored and exposed. `None` = the default.
@@ -251,6 +254,7 @@ impl ClusterConfig {
             acme: self.acme.effective(),
             console: self.console.clone(),
             volume_backups: self.volume_backups.effective(),
+            entry_point: self.entry_point.effective(),
         }
     }
 
@@ -298,6 +302,7 @@ impl ClusterConfig {
         self.acme.check(&mut found);
         self.console.check(&mut found);
         self.volume_backups.check(&mut found);
+        self.entry_point.check(&mut found);
         found
     }
 }
@@ -374,6 +379,7 @@ mod tests {
     #[test]
     fn all_violations_are_reported() {
         let config = ClusterConfig {
+            entry_point: EntryPointConfig::default(),
             sizing: SizingConfig::default(),
             allow_host_access: false,
             public_addresses: Vec::new(),

@@ -47,8 +47,8 @@ event_reasons! {
     ConfigCreated, ConfigDeleted, OwnerReleased, OwnerSet, SecretDeleted, SecretSet, TlsRequired,
     TokenCreated, TokenRevoked, UserDeleted, UserLoggedIn, UserSet,
     // Networks and routes
-    CertificateFailed, CertificateIssued, CertificateRequested, NetworkCreated, NetworkDeleted,
-    NetworkModeChanged, TrafficMoved,
+    CertificateFailed, CertificateIssued, CertificateRequested, EntryPointChanged, EntryPointFailed,
+    NetworkCreated, NetworkDeleted, NetworkModeChanged, TrafficMoved,
     // Nodes
     MaintenanceStalled, NodeActivated, NodeAdmitted, NodeDown, NodeDrained, NodeJoined, NodeLabelled,
     NodeLeaving, NodeOverloaded, NodePaused, NodeReady, NodeRebooted, NodeRebooting, NodeRelieved,

@@ -273,6 +273,7 @@ pub const MASTERS: &[MetricDefinition] = &[
     counter("skein_alert_notifications_total", Count, "receiver", "Notifications delivered since this master became the leader."),
     counter("skein_alert_notifications_failed_total", Count, "receiver", "Failed deliveries since this master became the leader."),
     gauge("skein_alert_receiver_failing", Truth, "receiver", "1 = the last delivery failed, and notifications are queued."),
+    gauge("skein_entry_point_provider_failing", Truth, "", "1 = the last call to the entry point's provider failed, so visitors do not follow the nodes."),
     gauge("skein_certificate_expiry_timestamp_seconds", Seconds, "certificate, service", "Expiry time of a route's certificate, as Unix time."),
     gauge("skein_acme_certificate_expiry_timestamp_seconds", Seconds, "host", "Expiry time of an automatic certificate, as Unix time."),
     gauge("skein_acme_certificate_overdue", Truth, "host", "1 = the host has no automatic certificate yet, or its renewal is overdue."),

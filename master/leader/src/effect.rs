@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use skein_common::{ConfigId, NodeId, PoolId, Timestamp, pool::PoolSpec};
+use skein_common::{ConfigId, NodeId, PoolId, Timestamp, cluster::ClusterConfig, pool::PoolSpec};
 use skein_master_metrics::alerting::{AlertFacts, DueNotification};
 use skein_master_planner::{
     deployments::DraftVerdict,
@@ -12,7 +12,7 @@ use skein_master_planner::{
     orchestrator::PullKey,
     reboots::MasterHealth,
 };
-use skein_master_state::workloads::deployments::DeploymentVerdict;
+use skein_master_state::{entry_point::EntryNodes, workloads::deployments::DeploymentVerdict};
 
 #[derive(Debug)]
 pub enum Effect {
@@ -30,6 +30,8 @@ pub enum Effect {
     Call(Arc<ProviderSettings>, Vec<ProviderCall>),
     /// Ends with [`Event::Notified`].
     Notify(Box<DueNotification>),
+    /// Ends with [`Event::EntryPointMoved`]. The driver first confirms that it still leads.
+    MoveEntryPoint(EntryPointCall),
     /// The remaining effects replace what the API and the metrics show.
     PublishHeldNodes(Vec<NodeId>),
     PublishPools(PoolStatus),
@@ -46,6 +48,15 @@ pub enum Event {
     Called(ProviderCall, NodeFailures),
     CallsFinished(PoolId),
     Notified(Box<DueNotification>, Result<(), String>),
+    EntryPointMoved(EntryPointCall, Result<(), String>),
+}
+
+#[derive(Debug)]
+pub struct EntryPointCall {
+    pub config: Arc<ClusterConfig>,
+    pub nodes: EntryNodes,
+    /// AAAA records are to be removed if none of `nodes` has such an address.
+    pub owns_ipv6: bool,
 }
 
 /// When any of this changes, the provider's client must be created again.

@@ -10,6 +10,7 @@ pub mod controller;
 mod deployments;
 pub mod dispatch;
 pub mod effect;
+mod entry_point;
 pub mod epoch;
 pub mod inputs;
 mod liveness;
@@ -67,6 +68,7 @@ impl LeaderSettings {
             pools::runner(time.now, grace),
             reboots::runner().paused_until(time.elapsed + grace),
             withdrawal::runner(time),
+            entry_point::runner(state, time),
         ]
     }
 }

@@ -204,6 +204,8 @@ pub fn of_cluster(facts: &ClusterFacts<'_>, max_samples: usize) -> Vec<Sample> {
     alerts::write(&mut samples, facts);
     certificate::write(&mut samples, facts);
     pool::write(&mut samples, facts);
+    let is_failing = facts.state.settings().entry_point.problem.is_some();
+    samples.put_bool("skein_entry_point_provider_failing", &MetricLabels::default(), is_failing);
     samples.0
 }
 

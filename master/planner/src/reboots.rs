@@ -111,7 +111,10 @@ impl RebootPlanner<'_> {
             RebootStep::Leaving if self.state.has_left_traffic(node.id, self.now) => {
                 self.pass_gate(node, reboot, RebootStep::Draining)
             }
-            RebootStep::Leaving => (RebootStep::Leaving, String::new()),
+            RebootStep::Leaving => match self.state.entry_point_problem(node) {
+                Some(problem) => self.wait(reboot, format!("the entry point still leads to it: {problem}")),
+                None => (RebootStep::Leaving, String::new()),
+            },
             RebootStep::Draining => match self.unfinished_drain(node) {
                 Some(reason) => self.wait(reboot, reason),
                 None => self.pass_gate(node, reboot, RebootStep::Rebooting),

@@ -277,7 +277,7 @@ impl CertificateReader<'_> {
 
     fn check_settings(
         self,
-        ClusterConfig { acme, console, .. }: &ClusterConfig,
+        ClusterConfig { acme, console, entry_point, .. }: &ClusterConfig,
         now: Timestamp,
         found: &mut Violations,
     ) {
@@ -296,6 +296,12 @@ impl CertificateReader<'_> {
             && let Some(problem) = self.problem_of_cluster_secret(name)
         {
             found.add("config.acme.dns_secret", problem);
+        }
+        if let Some(name) =
+            entry_point.secret.as_ref().filter(|_| entry_point.secret != before.entry_point.secret)
+            && let Some(problem) = self.problem_of_cluster_secret(name)
+        {
+            found.add("config.entry_point.secret", problem);
         }
         if console.acme_host().is_some() && !self.security.has_key() {
             found.add("config.console.certificate", NEEDS_KEY);

@@ -2,6 +2,7 @@
 
 mod cluster_key;
 mod diagnosis;
+mod entry_point;
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +15,10 @@ use skein_proto::{
     v1::{self, cluster_service_client::ClusterServiceClient, cluster_service_server::ClusterService},
 };
 use tokio::time::timeout;
-use tonic::{Request, Response, transport::Endpoint};
+use tonic::{
+    Request, Response,
+    transport::{Channel, Endpoint},
+};
 
 use super::{
     Api, RpcResult,
@@ -66,12 +70,7 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::GetMemberStatusRequest>,
     ) -> RpcResult<v1::GetMemberStatusResponse> {
-        let name = request.into_inner().name;
-        let Some(member) = self.members().into_iter().find(|member| member.name == name) else {
-            let mut found = Violations::default();
-            found.add("name", format!("{name:?} is not a master of this cluster"));
-            return Err(CallError::from(found).into());
-        };
+        let member = self.member(&request.into_inner().name, "name")?;
         let (status, problem) = match self.status_of(&member).await {
             Ok(status) => (Some(status), String::new()),
             Err(problem) => (None, problem),
@@ -82,6 +81,23 @@ impl ClusterService for Api {
     async fn diagnose(&self, request: Request<v1::DiagnoseRequest>) -> RpcResult<v1::DiagnoseResponse> {
         let findings = diagnosis::findings(self, request.into_inner().consistency).await?;
         Ok(Response::new(v1::DiagnoseResponse { findings }))
+    }
+
+    async fn get_entry_point(
+        &self,
+        request: Request<v1::GetEntryPointRequest>,
+    ) -> RpcResult<v1::GetEntryPointResponse> {
+        let state = read::state(&self.store, request.into_inner().consistency).await?;
+        Ok(Response::new(entry_point::status(&state)))
+    }
+
+    async fn test_entry_point(
+        &self,
+        request: Request<v1::TestEntryPointRequest>,
+    ) -> RpcResult<v1::TestEntryPointResponse> {
+        current_call::record_changed_object(|| "entry point".to_owned());
+        let problem = self.try_entry_point(request.into_inner()).await?.err().unwrap_or_default();
+        Ok(Response::new(v1::TestEntryPointResponse { problem }))
     }
 
     async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> RpcResult<v1::AddMasterResponse> {
@@ -199,12 +215,24 @@ async fn predict_moves(
 }
 
 impl Api {
-    async fn status_of(&self, member: &v1::Member) -> Result<v1::GetStatusResponse, String> {
+    fn member(&self, name: &str, field: &'static str) -> Result<v1::Member, CallError> {
+        self.members().into_iter().find(|member| member.name == name).ok_or_else(|| {
+            let mut found = Violations::default();
+            found.add(field, format!("{name:?} is not a master of this cluster"));
+            found.into()
+        })
+    }
+
+    fn client_of(&self, member: &v1::Member) -> Result<ClusterServiceClient<Channel>, String> {
         // Only masters with a cluster key serve the API on their cluster port.
         let address = if self.security.has_key() { &member.cluster_address } else { &member.api_address };
         let endpoint =
             Endpoint::from_shared(format!("http://{address}")).map_err(|error| error.to_string())?;
-        let mut client = ClusterServiceClient::new(self.security.trust().connect_lazy(&endpoint));
+        Ok(ClusterServiceClient::new(self.security.trust().connect_lazy(&endpoint)))
+    }
+
+    async fn status_of(&self, member: &v1::Member) -> Result<v1::GetStatusResponse, String> {
+        let mut client = self.client_of(member)?;
         let response =
             timeout(STATUS_WITHIN, client.get_status(forwarded_request(v1::GetStatusRequest {}))).await;
         let response = response.map_err(|_| format!("no response within {STATUS_WITHIN:?}"))?;

@@ -20,7 +20,7 @@ use super::{LeaderServices, failure_logs};
 use crate::{
     certificates::CertificateReader,
     controllers::reboots::master_health,
-    provider::{self, Provider, ProviderContext},
+    provider::{self, Provider, ProviderContext, entry_point},
 };
 
 pub(super) struct Effects {
@@ -85,6 +85,17 @@ impl Effects {
                 }
                 Event::Notified(notice, result)
             }),
+            Effect::MoveEntryPoint(call) => {
+                let context = self.context.clone();
+                self.spawn_vital(async move {
+                    // A leader that is cut off would undo the changes of its successor.
+                    let result = match leader.sessions.store.linearize().await {
+                        Ok(_) => entry_point::publish(&context, &call, None).await,
+                        Err(error) => Err(error.to_string()),
+                    };
+                    Event::EntryPointMoved(call, result)
+                });
+            }
             Effect::PublishHeldNodes(nodes) => leader.sessions.receivers.heard.hold(&nodes),
             Effect::PublishPools(status) => {
                 let state = leader.sessions.store.snapshot();

@@ -3,7 +3,7 @@
 //! Invariant: a server gets the labels of its cluster and pool in the request that creates it. Only servers with both
 //! labels are listed or deleted.
 
-mod api;
+pub(super) mod api;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,7 +28,7 @@ use self::api::{HetznerApi, Identified, Server, ServerType};
 use super::{Provider, ProviderContext, ProviderError, boot_script::BootScript, cut, for_each_node};
 
 const CLUSTER_LABEL: &str = "io.skein.cluster";
-const DEFAULT_ENDPOINT: &str = "https://api.hetzner.cloud/v1";
+pub(super) const DEFAULT_ENDPOINT: &str = "https://api.hetzner.cloud/v1";
 const DEFAULT_LOCATION: &str = "fsn1";
 const DEFAULT_IMAGE: &str = "debian-13";
 const SETUP_ACTIONS: [&str; 3] = ["create_server", "attach_to_network", "start_server"];

@@ -25,7 +25,6 @@ use crate::{
     ClusterState, CommandKind,
     access::AccessCommand,
     certificates::CertificateCommand,
-    maintenance::MaintenanceCommand,
     networks::NetworkCommand,
     owners::{self, NameKind, Owner, OwnerTable},
     workloads::{deployments::DeployStack, images::ImageCommand, lifecycle::StackCommand},
@@ -320,9 +319,10 @@ fn need<'a>(state: &'a ClusterState, kind: &'a CommandKind) -> RequiredPermissio
         | CommandKind::Certificate(CertificateCommand::Renew { .. })
         | CommandKind::CreateSilence { .. }
         | CommandKind::ExpireSilence { .. } => RequiredPermission::Role(Role::Operator),
-        CommandKind::Maintenance(MaintenanceCommand::Report { .. } | MaintenanceCommand::Advance(_))
-        | CommandKind::Network(NetworkCommand::Report { .. })
-        | CommandKind::Certificate(_) => RequiredPermission::Internal,
+        CommandKind::Maintenance(command) if command.is_internal() => RequiredPermission::Internal,
+        CommandKind::Network(NetworkCommand::Report { .. }) | CommandKind::Certificate(_) => {
+            RequiredPermission::Internal
+        }
         CommandKind::Network(_) | CommandKind::Maintenance(_) => RequiredPermission::Role(Role::Operator),
         CommandKind::Access(command) => access(state, command),
         CommandKind::Recovery(_) => RequiredPermission::Role(Role::Admin),

@@ -193,6 +193,8 @@ capabilities! {
         RevivedServices,
         /// A volume that was left on another node, and is mounted again, does not supersede its backups.
         RemountedVolumes,
+        /// A provider points DNS records or a floating address at the ready nodes.
+        EntryPoint,
     }
 }
 

@@ -17,6 +17,7 @@ pub mod command;
 pub mod drain;
 mod encoding;
 pub mod endpoints;
+pub mod entry_point;
 pub mod feature_level;
 #[cfg(test)]
 mod golden;

@@ -8,6 +8,8 @@ use skein_common::{
     node::maintenance::{MachineStatus, RebootOptions, RebootStep},
 };
 
+use crate::entry_point::EntryPointReport;
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MaintenanceCommand {
     Report {
@@ -27,6 +29,14 @@ pub enum MaintenanceCommand {
         nodes: Vec<NodeId>,
     },
     Advance(RebootProgress),
+    EntryPoint(EntryPointReport),
+}
+
+impl MaintenanceCommand {
+    /// Whether only the leader may propose it.
+    pub(crate) const fn is_internal(&self) -> bool {
+        matches!(self, Self::Report { .. } | Self::Advance(_) | Self::EntryPoint(_))
+    }
 }
 
 /// A conclusion about a reboot. Skipped if the node has changed since `drawn_from`.

@@ -13,6 +13,7 @@ mod certificates;
 pub mod completions;
 mod containers;
 mod deployments;
+pub mod entry_point;
 mod hold;
 mod images;
 mod index;
@@ -67,6 +68,7 @@ use crate::{
     alerts::AlertingState,
     certificates::AcmeState,
     command::{CommandOutcome, Rejection},
+    entry_point::EntryPointStatus,
     feature_level::FeatureLevel,
     owners::OwnerTable,
     scaling::sizing::{NodePressure, ServiceSizing},
@@ -171,6 +173,8 @@ pub struct ClusterSettings {
     pub may_share_backups: bool,
     #[serde(skip_serializing_if = "BackupHolders::is_unset")]
     pub backup_holders: BackupHolders,
+    #[serde(skip_serializing_if = "EntryPointStatus::is_unset")]
+    pub entry_point: EntryPointStatus,
 }
 
 /// A network that an operator has created.

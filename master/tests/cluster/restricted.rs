@@ -23,8 +23,7 @@ use self::{
 use super::{harness::until, security::AuthenticatedChannel};
 
 /// Viewers can make these calls, unless they are restricted.
-const CLOSED: &str =
-    "GetAlertConfig GetOperation GetPool ListOperations ListPools ListPoolHistory SimulatePools";
+const CLOSED: &str = "GetAlertConfig GetEntryPoint GetOperation GetPool ListOperations ListPools ListPoolHistory SimulatePools";
 /// Even an admin's replies name no object of a stack, apart from those in the request.
 const WITHOUT_TRACES: &str = "
     GetCaller CreateLoginCode EndSession GetStatus GetMemberStatus GetClusterConfig ListMetrics Evaluate ReadCompose

@@ -3,8 +3,9 @@
 use skein_common::{
     Violations,
     cluster::{
-        AcmeConfig, ClusterConfig, ConsoleConfig, MonitoringConfig, RebalanceConfig, RebalanceGoal,
-        RebalanceRun, SchedulingConfig, ScoreWeight, ScoreWeights, SizingConfig, VolumeBackupConfig,
+        AcmeConfig, ClusterConfig, ConsoleConfig, EntryPointConfig, MonitoringConfig, RebalanceConfig,
+        RebalanceGoal, RebalanceRun, SchedulingConfig, ScoreWeight, ScoreWeights, SizingConfig,
+        VolumeBackupConfig,
     },
     logs::LogsConfig,
 };
@@ -36,7 +37,9 @@ impl TryFrom<v1::ClusterConfig> for ClusterConfig {
         let allow_host_access = wire.containers.is_some_and(|wire| wire.host_access());
         let public_addresses = wire.api.unwrap_or_default().public_addresses;
         let (acme, console) = (wire.acme.unwrap_or_default().into(), wire.console.unwrap_or_default().into());
+        let entry_point = entry_point(&mut found, wire.entry_point.unwrap_or_default());
         let config = Self {
+            entry_point,
             scheduling,
             allow_host_access,
             public_addresses,
@@ -75,6 +78,24 @@ fn monitoring(found: &mut Violations, wire: &v1::MonitoringConfig) -> Monitoring
     let agent_port = wire.agent_port.map(|port| u16::try_from(port).unwrap_or(0));
     let sampling = FieldReader { found }.variant("config.monitoring.sampling", wire.sampling);
     MonitoringConfig { interval, sampling, keep, agent_port }
+}
+
+fn entry_point(found: &mut Violations, wire: v1::EntryPointConfig) -> EntryPointConfig {
+    let v1::EntryPointConfig { provider, names, options, secret, ttl, private } = wire;
+    let field = "config.entry_point.ttl";
+    let ttl = ttl.and_then(|ttl| {
+        duration_from_wire(field, ttl).map_err(|error| found.add(field, error.to_string())).ok()
+    });
+    let [provider, secret] = [provider, secret].map(|text| Some(text).filter(|text| !text.is_empty()));
+    EntryPointConfig { provider, names, options, secret, ttl, private }
+}
+
+impl From<&EntryPointConfig> for v1::EntryPointConfig {
+    fn from(config: &EntryPointConfig) -> Self {
+        let EntryPointConfig { provider, names, options, secret, ttl, private } = config.clone();
+        let [provider, secret] = [provider, secret].map(Option::unwrap_or_default);
+        Self { provider, names, options, secret, ttl: ttl.map(duration_to_wire), private }
+    }
 }
 
 fn weights(found: &mut Violations, wire: &v1::ScoreWeights) -> ScoreWeights {
@@ -161,6 +182,7 @@ impl From<&ClusterConfig> for v1::ClusterConfig {
             acme,
             console,
             volume_backups,
+            entry_point: (!config.entry_point.is_unset()).then(|| (&config.entry_point).into()),
         }
     }
 }
@@ -218,6 +240,7 @@ mod tests {
     #[test]
     fn all_violations_are_reported_together() {
         let wire = v1::ClusterConfig {
+            entry_point: None,
             sizing: None,
             logs: None,
             api: Some(v1::ApiConfig { public_addresses: vec!["203.0.113.7:7070".to_owned()] }),

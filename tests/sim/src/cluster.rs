@@ -9,6 +9,7 @@ mod checks;
 mod clients;
 mod control_plane;
 mod engine;
+mod entry_point;
 mod event;
 mod leader;
 mod machines;
@@ -212,6 +213,7 @@ pub struct SimCluster {
     interruptions: InterruptionLedger,
     symptoms: Symptoms,
     alerts: AlertModel,
+    entry_point: entry_point::SimEntryPoint,
     outages: OutageLedger,
     failures: Vec<RecentFailure>,
     /// For how many seconds in a row a leader could measure each service, until that was long enough.
@@ -268,6 +270,7 @@ impl SimCluster {
             interruptions: InterruptionLedger::default(),
             symptoms: Symptoms::new(),
             alerts: AlertModel::default(),
+            entry_point: Default::default(),
             outages: OutageLedger::default(),
             failures: Vec::new(),
             measured: BTreeMap::new(),

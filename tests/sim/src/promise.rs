@@ -51,6 +51,8 @@ pub enum Promise {
     RebootsKeepQuorum,
     /// A request reboots each machine at most once.
     NoMachineRebootsTwice,
+    /// The entry point is never empty, and maintenance reboots a machine only after its visitors have left.
+    VisitorsFollowTheNodes,
     /// Every balancer reaches every healthy container.
     HealthyServicesAreReachable,
     /// An instance gets a node if one has room, even while others are drained or dead and no operator helps.

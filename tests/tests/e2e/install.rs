@@ -1,5 +1,6 @@
 //! Installing Skein, and creating and securing a cluster.
 
+pub mod layouts;
 pub mod over_ssh;
 pub mod packages;
 pub mod public_address;

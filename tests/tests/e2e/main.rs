@@ -146,6 +146,11 @@ fn setup_tests() -> Vec<MachineTest> {
 fn slow_setup_tests() -> Vec<MachineTest> {
     tests![
         ci_example::pushes_deploy_and_a_review_stack_comes_and_goes,
+        install::layouts::public_servers_get_docker_and_a_closed_tunnel_port_is_named,
+        install::layouts::a_private_network_is_used_and_the_api_is_public_only_on_request,
+        install::layouts::servers_behind_nat_work_with_and_without_an_open_api_port,
+        install::layouts::servers_behind_a_jump_host_are_used_through_it,
+        outages::dns::visitors_follow_the_nodes_through_losses_and_reboots,
         install::over_ssh::interrupted_runs_finish_and_machines_are_added,
         install::over_ssh::a_dedicated_master_stays_one_and_a_reinstalled_machine_rejoins,
     ]

@@ -5,6 +5,7 @@ pub mod clocks;
 pub mod clustered;
 pub mod continuity;
 pub mod dead_machines;
+pub mod dns;
 pub mod engine;
 pub mod leader;
 pub mod power;

@@ -375,6 +375,15 @@ async fn settings(caller: &mut CoverageClient) -> Result<()> {
         .await
 }
 
+async fn entry_point(caller: &mut CoverageClient) -> Result<()> {
+    caller.call("ClusterService/GetEntryPoint", json!({}), json!({ "config": { "ttl": "60s" } })).await?;
+    let config = json!({ "provider": "mine", "names": ["shop.example"] });
+    let response =
+        caller.call("ClusterService/TestEntryPoint", json!({ "config": config }), json!({})).await?;
+    ensure!(response["problem"].as_str().is_some_and(|text| text.contains("public address")), "{response}");
+    Ok(())
+}
+
 async fn alerts_and_pools(caller: &mut CoverageClient) -> Result<()> {
     let config = json!({ "config": {
         "route": { "receiver": "nobody" },
@@ -437,6 +446,7 @@ async fn every_method_can_be_called_with_json() -> Result<()> {
     instances(&mut caller).await?;
     nodes(&mut caller).await?;
     settings(&mut caller).await?;
+    entry_point(&mut caller).await?;
     alerts_and_pools(&mut caller).await?;
 
     let new = cluster.add_master().await?;

@@ -106,6 +106,16 @@ impl LoginArgs {
 /// # Errors
 /// When the masters reject the token, or the login cannot be stored.
 pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
+    log_in(app, args).await?;
+    app.terminal.note("next: skein service ls, or skein --help");
+    Ok(())
+}
+
+/// Returns a client with the new credentials.
+///
+/// # Errors
+/// As [`run`].
+pub async fn log_in(app: &App, args: &LoginArgs) -> Result<ApiClient, Failure> {
     let (token, addresses) = args.parse()?;
     let path = contexts::path(&app.environment);
     let mut contexts = contexts::load(&path)?;
@@ -114,7 +124,8 @@ pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
     let mut login = ClusterContext { masters: addresses, pin, token: Some(received) };
     let name = contexts.log_in(app.context.as_deref(), login.clone());
     contexts::save(&path, &contexts)?;
-    for address in all_masters(app, &token, &login).await {
+    let api = client(app, &token, &login)?;
+    for address in all_masters(&api).await {
         if !login.masters.contains(&address) {
             login.masters.push(address);
         }
@@ -126,8 +137,7 @@ pub async fn run(app: &App, args: &LoginArgs) -> Result<(), Failure> {
         &user,
         &format!("logged in as {} ({}); {name} is the current context", user.name, rights(&user)),
     )?;
-    app.terminal.note("next: skein service ls, or skein --help");
-    Ok(())
+    Ok(api)
 }
 
 /// Stores the cluster's new pin after a key rotation. The old pin remains valid for a long time, but anyone who has the
@@ -154,7 +164,7 @@ pub fn follow_cluster_key(app: &App) {
 pub async fn follow_masters(app: &App) {
     let Some(pin) = app.api.masters.access().pin().filter(|_| app.api.masters.was_reached()) else { return };
     let path = contexts::path(&app.environment);
-    if !path.exists() {
+    if !path.exists() || app.api.masters.is_tunneled() {
         return;
     }
     let Ok(Ok(status)) = tokio::time::timeout(MASTERS_WITHIN, app.api.status()).await else { return };
@@ -166,15 +176,20 @@ pub async fn follow_masters(app: &App) {
     }
 }
 
-/// Returns the addresses of all masters, falling back to those that the user provided if the request fails.
-async fn all_masters(app: &App, token: &TokenText, login: &ClusterContext) -> Vec<String> {
+fn client(app: &App, token: &TokenText, login: &ClusterContext) -> Result<ApiClient, Failure> {
     let received = login.token.as_ref().and_then(|text| text.parse::<TokenText>().ok());
-    let Some(Ok(access)) = token.pin.map(|pin| ClientCredentials::encrypted(pin, received.as_ref())) else {
+    let access = token.pin.map(|pin| ClientCredentials::encrypted(pin, received.as_ref()));
+    let access = access.transpose().map_err(Failure::Failed)?.unwrap_or_default();
+    let timeout = app.api.masters.retry_timeout();
+    Ok(ApiClient::new(FailoverClient::new(login.masters.clone(), access, timeout, Box::new(|_| {})), false))
+}
+
+/// Returns the addresses of all masters, or none if the request fails.
+async fn all_masters(api: &ApiClient) -> Vec<String> {
+    if api.masters.is_tunneled() {
         return Vec::new();
-    };
-    let masters =
-        FailoverClient::new(login.masters.clone(), access, app.api.masters.retry_timeout(), Box::new(|_| {}));
-    let status = ApiClient::new(masters, true).status().await.unwrap_or_default();
+    }
+    let status = api.status().await.unwrap_or_default();
     let addresses = status.members.into_iter().map(|member| member.api_address);
     addresses.filter(|address| !address.is_empty()).collect()
 }

@@ -12,6 +12,7 @@ use skein_proto::{
     convert::duration_to_wire,
     v1::{CreateTokenRequest, CreateTokenResponse, TokenKind},
 };
+use skein_security::{TokenPurpose, TokenText};
 
 use crate::{app::App, command::each, completion, connection::is_socket, failure::Failure};
 
@@ -124,7 +125,12 @@ pub fn print_new(
 /// Returns the master addresses that other machines can use.
 fn addresses(app: &App, created: &CreateTokenResponse) -> String {
     let own = app.api.masters.addresses().iter().filter(|address| !is_socket(address));
-    let known =
-        if created.api_addresses.is_empty() { own.cloned().collect() } else { created.api_addresses.clone() };
+    // Another user's computer is outside the cluster's network too, unlike a machine that joins.
+    let is_join = created.token.parse().is_ok_and(|token: TokenText| token.purpose == TokenPurpose::Join);
+    let known = if created.api_addresses.is_empty() || app.api.masters.is_tunneled() && !is_join {
+        own.cloned().collect()
+    } else {
+        created.api_addresses.clone()
+    };
     if known.is_empty() { "HOST:PORT".to_owned() } else { known.join(",") }
 }

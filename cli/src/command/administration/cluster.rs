@@ -2,6 +2,7 @@
 
 mod config;
 pub mod create;
+mod entry_point;
 mod join;
 mod key;
 mod secure;
@@ -28,6 +29,8 @@ pub enum ClusterCommand {
     Lock(key::LockArgs),
     Unlock(key::UnlockArgs),
     Config(config::ClusterConfigArgs),
+    #[command(subcommand)]
+    EntryPoint(entry_point::EntryPointCommand),
 }
 
 /// Show the masters, the leader, and any masters that are lagging or unreachable
@@ -99,6 +102,7 @@ pub async fn run(app: &App, command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Unlock(_) => key::unlock(app).await,
         ClusterCommand::Ca(_) => Ok(app.terminal.print(&app.api.authority().await?)?),
         ClusterCommand::Config(args) => config::run(app, &args).await,
+        ClusterCommand::EntryPoint(command) => entry_point::run(app, command).await,
         ClusterCommand::AddMaster(args) => {
             let request = AddMasterRequest {
                 name: args.name.clone(),

@@ -70,6 +70,7 @@ pub async fn run(mut app: App, args: &LeaveArgs) -> Result<(), Failure> {
     }
     leave_as_node(&app, &host, node.filter(|_| standing != MasterStanding::Last), standing, args).await?;
     leave_as_master(&app, &host, standing, args.force).await?;
+    crate::host::public_address::stop_listening(&mut host.master.settings);
     host.master.settings.unset(&["address", "join", "initial-masters"]);
     host.master.settings.set("name", PACKAGED_NAME);
     host.master.settings.set("new", true);
@@ -228,6 +229,7 @@ async fn leave_as_node(
     args: &LeaveArgs,
 ) -> Result<(), Failure> {
     if let Some(node) = node.as_ref().filter(|node| !args.force && node.liveness() == Liveness::Ready) {
+        leaving::require_other_entry_node(app, name(node)).await?;
         match app.api.leave_traffic(&node.id).await {
             // Masters before version 0.4 do not support it. The drain reports any other rejection.
             Ok(()) | Err(Failure::Refused(_)) => leaving::wait(app, name(node), args.wait_timeout).await?,

@@ -122,6 +122,20 @@ impl ClusterService for FakeMasterServer {
         Err(Status::unimplemented("as in version 0.6"))
     }
 
+    async fn get_entry_point(
+        &self,
+        _: Request<v1::GetEntryPointRequest>,
+    ) -> FakeResult<v1::GetEntryPointResponse> {
+        Err(Status::unimplemented("as in version 0.6"))
+    }
+
+    async fn test_entry_point(
+        &self,
+        _: Request<v1::TestEntryPointRequest>,
+    ) -> FakeResult<v1::TestEntryPointResponse> {
+        Err(Status::unimplemented("as in version 0.6"))
+    }
+
     async fn add_master(&self, request: Request<v1::AddMasterRequest>) -> FakeResult<v1::AddMasterResponse> {
         drop(self.call("add_master", request.into_inner().name)?);
         Ok(Response::new(v1::AddMasterResponse::default()))

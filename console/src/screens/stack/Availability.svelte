@@ -31,9 +31,14 @@
 {/snippet}
 
 {#if explained.data}
-  {#each explained.data.nodes as { node, losesQuorum, services, data } (node)}
+  {#each explained.data.nodes as { node, losesQuorum, services, data, unreachableHosts } (node)}
     <Section title="If {node} is lost" note={losesQuorum ? 'the masters lose their quorum' : undefined}>
       <ul class="list">
+        {#each unreachableHosts as host}
+          {@render row('bad', host, 'is unreachable, because it resolves only to this node', [
+            'let it follow the nodes with skein cluster entry-point set',
+          ])}
+        {/each}
         {#each services as { service, outcome, message, remedies }}
           {@render row(toneOf(outcome), service, message, remedies)}
         {/each}

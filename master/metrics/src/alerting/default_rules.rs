@@ -22,7 +22,7 @@ const PACK: &[DefaultRuleRow] = &[
     // Not `unless`: a new leader holds such rules back for five minutes.
     ("NodeDown", "max by (node) (kube_node_status_condition{condition=\"Ready\", status=\"false\"}) == 1 and on (node) skein_node_maintenance == 0", 0, "critical",
      "Node {{ $labels.node }} is down",
-     "The masters have lost contact with its agent. Instances without data there are being replaced on other nodes. If the machine is lost, restore its data with skein volume restore --node {{ $labels.node }}. See: skein node inspect {{ $labels.node }}"),
+     "The masters have lost contact with its agent. Instances without data there are being replaced on other nodes. Visitors still connect to it, unless a load balancer or skein cluster entry-point leads them away. If the machine is lost, restore its data with skein volume restore --node {{ $labels.node }}. See: skein node inspect {{ $labels.node }}"),
     ("NodeDegraded", "skein_node_fault == 1", 1, "critical",
      "Node {{ $labels.node }} is degraded: {{ $labels.cause }}",
      "The node is up, but containers do not work there as they should. For the fix, see: skein doctor"),
@@ -161,6 +161,9 @@ const PACK: &[DefaultRuleRow] = &[
     ("CertificateOverdue", "skein_acme_certificate_overdue == 1", 15, "warning",
      "The automatic certificate for {{ $labels.host }} is missing, or its renewal is overdue",
      "Check the host's DNS record and port 80. For the last error, see: skein certificate ls"),
+    ("EntryPointProviderFailing", "skein_entry_point_provider_failing == 1", 1, "critical",
+     "The entry point's provider is failing",
+     "Visitors are not led away from lost nodes, and no entry node can leave traffic. See: skein cluster entry-point test"),
     ("FiguresDropped", "increase(skein_series_dropped_total{what=\"samples\"}[15m]) > 0", 5, "warning",
      "The leader is dropping metrics because its metrics store is full",
      "Service and node series are kept, but some per-instance series are dropped, so per-instance rules may miss an instance. Scrape the agents with Prometheus to collect them. See: skein metrics query skein_series"),

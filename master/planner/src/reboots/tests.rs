@@ -1,5 +1,7 @@
 //! Tests rolling reboots against the real state machine and planner.
 
+mod entry_point;
+
 use std::sync::Arc;
 
 use skein_common::{

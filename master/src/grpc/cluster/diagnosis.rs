@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     blocking, current_call,
-    grpc::{Api, request::read, response::view},
+    grpc::{Api, request::read, response::view, route_hosts},
     status::CallError,
 };
 
@@ -39,7 +39,8 @@ pub(super) async fn findings(api: &Api, consistency: i32) -> Result<Vec<v1::Find
 }
 
 async fn collect_facts(api: &Api, state: Arc<ClusterState>, deadline: Instant) -> ClusterFacts {
-    let (volumes, conditions) = tokio::join!(
+    let (hosts, volumes, conditions) = tokio::join!(
+        route_hosts::on_single_nodes(&state, None),
         timeout_at(deadline, api.list_volumes(Request::new(v1::ListVolumesRequest { omit_sizes: true }))),
         timeout_at(deadline, api.list_node_conditions(Request::new(v1::ListNodeConditionsRequest {}))),
     );
@@ -49,6 +50,8 @@ async fn collect_facts(api: &Api, state: Arc<ClusterState>, deadline: Instant) -
         nodes: state.nodes().map(|node| view::node_with_volumes(&state, node)).collect(),
         services: state.services().map(|service| view::service(&state, service)).collect(),
         alerts,
+        entry_point: Some(super::entry_point::status(&state)),
+        single_node_hosts: hosts.into_iter().map(|(host, node)| (host, state.node_name(node))).collect(),
         volumes: volumes.ok().and_then(Result::ok).map(Response::into_inner),
         conditions: conditions.ok().and_then(Result::ok).map(Response::into_inner),
     })

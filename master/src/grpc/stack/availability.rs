@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use skein_common::{ServiceId, Timestamp, node::Liveness};
+use skein_common::{
+    ServiceId, Timestamp,
+    node::{Liveness, Node},
+};
 use skein_master_consensus::store::Role;
 use skein_master_planner::{
     data_placement::keeps_replicas_together,
@@ -21,6 +24,7 @@ use crate::{
     grpc::{
         Api,
         request::{read, write::RequestValidator},
+        route_hosts,
     },
     status::CallError,
 };
@@ -46,6 +50,7 @@ impl Api {
         let only = only.map(|node| read::node(&state, &node)).transpose()?;
         let voters = self.store.status().members.into_iter().filter(|member| member.role == Role::Voter);
         let voters: Vec<_> = voters.map(|member| member.host().to_owned()).collect();
+        let hosts = route_hosts::on_single_nodes(&state, Some(&stack)).await;
         let explain = move || {
             let now = text::now().max(state.time());
             let forecaster = LossForecaster::new(&state, &stack, &voters, now);
@@ -54,13 +59,18 @@ impl Api {
             let omitted = nodes.len().saturating_sub(MAX_NODES);
             nodes.truncate(MAX_NODES);
             nodes.sort_by_key(|node| &node.description.name);
-            let mut nodes: Vec<_> =
-                nodes.into_iter().map(|node| describe(&state, &forecaster.forecast(node), now)).collect();
+            let describe = |node: &Node| {
+                let own = hosts.iter().filter(|(_, only)| *only == node.id).map(|(host, _)| host.clone());
+                let described = describe(&state, &forecaster.forecast(node), now);
+                v1::NodeLossForecast { unreachable_hosts: own.collect(), ..described }
+            };
+            let mut nodes: Vec<_> = nodes.into_iter().map(|node| describe(node)).collect();
             for service in nodes.iter_mut().flat_map(|node| &mut node.services) {
                 service.message = state.hide_names(&scope, &service.message);
             }
             v1::ExplainAvailabilityResponse {
                 nodes,
+                has_entry_point: state.settings().config.entry_point.provider.is_some(),
                 omitted_nodes: u32::try_from(omitted).unwrap_or(u32::MAX),
             }
         };
@@ -101,6 +111,7 @@ fn describe(state: &ClusterState, forecast: &LossForecast, now: Timestamp) -> v1
         loses_quorum: forecast.loses_quorum,
         services,
         data: forecast.data.iter().map(|data| describe_data(data, now)).collect(),
+        unreachable_hosts: Vec::new(),
     }
 }
 

@@ -70,7 +70,7 @@ pub(super) struct Identified {
     pub id: u64,
 }
 
-pub(super) struct ApiError {
+pub(in crate::provider) struct ApiError {
     /// Hetzner's error code; empty if it sent none.
     pub code: String,
     message: String,
@@ -85,7 +85,7 @@ impl From<ApiError> for ProviderError {
 }
 
 /// A client for the requests of one provider call.
-pub(super) struct HetznerApi {
+pub(in crate::provider) struct HetznerApi {
     pub endpoint: String,
     pub token: String,
     pub secrets: SecretValues,

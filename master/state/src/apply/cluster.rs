@@ -159,7 +159,12 @@ pub(super) fn configure(
         );
     }
     let may_share_backups = before.may_share_backups && old.location == new.location;
+    let mut entry_point = before.entry_point.clone();
+    if config.entry_point != before.config.entry_point {
+        (entry_point.published, entry_point.problem) = Default::default();
+    }
     step.put_settings(ClusterSettings {
+        entry_point,
         config,
         modified_revision,
         may_share_backups,

@@ -1,5 +1,6 @@
 //! Applies changes to nodes, their maintenance and their pools.
 
+pub(super) mod entry_point;
 pub(super) mod maintenance;
 pub(super) mod node;
 pub(super) mod pool;

@@ -94,8 +94,11 @@ pub(super) fn apply(step: &mut ApplyContext<'_>, command: &RecoveryCommand) -> A
             }
             lost_data::await_unknown_data(step);
             pool_verification::on_restore(step);
-            let may_share_backups = step.state.may_share_backups();
+            let (may_share_backups, is_rebuild) = (step.state.may_share_backups(), step.state.is_rebuild());
             step.put_settings(ClusterSettings { recovery: None, may_share_backups, ..settings });
+            if is_rebuild {
+                super::machines::entry_point::suspend(step);
+            }
             completions::record_all(step);
             let (severity, rest) = if may_share_backups {
                 (EventSeverity::Warning, BACKUPS_SUSPENDED)

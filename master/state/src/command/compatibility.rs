@@ -25,6 +25,7 @@ use super::{Actor, AutoscaleStep, Command, CommandKind, NetworkCommand, PoolChan
 use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
+    maintenance::MaintenanceCommand,
     storage::{
         data_locations::DataCommand,
         volume_tasks::{VolumeEffect, VolumeUpdate, VolumeWork},
@@ -163,7 +164,9 @@ const fn second_if(is_new: bool) -> FeatureLevel {
 }
 
 fn level_of_config(config: &ClusterConfig) -> FeatureLevel {
-    if config.networking.route_keys_on_disk.is_some()
+    if !config.entry_point.is_unset() {
+        FeatureLevel::SEVENTH
+    } else if config.networking.route_keys_on_disk.is_some()
         || config.volume_backups.is_in_cluster()
         || config.volume_backups.disk_percent.is_some()
         || config.volume_backups.schedule.is_some()
@@ -237,6 +240,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         | CommandKind::Sizing(_) => FeatureLevel::FOURTH,
         CommandKind::ConfigureCluster { expected: _, config } => level_of_config(config),
         CommandKind::DeployStack(deploy) => level_of_deployment(deploy),
+        CommandKind::Maintenance(MaintenanceCommand::EntryPoint(_)) => FeatureLevel::SEVENTH,
         CommandKind::ConcludeDeployment(_)
         | CommandKind::Maintenance(_)
         | CommandKind::ControlPool { .. } => FeatureLevel::FOURTH,

@@ -9,8 +9,20 @@ use super::golden;
 use crate::{
     Command, CommandKind, FeatureLevel,
     command::{Actor, required_level},
+    entry_point::{EntryNode, EntryPointReport},
     maintenance::{MaintenanceCommand, RebootProgress},
 };
+
+#[test]
+fn entry_point_reports_load() {
+    let node = EntryNode { name: "n1".into(), addresses: vec!["192.0.2.1".into()] };
+    let (nodes, problem) = ([(NodeId::from_random(1), node)].into(), Some("refused".into()));
+    let report = MaintenanceCommand::EntryPoint(EntryPointReport { drawn_from: Revision(3), nodes, problem });
+    let command = Command::by(Actor::User, CommandKind::Maintenance(report));
+    let bytes = golden("entry_point_report", 1, &skein_msgpack::to_vec(&command).expect("encodes"));
+    assert_eq!(skein_msgpack::from_slice::<Command>(&bytes).expect("the command loads"), command);
+    assert_eq!(required_level(&command), FeatureLevel::SEVENTH);
+}
 
 #[test]
 fn commands_load() {

@@ -19,12 +19,13 @@ impl ClusterState {
         routed.chain(self.settings.config.console.acme_host()).collect()
     }
 
-    /// Describes the certificate settings that refer to this secret.
+    /// Describes the settings that refer to this secret.
     pub(crate) fn settings_with_secret(&self, secret: &str) -> impl Iterator<Item = String> {
         let config = &self.settings.config;
         [
             ("console.certificate", config.console.secret()),
             ("acme.dns_secret", config.acme.dns_secret.as_deref()),
+            ("entry_point.secret", config.entry_point.secret.as_deref()),
         ]
         .into_iter()
         .filter(move |(_, name)| *name == Some(secret))

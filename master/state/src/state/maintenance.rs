@@ -63,10 +63,12 @@ impl ClusterState {
         let Some(since) = node.leaving_since() else { return true };
         let machine = &node.maintenance.machine;
         let limit = self.settings.config.maintenance.leave_delay() + OPEN_REQUESTS_LIMIT + CONFIRMATION_SLACK;
-        machine.left_for == Some(since)
-            || machine.boot.is_empty()
-            || node.liveness == Liveness::Down
-            || now >= since + limit
+        let has_finished = |gone_at| {
+            machine.left_for == Some(since)
+                || machine.boot.is_empty() && now.max(since) >= gone_at
+                || now >= gone_at + limit
+        };
+        node.liveness == Liveness::Down || self.visitors_gone_at(node, since).is_some_and(has_finished)
     }
 
     #[must_use]
@@ -74,8 +76,11 @@ impl ClusterState {
         // The order expires, because the checks that allowed it no longer hold for a node that returns much later.
         let due =
             node.reboot().filter(|one| one.step == RebootStep::Rebooting && node.is_under_maintenance(now));
+        // Clients that are asked to reconnect must not resolve the site's name to this node again.
+        let is_avoided =
+            |since: &Timestamp| self.visitors_gone_at(node, *since).is_some_and(|at| at <= now.max(*since));
         MachineOrders {
-            leaving_since: node.leaving_since(),
+            leaving_since: node.leaving_since().filter(is_avoided),
             leave_delay: self.settings.config.maintenance.leave_delay(),
             reboot_from: due.map(|reboot| reboot.boot.clone()),
         }

@@ -27,14 +27,20 @@ const SETTLING_INTERVALS: usize = 10;
 impl SimCluster {
     #[must_use]
     pub fn play(story: &Story) -> SimOutcome {
-        let Conditions { shares_machines, hostile_network: hostile, first_level, backups_in_cluster } =
-            story.conditions;
+        let Conditions {
+            shares_machines,
+            hostile_network: hostile,
+            first_level,
+            backups_in_cluster,
+            has_entry_point,
+        } = story.conditions;
         let level = first_level.unwrap_or(FeatureLevel::NEWEST);
         let settings = SimSettings { shares_machines, hostile, level, ..SimSettings::of_story(story.nodes) };
         let mut cluster = Self::new(story.seed, settings);
         cluster.narrate(&format!("create a cluster of size {}{}", story.nodes, story.conditions));
         cluster.wait(10_000);
         cluster.user.wants_backups_in_cluster = backups_in_cluster && first_level.is_none();
+        cluster.entry_point.is_wanted = has_entry_point && first_level.is_none();
         cluster.ask(UserCommand::ConfigureCluster);
         cluster.observe();
         let is_unattended = story.steps.iter().any(|step| matches!(step.action, Action::Leave(_)));

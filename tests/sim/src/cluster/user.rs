@@ -261,6 +261,7 @@ impl SimCluster {
                 let location = if self.user.wants_backups_in_cluster { "cluster" } else { "/backups" };
                 config.volume_backups.location = Some(location.to_owned());
                 config.pools.max_hourly_cost = Some(COST_LIMIT);
+                config.entry_point = self.entry_point.config();
                 CommandKind::ConfigureCluster { expected: None, config: Arc::new(config) }
             }
             UserCommand::DrainWithin { node, seconds } => CommandKind::UpdateNode {

@@ -13,6 +13,7 @@ use crate::rng::SimRng;
 /// What applies during the whole story.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[allow(clippy::struct_excessive_bools, reason = "independent conditions")]
 pub struct Conditions {
     /// The first three machines each run a master, or only the first if there are fewer.
     pub shares_machines: bool,
@@ -21,6 +22,8 @@ pub struct Conditions {
     /// Two nodes hold the volume backups.
     #[serde(default)]
     pub backups_in_cluster: bool,
+    /// A provider keeps DNS records for the nodes.
+    pub has_entry_point: bool,
     /// The feature level at which the cluster is formed; `None` = the newest.
     pub first_level: Option<FeatureLevel>,
 }
@@ -59,6 +62,7 @@ impl Conditions {
             Self { shares_machines: false, ..self },
             Self { hostile_network: false, ..self },
             Self { backups_in_cluster: false, ..self },
+            Self { has_entry_point: false, ..self },
             Self { first_level: None, ..self },
         ];
         variants.into_iter().filter(move |variant| *variant != self)
@@ -71,6 +75,7 @@ impl fmt::Display for Conditions {
             (self.shares_machines, "masters on its machines"),
             (self.hostile_network, "a network that duplicates and reorders"),
             (self.backups_in_cluster, "backups on its nodes"),
+            (self.has_entry_point, "an entry point"),
         ];
         conditions.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, one)| write!(f, ", with {one}"))?;
         self.first_level.map_or(Ok(()), |level| write!(f, ", with masters of version {}", level.version()))
@@ -104,6 +109,7 @@ pub(super) fn add_to(story: &mut Story) {
         share_one_volume(story, &mut rng);
     }
     story.conditions.backups_in_cluster = story.seed.is_multiple_of(3);
+    story.conditions.has_entry_point = story.seed % 5 < 2;
     if rng.percent(35) {
         story.conditions.hostile_network = rng.percent(60);
         let faults = [

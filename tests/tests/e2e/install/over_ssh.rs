@@ -10,7 +10,7 @@ use skein_tests::{
 
 use super::setup::{build_package, fails, shows};
 
-const CREATE: &str = "skein cluster create root@a root@b root@c --package /mnt/skein.deb";
+pub(super) const CREATE: &str = "skein cluster create root@a root@b root@c --package /mnt/skein.deb";
 const LAPTOP: &str = r"
 mv /mnt/skein_*.deb /mnt/skein.deb
 ln -sf /opt/skein/skein /usr/local/bin/
@@ -28,17 +28,23 @@ DEBIAN_FRONTEND=noninteractive dpkg --install /mnt/sshd/*.deb
 install -D -m 600 /mnt/id_ed25519.pub .ssh/authorized_keys
 systemctl start ssh docker";
 
-/// Returns a laptop with the CLI, and the servers `a`, `b` and `c`, which have only Docker and `sshd`.
-pub async fn empty_servers(machines: &MachineSet) -> Result<(Machine, [Machine; 3])> {
-    build_package(machines, "deb")?;
-    let packages = machines.shared().join("sshd");
+/// Copies what `tests/setup.sh STEP` has downloaded to `/mnt/STEP` on all machines.
+pub fn share_packages(machines: &MachineSet, step: &str) -> Result<()> {
+    let packages = machines.shared().join(step);
     fs::create_dir(&packages)?;
-    for file in tools::unpacked("sshd", "sshd")?.read_dir()? {
+    for file in tools::unpacked(step, step)?.read_dir()? {
         let file = file?;
         if file.file_type()?.is_file() {
             fs::copy(file.path(), packages.join(file.file_name()))?;
         }
     }
+    Ok(())
+}
+
+/// Returns a laptop with the CLI, and the servers `a`, `b` and `c`, which have only Docker and `sshd`.
+pub async fn empty_servers(machines: &MachineSet) -> Result<(Machine, [Machine; 3])> {
+    build_package(machines, "deb")?;
+    share_packages(machines, "sshd")?;
     let laptop = machines.add_without_skein("laptop", 9).await?;
     laptop.run(LAPTOP).await?;
     let add = async |name, number| {
@@ -50,16 +56,17 @@ pub async fn empty_servers(machines: &MachineSet) -> Result<(Machine, [Machine; 
 
 /// Creates the cluster as the README does, which logs the laptop in.
 pub async fn create(laptop: &Machine) -> Result<()> {
-    succeeds(laptop, CREATE).await
+    succeeds(laptop, CREATE).await.map(drop)
 }
 
-async fn succeeds(laptop: &Machine, command: &str) -> Result<()> {
+/// Returns both streams of the output.
+pub(super) async fn succeeds(laptop: &Machine, command: &str) -> Result<String> {
     let output = laptop.output_within(Duration::from_mins(10), &format!("{command} 2>&1")).await?;
     let text = String::from_utf8_lossy(&output.stdout);
     println!("$ {command}\n{text}");
     ensure!(output.status.success(), "{command}: {text}");
     ensure!(!["skj_", "skl_", "skt_"].iter().any(|token| text.contains(token)), "a token is shown");
-    Ok(())
+    Ok(text.into_owned())
 }
 
 async fn has_three_machines(laptop: &Machine, master: &Machine) -> Result<()> {

@@ -75,6 +75,12 @@ Keys (skein cluster config shows their current values):
   acme.dns_only                          validate all hosts through the DNS provider
   console.host                           host name of the web console
   console.certificate                    secret containing its certificate and key, or auto
+  entry_point.provider                   moves DNS records or an address: see skein cluster entry-point
+  entry_point.names                      DNS names or floating addresses that it may change
+  entry_point.options                    KEY=VALUE,... for the provider
+  entry_point.secret                     secret that the provider receives
+  entry_point.ttl                        TTL of the records
+  entry_point.private                    publish the nodes' private addresses
   volume_backups.location                cluster, a shared directory, or s3://BUCKET/PREFIX
   volume_backups.schedule                when all data is backed up, or off
   volume_backups.password_secret         secret containing the backup password

@@ -3,23 +3,22 @@
 //! Invariant: the command keeps no state. Each run queries the machines first, so it finishes an interrupted run, and
 //! creates a cluster only if none of them belongs to one. Tokens appear in no command line.
 
+mod addresses;
 mod package;
+mod result;
 mod roles;
 mod ssh;
 
-use std::{path::PathBuf, time::Duration};
+use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
 
 use futures_util::future::join_all;
 use serde::{Deserialize, de::DeserializeOwned};
+use skein_common::cluster::entry_point::{NO_ADDRESS, PUBLIC_ADDRESS_LABEL, is_public};
+use skein_output::text::printable;
+use skein_proto::v1::Node;
 
-use self::{package::PackageFile, roles::MachineFacts, ssh::SshHost};
-use crate::{
-    api::ApiClient,
-    app::App,
-    command::access::login::{self, LoginArgs},
-    failure::Failure,
-    masters::FailoverClient,
-};
+use self::{package::PackageFile, result::MasterAccess, roles::MachineFacts, ssh::SshHost};
+use crate::{app::App, failure::Failure, host::public_address, ssh_tunnel};
 
 /// Prints nothing without Skein. The lock waits for an `init` or `join` that has outlived an interrupted run.
 const DESCRIBE: &str = r#"command -v skein >/dev/null && [ -d /etc/skein ] || exit 0
@@ -32,7 +31,9 @@ const TOKEN_LIFE: &str = "--valid-for=15m";
 /// Set up a cluster on machines that you can reach with ssh, and log in to it
 ///
 /// Installs the package, and runs skein init or skein join on each machine, as root or through sudo without a password.
-/// Each new machine becomes a node. The first three also become masters, or only the first if there are fewer.
+/// Each new machine becomes a node. The first three also become masters, or only the first if there are fewer. The
+/// cluster uses the machines' private network, if they have one. If this computer is outside it, skein connects through
+/// SSH.
 ///
 /// Repeat the command to finish an interrupted run. To add machines, list them together with a master. Machines that
 /// already belong to the cluster keep their version, and a master without a node stays one. Set ports, keys and jump
@@ -50,10 +51,10 @@ pub struct CreateArgs {
     /// Skein's .deb, .rpm or .tar.gz file [default: Skein is already installed]
     #[arg(long, value_name = "FILE")]
     package: Option<PathBuf>,
-    /// IP address or interface of the first machine; the others use the address that reaches it [default: detected]
+    /// IP address or interface of the first machine; the others use the address that reaches it [default: its private address]
     #[arg(long)]
     address: Option<String>,
-    /// Use each master's SSH hostname as its public address, for machines behind NAT, as on AWS or GCP
+    /// Also serve the API at each master's SSH hostname, on TCP port 7070, so that clients do not need SSH
     #[arg(long)]
     public: bool,
     /// Skein user to log in as; created as an admin if it does not exist
@@ -65,18 +66,24 @@ pub struct CreateArgs {
     /// Print this machine's roles; the command runs this on each machine
     #[arg(long, hide = true)]
     describe: bool,
+    /// With --describe, print only whether another machine responds at this address
+    #[arg(long, hide = true, requires = "describe")]
+    probe: Option<Ipv4Addr>,
 }
 
 /// # Errors
 /// When a step fails on a machine, or this computer cannot reach the cluster.
-pub async fn run(app: App, args: &CreateArgs) -> Result<(), Failure> {
-    if args.describe {
+pub async fn run(mut app: App, args: &CreateArgs) -> Result<(), Failure> {
+    if let Some(address) = args.probe {
+        return Ok(app.terminal.print_line(&addresses::responds(address).await.to_string())?);
+    } else if args.describe {
         return Ok(app
             .terminal
             .print_line(&serde_json::json!(MachineFacts::of_this_machine()?).to_string())?);
     }
     let package = args.package.as_deref().map(PackageFile::open).transpose()?;
-    let (terminal, timeout) = (&*app.terminal, app.api.masters.retry_timeout());
+    let terminal = std::rc::Rc::clone(&app.terminal);
+    let (terminal, timeout) = (&*terminal, app.api.masters.retry_timeout());
     let (mut hosts, mut found) = (Vec::new(), Vec::new());
     // One at a time, because ssh may prompt.
     for destination in &args.machines {
@@ -89,29 +96,103 @@ pub async fn run(app: App, args: &CreateArgs) -> Result<(), Failure> {
     let machines = join_all(installs).await.into_iter().collect::<Result<Vec<_>, _>>()?;
 
     let first = roles::first_master(&machines).map_err(Failure::Usage)?;
-    let master = RemoteMaster::init(&hosts[first], &machines[first], args, timeout).await?;
+    let address = match args.address.clone() {
+        None if !machines[first].is_master => choose_address(&hosts, &machines).await?,
+        given => given,
+    };
+    let flags = async |index: usize, is_master: bool| {
+        let mut flags = setup_flags(&hosts[index], &machines[index], is_master, args, timeout).await?;
+        flags.extend(address.iter().filter(|_| index == 0).map(|address| format!("--address={address}")));
+        Ok::<_, Failure>(flags)
+    };
+    let master = RemoteMaster::init(&hosts[first], &machines[first], &flags(first, true).await?).await?;
     let masters = master.skein("listing the masters", &["cluster", "status", "--output=name"]).await?;
     let roles = roles::masters(&machines, masters.lines());
     for (index, host) in hosts.iter().enumerate().filter(|(index, _)| *index != first) {
-        let flags = setup_flags(host, &machines[index], roles[index], args, timeout).await?;
-        master.admit(host, roles[index], &flags).await?;
+        master.admit(host, roles[index], &flags(index, roles[index]).await?).await?;
     }
-    let status = master.skein("checking the masters", &["cluster", "status", "--output=wide"]).await?;
-    let token = master.login_token(&args.user).await?;
-    let names: Vec<_> = machines.iter().map(|machine| machine.name.as_str()).collect();
-    app.report(&format!("the cluster is ready, and includes {}\n", names.join(", ")))?;
     terminal.note(&format!(
         "Keep a copy of {}:{}: restoring a backup requires it.",
         args.machines[first], machines[first].key_file
     ));
+    let status = master.skein("checking the masters", &["cluster", "status", "--output=wide"]).await?;
     for name in unreachable_masters(&status) {
         terminal.note(&format!(
             "The master {name} is unreachable. If it is lost, run skein cluster remove-master {name}, and repeat this \
              command."
         ));
     }
-    drop(hosts);
-    log_in(app, &LoginArgs { token }).await
+    Box::pin(finish(&mut app, args, &master, &Vec::from_iter(hosts.iter().zip(&machines)))).await
+}
+
+/// Returns the address of a new cluster's first machine. Changing it afterward would require `skein leave`.
+async fn choose_address(hosts: &[SshHost<'_>], machines: &[MachineFacts]) -> Result<Option<String>, Failure> {
+    let Some(address) = addresses::of_first(machines).map_err(Failure::Usage)? else { return Ok(None) };
+    let reached = hosts[0].addresses().await?;
+    if is_public(address.into()) {
+        hosts[0].progress("the machines share no private network, so the API listens on a public address");
+    } else if let Some(public) =
+        addresses::public_of(&machines[0], &reached).filter(|at| machines[0].addresses.contains(at))
+    {
+        // Servers in different regions each have a private network of their own.
+        for (host, _) in
+            hosts.iter().zip(machines).skip(1).filter(|(_, machine)| !machine.addresses.is_empty())
+        {
+            let probe = ["cluster", "create", "--describe", &format!("--probe={address}")];
+            if !parse::<bool>(host, &host.run("checking the private network", SKEIN, &probe).await?)? {
+                return Err(Failure::Failed(format!(
+                    "{host} cannot reach {} at its private address {address}\n\
+                     next: if they share no private network, repeat the command with --address {public}; otherwise \
+                     allow TCP 7070 and 7071 and UDP 7072 between them, and repeat it",
+                    hosts[0]
+                )));
+            }
+        }
+    }
+    Ok(Some(address.to_string()))
+}
+
+/// Logs in, says what each machine has become, and checks the result.
+async fn finish(
+    app: &mut App,
+    args: &CreateArgs,
+    master: &RemoteMaster<'_>,
+    machines: &[(&SshHost<'_>, &MachineFacts)],
+) -> Result<(), Failure> {
+    let members = master.members().await?;
+    let member = |machine: &MachineFacts| members.iter().find(|member| member.name == machine.master_name);
+    let mut masters = Vec::new();
+    for (host, Member { name, api_address }) in
+        machines.iter().filter_map(|(host, one)| Some((host, member(one)?)))
+    {
+        let public = if args.public { public_address::parse(&host.hostname().await?).ok() } else { None };
+        let tunnel = ssh_tunnel::address(&host.to_string(), api_address);
+        masters.push(MasterAccess { name: name.clone(), public, tunnel });
+    }
+    let api = result::log_in(app, master.login_token(&args.user).await?, &masters).await?;
+    let nodes = api.nodes().await?;
+    for (host, machine) in machines {
+        let node =
+            nodes.iter().find(|node| node.description.as_ref().is_some_and(|it| it.name == machine.name));
+        let role = match (member(machine), node) {
+            (Some(_), Some(_)) => "master and node",
+            (Some(_), None) => "master",
+            (None, _) => "node",
+        };
+        let address = node.and_then(|node| Some(&node.description.as_ref()?.address));
+        let address =
+            address.or(member(machine).map(|member| &member.api_address)).cloned().unwrap_or_default();
+        app.terminal.note(&format!("{host} is the {role} {} at {address}", machine.name));
+        if let Some(node) = node {
+            master.record_public_address(host, machine, node).await?;
+        }
+    }
+    app.terminal.note("checking the connections between the nodes");
+    let names: Vec<_> = machines.iter().map(|(_, machine)| machine.name.as_str()).collect();
+    result::check_network(&api, &names).await?;
+    app.report(&format!("the cluster is ready, and includes {}\n", names.join(", ")))?;
+    app.terminal.note("next: run skein compose up -d in your project");
+    Ok(())
 }
 
 /// Reads the table of `skein cluster status`, whose JSON form does not query the other masters.
@@ -123,7 +204,7 @@ pub(super) fn unreachable_masters(table: &str) -> impl Iterator<Item = &str> {
 }
 
 async fn describe(host: &SshHost<'_>) -> Result<Option<MachineFacts>, Failure> {
-    let output = host.run("checking the machine", DESCRIBE, &[], &[]).await?;
+    let output = host.run("checking the machine", DESCRIBE, &[]).await?;
     (!output.is_empty()).then(|| parse(host, &output)).transpose()
 }
 
@@ -189,22 +270,28 @@ struct CreatedTokenInfo {
     id: String,
 }
 
+/// The JSON form of `GetStatusResponse`.
+#[derive(Deserialize)]
+struct ClusterStatus {
+    members: Vec<Member>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Member {
+    name: String,
+    api_address: String,
+}
+
 impl<'a> RemoteMaster<'a> {
-    async fn init(
-        host: &'a SshHost<'a>,
-        machine: &MachineFacts,
-        args: &CreateArgs,
-        timeout: Duration,
-    ) -> Result<Self, Failure> {
+    async fn init(host: &'a SshHost<'a>, machine: &MachineFacts, flags: &[String]) -> Result<Self, Failure> {
         host.progress(if machine.is_master {
             "checking the existing master"
         } else {
             "creating the cluster"
         });
-        let mut flags = setup_flags(host, machine, true, args, timeout).await?;
-        flags.extend(args.address.iter().filter(|_| !machine.is_master).map(|at| format!("--address={at}")));
         let arguments: Vec<_> = ["init"].into_iter().chain(flags.iter().map(String::as_str)).collect();
-        host.run("skein init", SKEIN, &arguments, &[]).await?;
+        host.run("skein init", SKEIN, &arguments).await?;
         Ok(Self { host, socket: describe_installed(host).await?.socket })
     }
 
@@ -213,8 +300,43 @@ impl<'a> RemoteMaster<'a> {
         host.progress(&format!("joining as a {role}"));
         let (id, token) = self.token(&["cluster", "join-token", role]).await?;
         let flags: Vec<_> = flags.iter().map(String::as_str).collect();
-        host.run("skein join", JOIN, &flags, token.as_bytes()).await?;
+        host.run_with_input("skein join", JOIN, &flags, token.as_bytes()).await?;
         self.skein("revoking the join token", &["token", "rm", &id]).await.map(drop)
+    }
+
+    async fn members(&self) -> Result<Vec<Member>, Failure> {
+        let output = self.skein("listing the masters", &["cluster", "status", "--output=json"]).await?;
+        Ok(parse::<ClusterStatus>(self.host, &output)?.members)
+    }
+
+    /// The entry point needs it, and a node that uses a private network does not report it.
+    async fn record_public_address(
+        &self,
+        host: &SshHost<'_>,
+        machine: &MachineFacts,
+        node: &Node,
+    ) -> Result<(), Failure> {
+        let description = node.description.clone().unwrap_or_default();
+        let label = [&node.labels, &description.labels]
+            .into_iter()
+            .find_map(|labels| labels.get(PUBLIC_ADDRESS_LABEL));
+        let found = addresses::public_of(machine, &host.addresses().await?);
+        let Some(address) = found.filter(|_| !description.address.parse().is_ok_and(is_public)) else {
+            return Ok(());
+        };
+        if let Some(label) = label {
+            if label != NO_ADDRESS && !label.split(',').any(|one| one.trim() == address.to_string()) {
+                host.progress(&printable(&format!(
+                    "its public address is recorded as {label}; if it has changed, run skein node label {} \
+                     {PUBLIC_ADDRESS_LABEL}={address}",
+                    description.name
+                )));
+            }
+            return Ok(());
+        }
+        host.progress(&format!("recording its public address {address}"));
+        let label = format!("{PUBLIC_ADDRESS_LABEL}={address}");
+        self.skein("recording the public address", &["node", "label", &node.id, &label]).await.map(drop)
     }
 
     async fn login_token(&self, user: &str) -> Result<String, Failure> {
@@ -233,7 +355,7 @@ impl<'a> RemoteMaster<'a> {
     }
 
     async fn skein(&self, step: &str, arguments: &[&str]) -> Result<String, Failure> {
-        self.host.run(step, SKEIN, &[&["--master", &self.socket], arguments].concat(), &[]).await
+        self.host.run(step, SKEIN, &[&["--master", &self.socket], arguments].concat()).await
     }
 }
 
@@ -242,22 +364,5 @@ fn parse<T: DeserializeOwned>(host: &SshHost<'_>, output: &str) -> Result<T, Fai
         Failure::Failed(format!(
             "{host}: cannot parse the output of skein: {error}\nnext: use the same version here and there"
         ))
-    })
-}
-
-async fn log_in(mut app: App, login: &LoginArgs) -> Result<(), Failure> {
-    let (target, timeout) = (login.target()?, app.api.masters.retry_timeout());
-    let addresses = target.addresses.join(", ");
-    app.terminal.note(&format!("logging in at {addresses}"));
-    app.api = ApiClient::new(
-        FailoverClient::new(target.addresses, target.access, timeout, Box::new(|_| {})),
-        false,
-    );
-    login::run(&app, login).await.map_err(|failure| match failure {
-        Failure::Unreachable(_) => Failure::Failed(format!(
-            "the cluster is running, but this computer cannot reach {addresses}\n\
-             next: open that port or connect to that network, and repeat the command; behind NAT, add --public"
-        )),
-        other => other,
     })
 }

@@ -154,6 +154,9 @@ fn leader_status(members: &[MemberView]) -> Option<&GetStatusResponse> {
 async fn query_member(app: &App, member: &Member, asked: &GetStatusResponse) -> MemberView {
     let answer = if member.name == asked.name {
         Ok(asked.clone())
+    } else if app.api.masters.is_tunneled() {
+        let relayed = app.api.member_status(&member.name).await.map_err(|failure| failure.to_string());
+        relayed.and_then(|relayed| relayed.status.ok_or(relayed.problem)).map_err(MasterProblem::Other)
     } else {
         match fetch_member_status(app, &member.api_address).await {
             // Root on a master has no token for the others.

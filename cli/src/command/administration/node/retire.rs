@@ -57,6 +57,7 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
     let master = master_of(&node, &members);
     check(&node, master, &members)
         .map_err(|problem| Failure::Failed(format!("cannot retire {own}: {problem}")))?;
+    leaving::require_other_entry_node(app, own).await?;
     let request = DrainNodeRequest {
         node: node.id.clone(),
         move_data: true,
@@ -111,7 +112,7 @@ pub(super) async fn run(app: &App, args: RetireArgs) -> Result<(), Failure> {
     }
     app.report(&format!("{own} retired\n"))?;
     app.terminal.note(&format!(
-        "next: remove {own} from your DNS records, and shut it down or run skein leave --force on it"
+        "next: remove {own} from any DNS records that you maintain, and shut it down or run skein leave --force on it"
     ));
     Ok(())
 }

@@ -15,6 +15,8 @@ use crate::{app::App, completion, failure::Failure};
 
 const ENTRY_POINT: &str =
     "clients of a lost node's address need another entry point (docs/operate/entry-point.md)";
+const SINGLE_NODE: &str = "is unreachable, because it resolves only to this node";
+const FOLLOW_NODES: &str = "let it follow the nodes with skein cluster entry-point set";
 
 /// Show what the loss of each node would do to a stack
 ///
@@ -56,7 +58,9 @@ fn report(explained: &ExplainAvailabilityResponse) -> String {
             node.services.iter().map(|one| (one.service.clone(), one.message.clone(), one.remedies.clone()));
         let data =
             node.data.iter().map(|one| (one.source.clone(), one.message.clone(), one.remedies.clone()));
-        services.chain(data).collect::<Vec<_>>()
+        let hosts = node.unreachable_hosts.iter();
+        let hosts = hosts.map(|host| (host.clone(), SINGLE_NODE.to_owned(), vec![FOLLOW_NODES.to_owned()]));
+        hosts.chain(services).chain(data).collect::<Vec<_>>()
     };
     let mut sections = Vec::new();
     for node in &explained.nodes {
@@ -78,7 +82,7 @@ fn report(explained: &ExplainAvailabilityResponse) -> String {
         let omitted = text::count(explained.omitted_nodes as usize, "more node");
         sections.push(format!("{omitted} not shown; select one with --node\n"));
     }
-    sections.push(format!("Note that {ENTRY_POINT}.\n"));
+    sections.extend((!explained.has_entry_point).then(|| format!("Note that {ENTRY_POINT}.\n")));
     sections.join("\n")
 }
 
@@ -95,7 +99,7 @@ pub async fn summarize(app: &App, stack: &Stack) {
         lines.push(format!("for the causes and remedies, run skein explain availability {stack}"));
     } else if explained.nodes.iter().any(|node| !node.services.is_empty()) {
         lines.push(format!("{stack} keeps serving if any one node is lost"));
-        lines.push(ENTRY_POINT.to_owned());
+        lines.extend((!explained.has_entry_point).then(|| ENTRY_POINT.to_owned()));
     }
     for line in lines {
         app.terminal.note(&printable(&line));
@@ -103,7 +107,7 @@ pub async fn summarize(app: &App, stack: &Stack) {
 }
 
 fn summary(node: &NodeLossForecast) -> Vec<String> {
-    let mut parts = Vec::new();
+    let mut parts = Vec::from_iter(node.unreachable_hosts.iter().map(|host| format!("{host} {SINGLE_NODE}")));
     for (outcome, one, many) in [
         (ServiceOutcome::Waits, "waits for it", "wait for it"),
         (ServiceOutcome::LacksDependency, "lacks a dependency", "lack a dependency"),

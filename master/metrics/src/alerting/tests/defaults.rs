@@ -75,6 +75,7 @@ const FAULTS: &[Fault] = &[
     ("VolumeRestoreFailed", |w| w.force(r#"skein_service_restore_failed{service="web"}"#, 1.0)),
     ("CertificateExpiring", |w| w.force(r#"skein_certificate_expiry_timestamp_seconds{service="web"}"#, 1.7e9)),
     ("CertificateOverdue", |w| w.force(r#"skein_acme_certificate_overdue{host="shop.example"}"#, 1.0)),
+    ("EntryPointProviderFailing", |w| w.force("skein_entry_point_provider_failing", 1.0)),
     ("FiguresDropped", |w| w.series.dropped.samples += 1),
     ("AlertReceiverFailing", |w| w.alerts.receivers.entry("team".to_owned()).or_default().problem = Some(String::new())),
     ("AlertRuleBroken", |w| w.alerts.problems = [("Custom".to_owned(), String::new())].into()),

@@ -42,6 +42,7 @@ pub(in crate::apply) fn apply(
         MaintenanceCommand::Advance(progress) => {
             change(step, progress.node, |step, node| advance(step, node, progress));
         }
+        MaintenanceCommand::EntryPoint(report) => super::entry_point::record(step, report),
     }
     Ok(CommandOutcome::Done)
 }

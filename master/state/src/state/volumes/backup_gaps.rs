@@ -77,17 +77,21 @@ impl ClusterState {
         self.backup_holders().filter(move |node| is_stored && node.liveness != Liveness::Down)
     }
 
-    /// Whether this may be a rehearsal of a rebuild, whose original still saves volume backups under the same ID. Any
-    /// node that has returned from before the restore shows that it is not.
-    #[must_use]
-    pub fn may_share_backups(&self) -> bool {
-        let is_rebuild = self.recovery().is_some_and(|open| {
+    /// Whether the open recovery may be a rehearsal on other machines. Any node that has returned from before the
+    /// restore shows that it is not.
+    pub(crate) fn is_rebuild(&self) -> bool {
+        self.recovery().is_some_and(|open| {
             let is_new = |node: &Node| node.created_revision > open.since;
             self.nodes().all(|node| is_new(node) || node.liveness != Liveness::Ready)
                 && (open.has_lost_nodes || self.nodes().any(|node| is_new(node)))
-        });
+        })
+    }
+
+    /// Whether the original of a rebuilt cluster may still save volume backups under the same ID.
+    #[must_use]
+    pub fn may_share_backups(&self) -> bool {
         self.settings.may_share_backups
-            || (is_rebuild
+            || (self.is_rebuild()
                 && self.supports(Capability::BackupLineage)
                 && !self.settings.config.volume_backups.is_in_cluster()
                 && self.settings.config.volume_backups.location.is_some())

@@ -46,6 +46,7 @@ impl SimCluster {
         let scaling = || self.unconverged_scaling(now);
         nodes
             .or_else(|| self.unfinished_reboot())
+            .or_else(|| self.unconverged_entry_point())
             .or(balancers)
             .or_else(|| {
                 state.volume_tasks().active().next().map(|task| format!("a task is active: {task:?}"))

@@ -209,6 +209,10 @@ impl SimCluster {
                 let called = calls.into_iter().filter_map(|call| self.call_provider(master, epoch, call));
                 called.chain([Event::CallsFinished(provider.pool)]).collect()
             }
+            Effect::MoveEntryPoint(call) => {
+                let result = self.move_entry_point(master, epoch, &call);
+                vec![Event::EntryPointMoved(call, result)]
+            }
             Effect::Notify(notice) => vec![Event::Notified(notice, Ok(()))],
             Effect::PublishHeldNodes(_) | Effect::PublishPools(_) | Effect::PublishAlerts(_) => return,
         };

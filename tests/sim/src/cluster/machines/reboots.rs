@@ -90,11 +90,16 @@ impl SimCluster {
         node: usize,
         status: MachineStatus,
     ) -> Option<MachineOrders> {
+        let index = node;
         let (node, now, is_story) = (self.nodes[node].id, self.master_time(master), self.settings.story);
         let state = &self.leader(master, epoch).filter(|_| is_story)?.state;
         let known = state.node(node)?;
         let (orders, incarnation) = (state.machine_orders(known, now), known.incarnation);
-        if known.maintenance.machine != status {
+        let is_last = known.leaving_since().is_some()
+            && state.entry_nodes(&state.settings().config.entry_point).is_none();
+        let has_changed = known.maintenance.machine != status;
+        self.entry_point.were_last.extend(is_last.then_some(index));
+        if has_changed {
             self.propose_maintenance(master, epoch, MaintenanceCommand::Report { node, incarnation, status });
         }
         Some(orders)
@@ -121,6 +126,7 @@ impl SimCluster {
         self.coverage.check(Promise::OneRebootAtATime);
         self.coverage.check(Promise::NoMachineRebootsTwice);
         self.check_quorum_survives(node);
+        self.check_visitors_have_left(node);
         let other = self.machines().find(|other| self.nodes[*other].system.is_out);
         if let Some(other) = other {
             self.violate(Promise::OneRebootAtATime, format!("{} has not returned", self.nodes[other].name));

@@ -1,4 +1,4 @@
-# Installs the package on standard input. Arguments: its kind, and its size in bytes.
+# Installs the package on standard input, and Docker if it is missing. Arguments: the package's kind, and its size in bytes.
 
 work=$(mktemp -d /var/tmp/skein.XXXXXX)
 trap 'rm -rf "$work"' EXIT
@@ -7,19 +7,44 @@ cat >"skein.$1"
 # A lost connection looks like the end of the input.
 [ "$(wc -c <"skein.$1")" = "$2" ]
 
-# The output goes to a file, so that a lost connection does not kill the package manager.
-case "$1" in
-deb)
+# A new server runs apt by itself during its first minutes. Apt's own timeout covers only one of its locks.
+patiently() {
+    attempts=0
+    until LC_ALL=C "$@" >attempt 2>&1; do
+        attempts=$((attempts + 1))
+        if [ $attempts -gt 300 ] || ! grep -Eq 'Could not get lock|locked by' attempt; then
+            cat attempt
+            return 1
+        fi
+        [ $attempts != 1 ] || echo "waiting for another package manager to finish" >&3
+        sleep 2
+    done
+}
+
+has_docker() { PATH=$PATH:/usr/sbin command -v dockerd >/dev/null; }
+
+# Docker is named, because apt does not add the recommendations of a package that is already installed.
+apt_install() {
     export DEBIAN_FRONTEND=noninteractive
     # A new machine has no package lists, and a power loss leaves dpkg unfinished. Only the last result counts.
-    apt-get update
-    dpkg --configure --pending
-    apt-get install --yes --reinstall --no-remove --install-recommends \
-        -o DPkg::Lock::Timeout=600 -o DPkg::Options::=--force-confold ./skein.deb
-    ;;
+    patiently apt-get update
+    patiently dpkg --configure --pending
+    has_docker || for name in docker.io docker-buildx; do
+        if apt-cache show $name 2>/dev/null | grep -q ^Filename:; then set -- "$@" $name; fi
+    done
+    patiently apt-get install --yes --no-remove --install-recommends -o DPkg::Options::=--force-confold "$@"
+}
+
+# The output goes to a file, so that a lost connection does not kill the package manager.
+case "$1" in
+deb) apt_install --reinstall ./skein.deb ;;
 rpm) dnf install --assumeyes ./skein.rpm ;;
-tar.gz) tar -xzf skein.tar.gz && sh skein-*/install.sh ;;
-esac >log 2>&1 || {
+tar.gz)
+    # If this fails, the checks of the machine say what is missing.
+    if ! has_docker && command -v apt-get; then apt_install nftables; fi
+    tar -xzf skein.tar.gz && sh skein-*/install.sh
+    ;;
+esac 3>&2 >log 2>&1 || {
     tail -n 20 log >&2
     exit 1
 }

@@ -1,12 +1,12 @@
 //! Decides which machines become masters, from what they and the cluster already are.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     failure::Failure,
-    host::{setup::MachineArgs, unit::Installation},
+    host::{address, setup::MachineArgs, unit::Installation},
 };
 
 const MASTERS: usize = 3;
@@ -22,9 +22,15 @@ pub struct MachineFacts {
     /// Its name among the masters, which a manual setup may have chosen separately.
     pub master_name: String,
     /// Its master may not have been admitted yet.
-    is_joining: bool,
+    pub is_joining: bool,
     pub socket: String,
     pub key_file: String,
+    /// Empty before version 0.7.
+    #[serde(default)]
+    pub addresses: Vec<Ipv4Addr>,
+    /// The address in its settings.
+    #[serde(default)]
+    pub configured_address: Option<String>,
 }
 
 impl MachineFacts {
@@ -40,6 +46,8 @@ impl MachineFacts {
             is_joining: settings.get("join").is_some(),
             socket: host.master_socket(),
             key_file: host.master.data_dir().join("cluster.key").display().to_string(),
+            addresses: address::usable(),
+            configured_address: MachineArgs::default().address(&host),
         })
     }
 }

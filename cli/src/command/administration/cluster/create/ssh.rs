@@ -3,11 +3,16 @@
 //! Invariant: arguments reach a script as positional parameters, never as code. The user's own configuration decides
 //! about host keys and authentication.
 
-use std::{fmt, io, process::Stdio};
+use std::{
+    fmt, io,
+    net::{IpAddr, Ipv4Addr},
+    process::Stdio,
+};
 
 use tempfile::TempDir;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    io::{AsyncBufReadExt as _, AsyncRead, BufReader, copy_buf},
+    net::lookup_host,
     process::Command,
 };
 
@@ -19,6 +24,9 @@ const OPTIONS: [&str; 5] =
 const AS_ROOT: &str = r#"[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@""#;
 /// Separates a script's output from what the login shell prints.
 const START: &str = "skein-output-follows";
+const INPUT_BUFFER: usize = 256 << 10;
+/// The exit code of `ssh` itself, as opposed to that of the command.
+const NOT_CONNECTED: i32 = 255;
 
 pub struct SshHost<'a> {
     terminal: &'a Terminal,
@@ -45,13 +53,25 @@ impl<'a> SshHost<'a> {
         name.map(str::to_owned).ok_or_else(|| self.failure("ssh -G"))
     }
 
+    /// The IPv4 addresses of [`Self::hostname`]. Behind a jump host, it may have none here.
+    pub async fn addresses(&self) -> Result<Vec<Ipv4Addr>, Failure> {
+        let resolved = lookup_host((self.hostname().await?, 0)).await.into_iter().flatten();
+        Ok(resolved
+            .filter_map(|socket| if let IpAddr::V4(address) = socket.ip() { Some(address) } else { None })
+            .collect())
+    }
+
     /// Returns the script's standard output, and shows its standard error. `step` names it in a failure.
-    pub async fn run(
+    pub async fn run(&self, step: &str, script: &str, arguments: &[&str]) -> Result<String, Failure> {
+        self.run_with_input(step, script, arguments, &b""[..]).await
+    }
+
+    pub async fn run_with_input(
         &self,
         step: &str,
         script: &str,
         arguments: &[&str],
-        input: &[u8],
+        input: impl AsyncRead + Unpin,
     ) -> Result<String, Failure> {
         // On RHEL, sudo does not search the directory that the tarball uses.
         let script = format!("PATH=$PATH:/usr/local/bin; echo {START}; {script}");
@@ -62,7 +82,8 @@ impl<'a> SshHost<'a> {
         let mut child = ssh.spawn().map_err(|error| cannot_run(&error))?;
         let (mut stdin, stderr) =
             child.stdin.take().zip(child.stderr.take()).ok_or_else(|| self.failure(step))?;
-        let send = async move { stdin.write_all(input).await };
+        let send =
+            async move { copy_buf(&mut BufReader::with_capacity(INPUT_BUFFER, input), &mut stdin).await };
         let show = async {
             let mut lines = BufReader::new(stderr).split(b'\n');
             while let Ok(Some(line)) = lines.next_segment().await {
@@ -74,6 +95,10 @@ impl<'a> SshHost<'a> {
         match String::from_utf8_lossy(&output.stdout).split_once(START) {
             Some((_, text)) if output.status.success() && sent.is_ok() => Ok(text.trim().to_owned()),
             Some(_) => Err(self.failure(step)),
+            None if output.status.code() == Some(NOT_CONNECTED) => Err(Failure::Failed(format!(
+                "{self}: cannot connect\n\
+                 next: make ssh {self} work; set the port, key or jump host (ProxyJump) in ~/.ssh/config"
+            ))),
             None => Err(Failure::Failed(format!(
                 "{self}: cannot run commands as root\n\
                  next: check that ssh {self} logs you in as root, or as a user who can use sudo without a password"
