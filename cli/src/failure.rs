@@ -284,7 +284,8 @@ impl fmt::Display for Failure {
                 {
                     return write!(
                         f,
-                        "\nnext: check that ssh {destination} works, and run skein doctor there"
+                        "\nnext: check that ssh {destination} works; any account there will do, and none is needed once an \
+                         admin has run skein cluster create --public"
                     );
                 }
                 f.write_str("\nnext: specify the masters with --master HOST:PORT[,...] or SKEIN_MASTERS, or see skein \

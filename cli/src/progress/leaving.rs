@@ -21,12 +21,13 @@ async fn entry_point(app: &App, node: &str) -> Option<GetEntryPointResponse> {
     (is_entry_node && !status.config.as_ref()?.provider.is_empty()).then_some(status)
 }
 
+fn is_last(status: &GetEntryPointResponse, node: &str) -> bool {
+    !status.nodes.iter().any(|one| one.name != node && one.obstacle.is_empty())
+}
+
 /// The last entry node cannot be withdrawn, so the site would keep leading to it after its removal.
 pub async fn require_other_entry_node(app: &App, node: &str) -> Result<(), Failure> {
-    let is_last = |status: GetEntryPointResponse| {
-        !status.nodes.iter().any(|one| one.name != node && one.obstacle.is_empty())
-    };
-    if entry_point(app, node).await.is_some_and(is_last) {
+    if entry_point(app, node).await.is_some_and(|status| is_last(&status, node)) {
         return Err(Failure::Failed(format!(
             "{node} is the only ready node that the entry point can lead to\n\
              next: run skein node label OTHER {PUBLIC_ADDRESS_LABEL}=ADDRESS, or skein cluster entry-point off"
@@ -36,24 +37,33 @@ pub async fn require_other_entry_node(app: &App, node: &str) -> Result<(), Failu
 }
 
 pub async fn wait(app: &App, node: &str, limit: Duration) -> Result<(), Failure> {
-    let ttl = entry_point(app, node).await.and_then(|status| Duration::try_from(status.config?.ttl?).ok());
+    let mut status = entry_point(app, node).await;
+    if status.take_if(|status| is_last(status, node)).is_some() {
+        app.terminal.print_stderr(&format!(
+            "warning: visitors still go to {node}, because no other entry node is ready"
+        ));
+    }
+    let ttl = status.and_then(|status| Duration::try_from(status.config?.ttl?).ok());
     let poller = Poller::start(POLL_EVERY, limit.saturating_add(ttl.unwrap_or_default()));
-    let cause = ttl.map(|ttl| format!(", after the entry point's TTL of {}", exact_duration(ttl)));
-    app.terminal.note(&format!("waiting for {node} to leave traffic{}", cause.unwrap_or_default()));
+    let delay = ttl.map(|ttl| format!(", after the entry point's TTL of {}", exact_duration(ttl)));
+    app.terminal.note(&format!("waiting for {node} to leave traffic{}", delay.unwrap_or_default()));
+    let mut is_failing = false;
     while app.api.node(node).await?.maintenance.is_some_and(|status| status.leaving && !status.has_left) {
+        if ttl.is_some()
+            && let Some(GetEntryPointResponse { problem, .. }) = entry_point(app, node).await
+            && !std::mem::replace(&mut is_failing, !problem.is_empty())
+            && is_failing
+        {
+            app.terminal.print_stderr(&printable(&format!(
+                "waiting for the entry point's provider, which fails: {problem}"
+            )));
+        }
         if !poller.again().await {
-            let problem =
-                entry_point(app, node).await.map(|status| status.problem).filter(|text| !text.is_empty());
-            let (cause, fix) = problem.map_or_else(Default::default, |problem| {
-                (
-                    format!(": the entry point's provider fails: {}", printable(&problem)),
-                    "fix the provider and ",
-                )
-            });
+            let fix = if is_failing { "fix the provider and " } else { "" };
             return Err(Failure::NotConverged(vec![UnmetGoal {
                 name: node.to_owned(),
                 obstacle: UnmetGoalReason::TimedOut,
-                message: format!("{node} is still leaving traffic, and has not been drained{cause}"),
+                message: format!("{node} is still leaving traffic, and has not been drained"),
                 next: format!("{fix}repeat the command, or run skein node activate {node}"),
             }]));
         }

@@ -77,9 +77,14 @@ async fn run_executable(
 ) -> Result<(), ProviderError> {
     let Publication { config, addresses, secret, .. } = publication;
     let folder = context.folder.as_ref().filter(|folder| folder.join(program).exists()).ok_or_else(|| {
-        ProviderError::Refused(format!(
-            "{program} is neither rfc2136, cloudflare or hetzner, nor a file in this master's --provider-dir"
-        ))
+        let own = context.folder.as_ref().map_or_else(
+            || {
+                "to use your own, set provider-dir in /etc/skein/master.toml, and restart skein-master"
+                    .to_owned()
+            },
+            |folder| format!("{} does not exist", folder.join(program).display()),
+        );
+        ProviderError::Refused(format!("{program} is not rfc2136, cloudflare or hetzner; {own}"))
     })?;
     let (ttl, addresses) = (config.ttl().as_secs(), Vec::from_iter(addresses.iter().map(IpAddr::to_string)));
     let input = json!({

@@ -127,7 +127,14 @@ fn addresses(app: &App, created: &CreateTokenResponse) -> String {
     let own = app.api.masters.addresses().iter().filter(|address| !is_socket(address));
     // Another user's computer is outside the cluster's network too, unlike a machine that joins.
     let is_join = created.token.parse().is_ok_and(|token: TokenText| token.purpose == TokenPurpose::Join);
-    let known = if created.api_addresses.is_empty() || app.api.masters.is_tunneled() && !is_join {
+    let needs_ssh = app.api.masters.is_tunneled() && !is_join;
+    if needs_ssh {
+        app.terminal.note(
+            "The API is private, so this token also needs SSH access to a master's machine. Any account there will do: \
+             replace the one in the addresses. To need none, repeat skein cluster create with --public.",
+        );
+    }
+    let known = if created.api_addresses.is_empty() || needs_ssh {
         own.cloned().collect()
     } else {
         created.api_addresses.clone()

@@ -25,12 +25,16 @@ pub(super) fn status(state: &ClusterState) -> v1::GetEntryPointResponse {
     let (config, status) = (state.settings().config.effective().entry_point, &state.settings().entry_point);
     let describe = |node: &Node| {
         let addresses: Vec<_> = config.addresses_of(node).iter().map(ToString::to_string).collect();
-        let obstacle = addresses.is_empty().then_some("no public address").or(entry_obstacle(node));
+        let obstacle = match node.label(PUBLIC_ADDRESS_LABEL) {
+            _ if !addresses.is_empty() => entry_obstacle(node).unwrap_or_default().to_owned(),
+            Some(label) => format!("{PUBLIC_ADDRESS_LABEL}={label} gives no usable address"),
+            None => "no public address".to_owned(),
+        };
         v1::EntryNode {
             name: node.description.name.clone(),
             addresses,
             is_published: status.published.contains_key(&node.id),
-            obstacle: obstacle.unwrap_or_default().to_owned(),
+            obstacle,
         }
     };
     let mut nodes: Vec<_> = state.nodes().map(|node| describe(node)).collect();

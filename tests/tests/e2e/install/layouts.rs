@@ -133,6 +133,7 @@ pub async fn servers_behind_a_jump_host_are_used_through_it() -> Result<()> {
     laptop.run("printf 'Host a b\\nProxyJump root@c\\n' >>.ssh/config").await?;
     succeeds(laptop, CREATE_TWO).await?;
     shows(laptop, "echo ready=$(skein node ls | grep -c ' ready ')", "ready=2").await?;
+    shows(laptop, "skein user add ben --role viewer", "also needs SSH access").await?;
     laptop.run("head -c 400000 /dev/urandom | skein secret set large -").await?;
     laptop.run("mv .ssh/id_ed25519 key; printf 'Host *\\nBatchMode yes\\n' >>.ssh/config").await?;
     fails(laptop, "skein node ls", "Permission denied").await?;

@@ -170,6 +170,11 @@ pub async fn visitors_follow_the_nodes_through_losses_and_reboots() -> Result<()
     }
     name_server.run("systemctl stop named-test").await?;
     shows(&servers[0], "skein doctor", "the provider of shop.example fails").await?;
+    fails(&servers[0], "skein node drain b --traffic --wait-timeout 2s", "provider, which fails").await?;
+    servers[0].run("skein node label c io.skein.public-address=none").await?;
+    shows(&servers[0], "skein cluster entry-point status", "=none gives no usable address").await?;
+    fails(&servers[0], "skein node retire a --dry-run", "the only ready node").await?;
+    shows(&servers[0], "skein node drain a --traffic --wait-timeout 1s", "visitors still go to a").await?;
     machines.passed();
     Ok(())
 }

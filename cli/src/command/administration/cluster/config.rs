@@ -75,7 +75,7 @@ Keys (skein cluster config shows their current values):
   acme.dns_only                          validate all hosts through the DNS provider
   console.host                           host name of the web console
   console.certificate                    secret containing its certificate and key, or auto
-  entry_point.provider                   moves DNS records or an address: see skein cluster entry-point
+  entry_point.provider                   moves DNS records or an address to the ready nodes
   entry_point.names                      DNS names or floating addresses that it may change
   entry_point.options                    KEY=VALUE,... for the provider
   entry_point.secret                     secret that the provider receives

@@ -78,12 +78,22 @@ pub async fn run(app: &App, command: EntryPointCommand) -> Result<(), Failure> {
         EntryPointCommand::Set(args) => set(app, args).await,
         EntryPointCommand::Status => status(app).await,
         EntryPointCommand::Test => {
+            if app.api.entry_point().await?.config.is_none_or(|config| config.provider.is_empty()) {
+                return Err(Failure::Failed(
+                    "no provider is set\nnext: skein cluster entry-point set --help".to_owned(),
+                ));
+            }
             let (_, failed) = test_masters(app, TestEntryPointRequest::default()).await?;
             require_all(&failed)?;
             app.report("the provider works on every master\n")
         }
         EntryPointCommand::Off => {
+            let secret = app.api.entry_point().await?.config.unwrap_or_default().secret;
             store(app, EntryPointConfig::default()).await?;
+            if !secret.is_empty() {
+                app.terminal
+                    .note(&format!("the provider's secret stays until you run skein secret rm {secret}"));
+            }
             app.report(
                 "the entry point no longer follows the nodes; its records or addresses stay as they are\n",
             )
@@ -124,10 +134,12 @@ async fn set(app: &App, args: SetArgs) -> Result<(), Failure> {
     };
     let (passed, failed) = test_masters(app, request).await?;
     if passed == 0 {
-        return Err(Failure::Failed(
-            "the provider failed, so the settings stay as they were; names without an error may already lead to the nodes\nnext: fix the cause shown above, and repeat this command"
-                .to_owned(),
-        ));
+        let others =
+            if config.names.len() > 1 { ", but some names may already lead to the nodes" } else { "" };
+        return Err(Failure::Failed(format!(
+            "the provider failed, so the settings stay as they were{others}\n\
+             next: fix the cause shown above, and repeat this command"
+        )));
     }
     if let Some(content) = content {
         app.api.set_secret(&config.secret, BTreeMap::new(), content, false).await?;
