@@ -31,6 +31,9 @@ const DISK_OPTIONS: &str = "--fencing=resource-and-stonith --on-io-error=detach 
 const NET_OPTIONS: &str = "--protocol=C --ping-int=1 --ping-timeout=30 --connect-int=2 --verify-alg=md5";
 /// DRBD starts no handler on a primary whose disk has failed. If that one loses its peer, its writes must also wait.
 const RESOURCE_OPTIONS: &str = "--on-no-data-accessible=suspend-io";
+/// DRBD never completes an empty flush that is in progress when it freezes, and its next handshake then deadlocks. So
+/// the file system sends no flushes, and every write to the data file is synchronous instead.
+const MOUNT_OPTIONS: &str = "errors=remount-ro,barrier=0";
 
 /// Checks the module's version, and makes this binary its handler.
 pub fn claim_module() -> io::Result<()> {
@@ -188,7 +191,11 @@ impl Host for LinuxHost {
                 self.stage_metadata(false)?;
                 files::commit_file(&self.durable(".new/metadata"), &self.durable("/metadata"))
             }
-            Step::BindLoops => backing_files.iter().try_for_each(|file| loops::bind(&self.tools, file)),
+            Step::BindLoops => {
+                // See `MOUNT_OPTIONS`. At every attachment, because a copy of the file does not have the attribute.
+                self.tools.run(&format!("chattr +S {}", self.durable("/data")))?;
+                backing_files.iter().try_for_each(|file| loops::bind(&self.tools, file))
+            }
             Step::UnbindLoops => backing_files.iter().try_for_each(|file| loops::unbind(&self.tools, file)),
             Step::AddDevice => {
                 self.drbdsetup(&format!("new-resource {resource} {RESOURCE_OPTIONS}"))?;
@@ -214,7 +221,7 @@ impl Host for LinuxHost {
             Step::Promote => self.drbdsetup(&format!("primary {minor}")),
             Step::Demote => self.drbdsetup(&format!("secondary {minor}")),
             Step::Mount => {
-                self.change_mount(true, &format!("mount -t ext4 -o errors=remount-ro /dev/drbd{minor}"))
+                self.change_mount(true, &format!("mount -t ext4 -o {MOUNT_OPTIONS} /dev/drbd{minor}"))
             }
             Step::Unmount => self.change_mount(false, "umount"),
             Step::UnmountLazily => self.change_mount(false, "umount -l"),

@@ -32,6 +32,8 @@ pub enum Fault {
     KilledHandler,
     /// The link is cut, and every start of the handler fails.
     FailingHandler,
+    /// The connection drops without a quorum, while the primary's disk is busy with a flush.
+    FrozenFlush,
     /// The link is cut and the primary declared down, while commands time out. They are committed later.
     LateCommands,
     KilledHelper(Role),
@@ -51,10 +53,10 @@ use Role::*;
 
 /// Any combination of these must be survived.
 #[rustfmt::skip]
-const OVERLAPPING: [Fault; 18] = [
+const OVERLAPPING: [Fault; 19] = [
     PowerLoss(Primary), PowerLoss(Standby), Isolation(Primary), Isolation(Standby), Pause(Primary), Pause(Standby),
     Mute(Primary), Mute(Standby), LinkCut, Blackout, FalseVerdict, KilledHandler, LateCommands, KilledHelper(Primary),
-    KilledHelper(Standby), Handover, ClusterRestore, FailingHandler,
+    KilledHelper(Standby), Handover, ClusterRestore, FailingHandler, FrozenFlush,
 ];
 /// These damage a disk, so a second fault could destroy the other copy.
 const DESTRUCTIVE: [Fault; 5] = [DiskError(Primary), DiskError(Standby), Rollback, FarRollback, FullDisks];
@@ -135,6 +137,7 @@ fn inject(lab: &mut Lab, fault: Fault) -> Outcome {
         FalseVerdict => accuse(primary),
         KilledHandler => kill_handler(lab)?,
         FailingHandler => break_handler(lab)?,
+        FrozenFlush => freeze_during_flush(lab)?,
         LateCommands => {
             shared.masters.lock().delayed.get_or_insert_default();
             cut_link(lab);
@@ -199,6 +202,21 @@ fn break_handler(lab: &Lab) -> Outcome {
     cut_link(lab);
     wait_until("the helper's thaw", || thaws() > before)?;
     lab.run(primary, &format!("printf /rig/skein-storage >{HANDLER_PARAMETER}")).map(drop)
+}
+
+fn freeze_during_flush(lab: &Lab) -> Outcome {
+    lab.settle()?;
+    let (primary, mount) = (lab.primary(), skein_storage::spec::mount_point("db"));
+    let set_flush_ms = |delay| std::mem::replace(&mut lab.shared.nodes[primary].disk.lock().flush_ms, delay);
+    let usual = set_flush_ms(1500);
+    lab.shared.masters.lock().is_unreachable = [true; 2];
+    let flush = format!("dd if=/dev/null of={}/log conv=notrunc,fsync >/dev/null 2>&1", mount.display());
+    let ends = format!("ipv4:198.51.100.1{primary}:7800 ipv4:198.51.100.1{}:7800", 1 - primary);
+    lab.run(primary, &format!("{flush} & sleep 0.3; drbdsetup-84 disconnect {ends} --force"))?;
+    set_flush_ms(usual);
+    let_run(3000);
+    lab.shared.masters.lock().is_unreachable = [false; 2];
+    Ok(())
 }
 
 fn roll_back(lab: &mut Lab, standby: usize, resynchronizations: usize) -> Outcome {
