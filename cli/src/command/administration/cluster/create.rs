@@ -51,7 +51,7 @@ pub struct CreateArgs {
     /// Skein's .deb, .rpm or .tar.gz file [default: Skein is already installed]
     #[arg(long, value_name = "FILE")]
     package: Option<PathBuf>,
-    /// IP address or interface of the first machine; the others use the address that reaches it [default: its private address]
+    /// IP address or interface of the first machine; the others use the address that reaches it [default: detected]
     #[arg(long)]
     address: Option<String>,
     /// Also serve the API at each master's SSH hostname, on TCP port 7070, so that clients do not need SSH
