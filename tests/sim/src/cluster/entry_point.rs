@@ -11,7 +11,8 @@ use skein_master_leader::{effect::EntryPointCall, epoch::LeaderEpoch};
 use super::SimCluster;
 use crate::promise::Promise;
 
-const TTL: u64 = 5_000;
+/// Longer than the delay with which a node leaves traffic, which would otherwise hide a missing wait.
+const TTL: u64 = 30_000;
 
 #[derive(Debug, Default)]
 pub struct SimEntryPoint {
