@@ -87,7 +87,8 @@ pub fn run_round(lab: &mut Lab, faults: &[Fault]) -> Outcome {
         println!("  {fault:?}, with node {} as the primary", lab.primary());
         inject(lab, *fault)?;
         lab.shared.is_bursting.store(false, Relaxed);
-        let_run(lab.random.below(5000));
+        // DRBD notices a silent peer after four seconds, so most faults must last longer than that.
+        let_run(lab.random.below(12_000));
     }
     // A single fault must not stop the writes until it is repaired, unless it takes away two of the three votes.
     if matches!(faults, [fault] if ![Blackout, LateCommands].contains(fault)) {
