@@ -4,6 +4,7 @@
 //! need a real Docker daemon.
 
 use std::{
+    process::{Command, Stdio},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -636,4 +637,27 @@ async fn an_oom_event_after_the_exit_still_counts() {
             assert!(is_right, "{look} look: {status:?}");
         }
     }
+}
+
+/// The engine confirms the start of a command first, and reports it as running only later.
+#[tokio::test]
+async fn a_command_that_is_abandoned_before_it_runs_is_terminated() {
+    let child = Command::new("cat").stdin(Stdio::piped()).spawn().expect("a process");
+    let (child, is_first) = (Arc::new(Mutex::new(child)), AtomicBool::new(true));
+    let process = child.clone();
+    let daemon = healthy_but(move |_| {
+        let mut process = process.lock().expect("not poisoned");
+        let (running, code, pid) = match process.try_wait().expect("its state") {
+            _ if is_first.swap(false, Ordering::Relaxed) => (false, None, 0),
+            None => (true, None, process.id()),
+            Some(_) => (false, Some(129), process.id()),
+        };
+        // Every line of /proc/PID/cgroup contains a slash.
+        json(
+            &serde_json::json!({ "Running": running, "ExitCode": code, "Pid": pid, "ContainerID": "/" })
+                .to_string(),
+        )
+    });
+    daemon.runtime().end_exec(ID).await.expect("ended");
+    assert!(child.lock().expect("not poisoned").try_wait().expect("its state").is_some(), "it still runs");
 }

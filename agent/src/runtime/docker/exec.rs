@@ -248,6 +248,11 @@ pub(super) async fn exit(connection: &EngineConnection, exec: &str) -> Result<i3
 
 /// Terminates the command, as far as its processes are visible to the agent.
 pub(super) async fn end(connection: &EngineConnection, exec: &str) -> Result<(), RuntimeError> {
+    // The engine confirms a start before it has begun, and reports the command as not running until then.
+    let deadline = Instant::now() + connection.limits.start;
+    while inspect(connection, exec).await?.awaits_process() && Instant::now() < deadline {
+        time::sleep(EXIT_POLL).await;
+    }
     for signal in [Signal::HUP, Signal::KILL] {
         let (mut sent, deadline) = (false, Instant::now() + GRACE);
         while Instant::now() < deadline {
@@ -255,8 +260,7 @@ pub(super) async fn end(connection: &EngineConnection, exec: &str) -> Result<(),
             if !seen.running {
                 return Ok(());
             }
-            // The engine reports no pid just after the start and just before the exit.
-            sent = sent || seen.pid > 0 && send(&seen, signal)?;
+            sent = sent || send(&seen, signal)?;
             time::sleep(EXIT_POLL).await;
         }
     }
@@ -290,6 +294,12 @@ struct ExecState {
     code: Option<i32>,
     pid: i32,
     container: String,
+}
+
+impl ExecState {
+    fn awaits_process(&self) -> bool {
+        self.pid == 0 && self.code.is_none()
+    }
 }
 
 async fn inspect(connection: &EngineConnection, exec: &str) -> Result<ExecState, RuntimeError> {
