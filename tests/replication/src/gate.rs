@@ -7,7 +7,7 @@ use std::process::{Child, Command};
 use std::{env, io};
 
 use crate::clock::pause;
-use crate::results::{self, PASSED, Run};
+use crate::results::{self, ENGINE, PASSED, Run};
 use crate::{FAULTS_PER_SEED, PRESSURE_PER_SEED, kernel};
 
 /// A kind of run, and a seed.
@@ -21,7 +21,7 @@ const NEEDS: [(&str, &str, u64, u64); 2] = [
 
 /// Runs up to `width` seeds at once, until the gate is complete or one of them does not pass.
 pub fn complete(target: &Path, width: u64) -> io::Result<bool> {
-    let (engine, logs) = (results::engine()?, target.join("replication"));
+    let logs = target.join("replication");
     fs::create_dir_all(&logs)?;
     let log = |(kind, seed): Job| logs.join(format!("{kind}-{seed}.log"));
     let (mut running, mut is_stopping) = (BTreeMap::<Job, Child>::new(), false);
@@ -32,7 +32,7 @@ pub fn complete(target: &Path, width: u64) -> io::Result<bool> {
             println!("{} {}", if status.success() { "passed:" } else { "NOT PASSED:" }, log(*job).display());
             false
         });
-        let runs = results::read(&engine);
+        let runs = results::read();
         let failure = first_failure(&runs);
         let next = next_job(&runs, &Vec::from_iter(running.keys().copied()));
         match next.filter(|_| !is_stopping && failure.is_none()) {
@@ -44,9 +44,9 @@ pub fn complete(target: &Path, width: u64) -> io::Result<bool> {
             }
             None if running.is_empty() => {
                 match (failure, next) {
-                    (Some(run), _) => println!("engine {engine}, {} {}: {}", run.kind, run.seed, run.verdict),
+                    (Some(run), _) => println!("engine {ENGINE}, {} {}: {}", run.kind, run.seed, run.verdict),
                     (None, Some(_)) => println!("a run was inconclusive; repeat the command to continue"),
-                    (None, None) => println!("engine {engine} has passed the gate"),
+                    (None, None) => println!("engine {ENGINE} has passed the gate"),
                 }
                 return Ok(failure.is_none() && next.is_none());
             }

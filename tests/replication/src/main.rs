@@ -16,6 +16,7 @@ mod pressure;
 mod qemu;
 mod random;
 mod results;
+mod sabotage;
 mod switch;
 mod verdict;
 
@@ -24,18 +25,18 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
-use crate::faults::{Fault, Role};
 use crate::images::Setup;
 use crate::lab::{Lab, count_in_logs};
 use crate::random::Random;
 use crate::results::Run;
+use crate::sabotage::Safeguard;
 use crate::verdict::{Failure, Outcome};
 
 const USAGE: &str =
     "usage: replication-rig gate [AT_ONCE] | faults SEED | pressure SEED | sabotage SEED | benchmark SEED";
 const KERNELS: [&str; 2] = ["6.1", "6.12"];
 const FAULTS_PER_SEED: usize = 20;
-const PRESSURE_PER_SEED: Duration = Duration::from_secs(300);
+const PRESSURE_PER_SEED: Duration = Duration::from_mins(15);
 
 fn main() -> io::Result<ExitCode> {
     let arguments: Vec<String> = env::args().skip(1).collect();
@@ -64,7 +65,6 @@ fn run(target: &Path, kind: &str, seed: u64) -> io::Result<bool> {
     fs::create_dir_all(&directory)?;
     env::set_current_dir(&directory)?;
     println!("{kind} {seed} on Linux {}; the guests' logs are in {}", kernel(seed), directory.display());
-    let engine = results::engine()?;
     let setup = Setup {
         target: target.to_owned(),
         kernel: kernel(seed),
@@ -74,7 +74,7 @@ fn run(target: &Path, kind: &str, seed: u64) -> io::Result<bool> {
             _ => 16,
         },
         is_benchmark: kind == "benchmark",
-        kills_writers: kind != "sabotage" || seed % 4 < 2,
+        kills_writers: kind != "sabotage" || Safeguard::of(seed) != Safeguard::Rule4,
     };
     let start = Instant::now();
     let outcome = Lab::start(setup, seed).and_then(|mut lab| {
@@ -82,7 +82,7 @@ fn run(target: &Path, kind: &str, seed: u64) -> io::Result<bool> {
             "faults" => inject_faults(&mut lab, seed),
             "pressure" => pressure::run(&lab, PRESSURE_PER_SEED),
             "benchmark" => benchmark::run(&lab),
-            _ => sabotage(&mut lab),
+            _ => sabotage::run(&mut lab, Safeguard::of(seed)),
         };
         let figures = figures.inspect_err(|_| dump_state(&lab))?;
         Ok(format!("{figures} writes={}", lab.shared.ledger.lock().acknowledged.len()))
@@ -94,7 +94,7 @@ fn run(target: &Path, kind: &str, seed: u64) -> io::Result<bool> {
     let figures =
         format!("wall_seconds={} {}", start.elapsed().as_secs(), outcome.as_deref().unwrap_or_default());
     let (kind, kernel, figures) = (kind.to_owned(), kernel(seed).to_owned(), figures.trim_end().to_owned());
-    Run { kind, kernel, seed, engine, verdict, figures }.append()?;
+    Run { kind, kernel, seed, engine: results::ENGINE.to_owned(), verdict, figures }.append()?;
     Ok(outcome.is_ok())
 }
 
@@ -111,25 +111,6 @@ fn inject_faults(lab: &mut Lab, seed: u64) -> Outcome<String> {
         "faults={} role_changes={role_changes} verifications_with_differences={repairs}",
         injected.len()
     ))
-}
-
-/// Disables rule 1 (seeds 0 and 1) or rule 4 (seeds 2 and 3), and passes only if the audit finds lost writes.
-fn sabotage(lab: &mut Lab) -> Outcome<String> {
-    let rule = if lab.setup.kills_writers { 1 } else { 4 };
-    lab.shared.masters.lock().is_gate_open = rule == 1;
-    // The old primary may have had no write in flight.
-    for _ in 0..3 {
-        match faults::run_round(lab, &[Fault::Isolation(Role::Primary)]) {
-            Err(Failure::Violation(reason)) if reason.contains("are lost") => {
-                return Ok(format!(
-                    "without_rule={rule} lost={}",
-                    reason.split(' ').next().unwrap_or_default()
-                ));
-            }
-            result => result?,
-        }
-    }
-    Err(Failure::Violation(format!("the rig noticed nothing without rule {rule}")))
 }
 
 /// Writes DRBD's state and the stacks of blocked tasks to the guests' logs.

@@ -12,8 +12,10 @@ pub const SIZE_MIB: u64 = 96;
 const AVAILABLE_MIB: u64 = 20;
 /// Slower than the writers, so that dirty pages pile up in front of the loop device.
 const DISK_BYTES_PER_MS: u64 = 3 << 10;
+const PASS_MIB: u64 = 48;
 
-/// Returns the figures of the run. `duration` excludes the time that the guests wait for a CPU.
+/// Returns the figures of the run. `duration` excludes the time that the guests wait for a CPU, and passes in which
+/// the copies did not stay synced.
 pub fn run(lab: &Lab, duration: Duration) -> Outcome<String> {
     let hog = format!(
         "mkdir /hog && mount -t ramfs hog /hog && \
@@ -21,39 +23,68 @@ pub fn run(lab: &Lab, duration: Duration) -> Outcome<String> {
     );
     (0..2).try_for_each(|n| lab.run(n, &hog).map(drop))?;
     lab.shared.nodes.iter().for_each(|node| node.disk.lock().bytes_per_ms = DISK_BYTES_PER_MS);
-    let volume = skein_storage::spec::mount_point("db");
-    // Each pass has its own content, so that a block that misses the standby shows in the comparison.
-    let fill = |directory: &str, pass: u64| {
-        format!("yes {pass:01000} | dd of={directory}/bulk bs=64k count=768 iflag=fullblock")
-    };
-    let (mut clock, mut passes) = (GuestClock::start(), 0);
-    while clock.elapsed() < duration {
-        passes += 1;
-        // The file system that holds the copy also has dirty pages, on both nodes.
-        let mut scripts = [
-            lab.spawn(lab.primary(), &fill(&volume.display().to_string(), passes)),
-            lab.spawn(0, &fill("/var/lib/skein-storage", passes)),
-            lab.spawn(1, &fill("/var/lib/skein-storage", passes)),
-        ];
-        for script in &mut scripts {
-            wait_for("a bulk write", || {
-                clock.elapsed();
-                script()
-            })?;
+    let scanned_before = on_both(lab, "pgscan_kswapd")?;
+    let (mut mirrored, mut passes, mut interrupted) = (Duration::ZERO, 0, 0);
+    while mirrored < duration {
+        let epoch = lab.wait_until_protected()?;
+        let time = write_pass(lab, passes + interrupted)?;
+        if lab.shared.masters.lock().protected_epoch() == Some(epoch) {
+            (mirrored, passes) = (mirrored + time, passes + 1);
+        } else {
+            interrupted += 1;
+        }
+        println!("{passes} mirrored passes took {mirrored:.0?}; {interrupted} were interrupted");
+        if interrupted > passes + 2 {
+            return Err(Failure::Violation("the copies do not stay synced under pressure".to_owned()));
         }
     }
-    let seconds = clock.elapsed().as_secs();
-    let counter = |n, name| lab.run(n, &format!("awk '/^{name} / {{printf $2}}' /proc/vmstat"));
-    let scans = [counter(0, "pgscan_kswapd")?, counter(1, "pgscan_kswapd")?];
-    if scans.iter().any(|pages| pages == "0") {
-        return Err(Failure::Inconclusive("a guest never reclaimed memory".to_owned()));
+    let scanned = on_both(lab, "pgscan_kswapd")?;
+    // A page has 4 KiB. Reclaim must have gone through at least half of what was written.
+    if (0..2).any(|n| scanned[n] - scanned_before[n] < passes * PASS_MIB * 128) {
+        return Err(Failure::Inconclusive("a guest reclaimed too little memory".to_owned()));
     }
-    let (direct, kills) = (counter(0, "pgscan_direct")?, [counter(0, "oom_kill")?, counter(1, "oom_kill")?]);
+    let (direct, kills) = (on_both(lab, "pgscan_direct")?, on_both(lab, "oom_kill")?);
     audit(lab)?;
+    let [scanned, direct, kills] =
+        [scanned, direct, kills].map(|[first, second]| format!("{first}+{second}"));
     Ok(format!(
-        "guest_seconds={seconds} mib={} scanned={} scanned_directly={direct} oom_kills={}",
-        passes * 48,
-        scans.join("+"),
-        kills.join("+")
+        "guest_seconds={} mib={} interrupted={interrupted} scanned={scanned} scanned_directly={direct} oom_kills={kills}",
+        mirrored.as_secs(),
+        passes * PASS_MIB
     ))
+}
+
+/// Writes to the volume, and on both nodes to the file system that holds the copy. Returns how long that took.
+fn write_pass(lab: &Lab, pass: u64) -> Outcome<Duration> {
+    // Each pass has its own content, so that a block that misses the standby shows in the comparison. The size shows
+    // whether the kernel has killed `yes`.
+    let fill = |directory: &str| {
+        format!(
+            "cd {directory} && yes {pass:01000} | dd of=bulk bs=64k count={} iflag=fullblock && test $(stat -c %s bulk) = {}",
+            PASS_MIB * 16,
+            PASS_MIB << 20
+        )
+    };
+    let mut clock = GuestClock::start();
+    let mut scripts = [
+        lab.spawn(lab.primary(), &fill(&skein_storage::spec::mount_point("db").display().to_string())),
+        lab.spawn(0, &fill("/var/lib/skein-storage")),
+        lab.spawn(1, &fill("/var/lib/skein-storage")),
+    ];
+    for script in &mut scripts {
+        wait_for("a bulk write", || {
+            clock.elapsed();
+            script()
+        })?;
+    }
+    Ok(clock.elapsed())
+}
+
+/// Returns a counter of `/proc/vmstat`.
+fn on_both(lab: &Lab, name: &str) -> Outcome<[u64; 2]> {
+    let read = |n| -> Outcome<u64> {
+        let text = lab.run(n, &format!("awk '/^{name} / {{printf $2}}' /proc/vmstat"))?;
+        text.parse().map_err(|_| Failure::Inconclusive(format!("{name} is `{text}`")))
+    };
+    Ok([read(0)?, read(1)?])
 }

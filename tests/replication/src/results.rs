@@ -2,18 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
-
-use crate::images::shell;
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/results.tsv");
+/// A digest of the helper's and the protocol's sources. A result says nothing about other sources.
+pub const ENGINE: &str = env!("ENGINE_DIGEST");
 pub const PASSED: &str = "passed";
 
 pub struct Run {
     pub kind: String,
     pub kernel: String,
     pub seed: u64,
-    /// See [`engine`].
+    /// See [`ENGINE`].
     pub engine: String,
     pub verdict: String,
     /// Words of the form `name=value`.
@@ -48,14 +47,7 @@ impl Run {
     }
 }
 
-/// Returns a digest of the helper's and the protocol's sources. A result says nothing about other sources.
-pub fn engine() -> io::Result<String> {
-    let script = "cd \"$1\"/../../agent/storage
-        find src protocol/src -name '*.rs' | LC_ALL=C sort | xargs cat | sha256sum | cut -c 1-8";
-    Ok(shell(script, Path::new(env!("CARGO_MANIFEST_DIR")))?.trim().to_owned())
-}
-
-pub fn read(engine: &str) -> Vec<Run> {
+pub fn read() -> Vec<Run> {
     let file = fs::read_to_string(PATH).unwrap_or_default();
-    file.lines().filter_map(Run::parse).filter(|run| run.engine == engine).collect()
+    file.lines().filter_map(Run::parse).filter(|run| run.engine == ENGINE).collect()
 }

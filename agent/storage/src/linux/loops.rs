@@ -43,7 +43,8 @@ pub fn bind(tools: &Tools, file: &str) -> io::Result<()> {
     // A page that changes while it is written would reach the two copies with different contents. Some versions of
     // DRBD prevent that only if the device below them asks for it.
     fs::write(attribute(&device, "queue/stable_writes"), "1")?;
-    // A discard would punch a hole, and give up the space that is reserved for the volume.
+    // A discard would punch a hole, and give up the space that is reserved for the volume. This also turns requests
+    // for zeros into ordinary writes, which the file's synchronous attribute makes durable.
     fs::write(attribute(&device, "queue/discard_max_bytes"), "0")
 }
 

@@ -22,10 +22,14 @@ pub fn check_version(status: &str) -> io::Result<()> {
 /// The module has kept its version number through many changes of its code.
 pub fn check_kernel(release: &str) -> io::Result<()> {
     let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
-    if (numbers.next(), numbers.next()) >= (Some(6), Some(1)) {
-        return Ok(());
-    }
-    Err(io::Error::other(format!("Linux {release} is not supported; install Linux 6.1 or later")))
+    let remedy = match (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) {
+        version if version < (6, 1) => "install Linux 6.1 or later",
+        // The first direct write to a preallocated block completes before it is durable. Commit 6b65028e2b51 of Linux
+        // fixes that.
+        (6, 15 | 16) => "it can lose synchronous writes, so install Linux 6.17 or later",
+        _ => return Ok(()),
+    };
+    Err(io::Error::other(format!("Linux {release} is not supported; {remedy}")))
 }
 
 /// Returns the device without its attachment and mount, which DRBD does not know.
@@ -120,12 +124,12 @@ mod tests {
         {
             assert!(check_version(status).is_err(), "{status}");
         }
-        let releases =
-            ["5.15.0-91-generic", "6.0.19", "", "6.1.0-37-cloud-amd64", "6.12.48+deb13", "7.0-rc1"];
-        assert_eq!(
-            releases.map(|release| check_kernel(release).is_ok()),
-            [false, false, false, true, true, true]
-        );
+        for release in ["5.15.0-91-generic", "6.0.19", "", "6.15.4-200.fc42.x86_64", "6.16.3+deb13-amd64"] {
+            assert!(check_kernel(release).is_err(), "{release}");
+        }
+        for release in ["6.1.0-37-cloud-amd64", "6.12.48+deb13", "6.17.0-5-generic", "7.0-rc1"] {
+            assert!(check_kernel(release).is_ok(), "{release}");
+        }
     }
 
     #[test]
