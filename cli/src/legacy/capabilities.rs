@@ -27,52 +27,43 @@ pub async fn require_level(app: &App, stack: &Stack) -> Result<(), Failure> {
     }
 }
 
+async fn require(app: &App, capability: Capability, requirement: &str) -> Result<(), Failure> {
+    if capability.is_enabled_at(app.api.status().await?.level) {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!("{requirement}\nnext: skein cluster status")))
+}
+
 /// An older master would ignore the field, and create a user who can read everything.
 pub async fn require_restricted_users(app: &App) -> Result<(), Failure> {
-    if !Capability::RestrictedUsers.is_enabled_at(app.api.status().await?.level) {
-        let message =
-            "--restricted requires all masters to run version 0.4 or later\nnext: skein cluster status";
-        return Err(Failure::Failed(message.to_owned()));
-    }
-    Ok(())
+    require(app, Capability::RestrictedUsers, "--restricted requires all masters to run version 0.4 or later")
+        .await
 }
 
 /// An older master would ignore the label, and leave the run unreachable.
 pub async fn require_run_aliases(app: &App) -> Result<(), Failure> {
-    if !Capability::RunAliases.is_enabled_at(app.api.status().await?.level) {
-        let message = "--use-aliases requires version 0.6 on all masters\nnext: skein cluster status";
-        return Err(Failure::Failed(message.to_owned()));
-    }
-    Ok(())
+    require(app, Capability::RunAliases, "--use-aliases requires version 0.6 on all masters").await
 }
 
 /// An older master would drop the format, and send Alertmanager's payload to the chat.
 pub async fn require_chat_receivers(app: &App) -> Result<(), Failure> {
-    if !Capability::ChatReceivers.is_enabled_at(app.api.status().await?.level) {
-        let message = "chat receivers require version 0.6 on all masters\nnext: skein cluster status";
-        return Err(Failure::Failed(message.to_owned()));
-    }
-    Ok(())
+    require(app, Capability::ChatReceivers, "chat receivers require version 0.6 on all masters").await
 }
 
 /// An older master would drop the schedule, and back up nothing.
 pub async fn require_implicit_backups(app: &App) -> Result<(), Failure> {
-    if !Capability::ImplicitBackups.is_enabled_at(app.api.status().await?.level) {
-        let message =
-            "backups of all data require all masters to run version 0.6 or later\nnext: skein cluster status";
-        return Err(Failure::Failed(message.to_owned()));
-    }
-    Ok(())
+    require(
+        app,
+        Capability::ImplicitBackups,
+        "backups of all data require all masters to run version 0.6 or later",
+    )
+    .await
 }
 
 /// An older master would drop the settings.
 pub async fn require_entry_point(app: &App) -> Result<(), Failure> {
-    if !Capability::EntryPoint.is_enabled_at(app.api.status().await?.level) {
-        let message =
-            "an entry point requires all masters to run version 0.7 or later\nnext: skein cluster status";
-        return Err(Failure::Failed(message.to_owned()));
-    }
-    Ok(())
+    require(app, Capability::EntryPoint, "an entry point requires all masters to run version 0.7 or later")
+        .await
 }
 
 /// A master of version 0.2 would ignore the options of a restore and replace all of the replica's data. It fails this
