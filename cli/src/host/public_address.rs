@@ -43,17 +43,22 @@ pub fn listen(master: &mut SettingsFile, public: &str) {
         return;
     };
     if address::is_local(host) {
-        let advertised = own.parse().map_or_else(|_| own.to_owned(), |own: Ipv6Addr| format!("[{own}]"));
         let all =
             if public.starts_with('[') || own.contains(':') { ALL_ADDRESSES[1] } else { ALL_ADDRESSES[0] };
-        master.set("advertise-api-address", format!("{advertised}:{DEFAULT_PORT}"));
+        master.set("advertise-api-address", with_api_port(own));
         master.set("api-address", all);
     }
 }
 
-/// Undoes [`listen`], so that the machine's next cluster is not exposed without a request.
+fn with_api_port(host: &str) -> String {
+    let host = host.parse().map_or_else(|_| host.to_owned(), |host: Ipv6Addr| format!("[{host}]"));
+    format!("{host}:{DEFAULT_PORT}")
+}
+
+/// Undoes [`listen`], so that the machine's next cluster is not exposed without a request. Keeps any other values.
 pub fn stop_listening(master: &mut SettingsFile) {
-    let is_own = master.get("address").is_some()
+    let advertised = master.get("address").map(with_api_port);
+    let is_own = advertised.is_some_and(|own| master.get("advertise-api-address") == Some(&own))
         && master.get("api-address").is_some_and(|at| ALL_ADDRESSES.contains(&at));
     if is_own {
         master.unset(&["api-address", "advertise-api-address"]);
@@ -83,6 +88,23 @@ pub async fn register(api: &ApiClient, public: &str) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leaving_removes_only_the_listener_that_skein_added() {
+        let directory = tempfile::tempdir().unwrap();
+        for (advertised, is_kept) in
+            [(None, true), (Some("skein.example:7070"), true), (Some("10.0.0.1:7070"), false)]
+        {
+            let mut master = SettingsFile::load(directory.path().join("master.toml")).unwrap();
+            master.set("address", "10.0.0.1");
+            master.set("api-address", "0.0.0.0:7070");
+            if let Some(advertised) = advertised {
+                master.set("advertise-api-address", advertised);
+            }
+            stop_listening(&mut master);
+            assert_eq!(master.get("api-address").is_some(), is_kept, "{advertised:?}");
+        }
+    }
 
     #[test]
     fn the_port_defaults_to_that_of_the_api() {
