@@ -74,6 +74,8 @@ pub struct MasterTestCluster {
     masters: Vec<Option<MasterHandle>>,
     addresses: Vec<SocketAddr>,
     _folders: Vec<TempDir>,
+    /// The others keep calling a halted master, so no other test's master may get its ports.
+    _ports: Vec<ReservedPort>,
 }
 
 impl MasterTestCluster {
@@ -82,10 +84,15 @@ impl MasterTestCluster {
     }
 
     pub async fn start_with(count: usize, configure: impl Fn(&mut MasterConfig)) -> Self {
-        let (mut bound, mut folders) = (Vec::new(), Vec::new());
+        let (mut bound, mut folders, mut ports) = (Vec::new(), Vec::new(), Vec::new());
         for number in 1..=count {
             let folder = crate::data_directory::create().unwrap();
             let mut config = MasterConfig::new(format!("m{number}"), folder.path());
+            for address in [&mut config.api_address, &mut config.cluster_address] {
+                let port = ReservedPort::reserve().unwrap();
+                address.set_port(port.number());
+                ports.push(port);
+            }
             config.timing = calm();
             configure(&mut config);
             bound.push(Master::bind(config).await.unwrap());
@@ -101,7 +108,7 @@ impl MasterTestCluster {
             masters.push(Some(master.with_initial_masters(initial.clone()).start().await.unwrap()));
         }
         let addresses = masters.iter().flatten().map(MasterHandle::api_address).collect();
-        let cluster = Self { masters, addresses, _folders: folders };
+        let cluster = Self { masters, addresses, _folders: folders, _ports: ports };
         cluster.leader().await;
         cluster
     }
