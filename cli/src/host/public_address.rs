@@ -12,7 +12,7 @@ use crate::{api::ApiClient, failure::Failure, masters::DEFAULT_PORT};
 
 /// Masters that join together change the same setting.
 const MAX_CONFLICTS: usize = 5;
-const ALL_ADDRESSES: [&str; 2] = ["0.0.0.0:7070", "[::]:7070"];
+const MARK: &str = "for --public-address; skein leave removes this line";
 
 /// Parses `--public-address`, and returns `HOST:PORT`.
 pub fn parse(text: &str) -> Result<String, &'static str> {
@@ -43,26 +43,16 @@ pub fn listen(master: &mut SettingsFile, public: &str) {
         return;
     };
     if address::is_local(host) {
-        let all =
-            if public.starts_with('[') || own.contains(':') { ALL_ADDRESSES[1] } else { ALL_ADDRESSES[0] };
-        master.set("advertise-api-address", with_api_port(own));
-        master.set("api-address", all);
+        let advertised = own.parse().map_or_else(|_| own.to_owned(), |own: Ipv6Addr| format!("[{own}]"));
+        let all = if public.starts_with('[') || own.contains(':') { "[::]" } else { "0.0.0.0" };
+        master.set_with_comment("advertise-api-address", format!("{advertised}:{DEFAULT_PORT}"), MARK);
+        master.set_with_comment("api-address", format!("{all}:{DEFAULT_PORT}"), MARK);
     }
 }
 
-fn with_api_port(host: &str) -> String {
-    let host = host.parse().map_or_else(|_| host.to_owned(), |host: Ipv6Addr| format!("[{host}]"));
-    format!("{host}:{DEFAULT_PORT}")
-}
-
-/// Undoes [`listen`], so that the machine's next cluster is not exposed without a request. Keeps any other values.
+/// Undoes [`listen`], so that the machine's next cluster is not exposed without a request.
 pub fn stop_listening(master: &mut SettingsFile) {
-    let advertised = master.get("address").map(with_api_port);
-    let is_own = advertised.is_some_and(|own| master.get("advertise-api-address") == Some(&own))
-        && master.get("api-address").is_some_and(|at| ALL_ADDRESSES.contains(&at));
-    if is_own {
-        master.unset(&["api-address", "advertise-api-address"]);
-    }
+    master.unset_with_comment(MARK);
 }
 
 /// Adds the address to `api.public_addresses`. Idempotent.
@@ -87,23 +77,31 @@ pub async fn register(api: &ApiClient, public: &str) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
 
     #[test]
     fn leaving_removes_only_the_listener_that_skein_added() {
         let directory = tempfile::tempdir().unwrap();
-        for (advertised, is_kept) in
-            [(None, true), (Some("skein.example:7070"), true), (Some("10.0.0.1:7070"), false)]
-        {
-            let mut master = SettingsFile::load(directory.path().join("master.toml")).unwrap();
-            master.set("address", "10.0.0.1");
-            master.set("api-address", "0.0.0.0:7070");
-            if let Some(advertised) = advertised {
-                master.set("advertise-api-address", advertised);
-            }
-            stop_listening(&mut master);
-            assert_eq!(master.get("api-address").is_some(), is_kept, "{advertised:?}");
-        }
+        let load = || SettingsFile::load(directory.path().join("master.toml")).unwrap();
+        let listener = |master: &SettingsFile| {
+            ["api-address", "advertise-api-address"].map(|key| master.get(key).unwrap_or("-")).join(" ")
+        };
+        let mut master = load();
+        master.set("address", "10.0.0.1");
+        listen(&mut master, "127.0.0.1:7070");
+        master.set("address", "10.0.0.21");
+        master.save(directory.path().metadata().unwrap().gid()).unwrap();
+        let mut master = load();
+        assert_eq!(listener(&master), "0.0.0.0:7070 10.0.0.1:7070");
+        stop_listening(&mut master);
+        assert_eq!(listener(&master), "- -");
+
+        master.set("api-address", "0.0.0.0:7070");
+        master.set("advertise-api-address", "10.0.0.21:7070");
+        stop_listening(&mut master);
+        assert_eq!(listener(&master), "0.0.0.0:7070 10.0.0.21:7070");
     }
 
     #[test]

@@ -45,6 +45,19 @@ impl SettingsFile {
         }
     }
 
+    /// Like `set`, with a comment on the same line, by which a later command tells the value from the user's own.
+    pub fn set_with_comment(&mut self, key: &str, value: impl Into<Value>, comment: &str) {
+        let value = value.into();
+        self.values.insert(key.to_owned(), value.clone());
+        self.replace_line(key, Some(&format!("{key} = {value} # {comment}")));
+    }
+
+    pub fn unset_with_comment(&mut self, comment: &str) {
+        let lines = self.text.lines().filter(|line| line.trim_end().ends_with(&format!("# {comment}")));
+        let keys = Vec::from_iter(lines.filter_map(|line| Some(line.split_once('=')?.0.trim().to_owned())));
+        self.unset(&Vec::from_iter(keys.iter().map(String::as_str)));
+    }
+
     /// Keeps a value that the user has chosen.
     pub fn set_default(&mut self, key: &str, value: impl Into<Value>) {
         if !self.values.contains_key(key) {
