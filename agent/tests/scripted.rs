@@ -50,7 +50,7 @@ use tonic::{
     transport::{Server, server::Connected},
 };
 
-use super::keys::MockKeyRegistry;
+use super::{keys::MockKeyRegistry, ports::ReservedPort};
 
 /// Far longer than any message takes.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -185,8 +185,9 @@ impl AgentService for ScriptedMaster {
 
 impl MockMasterHandle {
     pub async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        // Agents keep calling a killed master, so no other test may get its port.
+        let address = format!("127.0.0.1:{}", ReservedPort::reserve().unwrap().keep());
+        let listener = TcpListener::bind(&address).await.unwrap();
         Self::serve(address, TcpListenerStream::new(listener), MockKeyRegistry::default())
     }
 
