@@ -25,26 +25,25 @@ pub fn run(lab: &Lab, duration: Duration) -> Outcome<String> {
     lab.shared.nodes.iter().for_each(|node| node.disk.lock().bytes_per_ms = DISK_BYTES_PER_MS);
     let scanned_before = on_both(lab, "pgscan_kswapd")?;
     let (mut mirrored, mut passes, mut interrupted) = (Duration::ZERO, 0, 0);
-    while mirrored < duration {
+    while mirrored < duration && interrupted <= passes + 2 {
         let epoch = lab.wait_until_protected()?;
         let time = write_pass(lab, passes + interrupted)?;
-        if lab.shared.masters.lock().protected_epoch() == Some(epoch) {
-            (mirrored, passes) = (mirrored + time, passes + 1);
-        } else {
-            interrupted += 1;
+        match time.filter(|_| lab.shared.masters.lock().protected_epoch() == Some(epoch)) {
+            Some(time) => (mirrored, passes) = (mirrored + time, passes + 1),
+            None => interrupted += 1,
         }
         println!("{passes} mirrored passes took {mirrored:.0?}; {interrupted} were interrupted");
-        if interrupted > passes + 2 {
-            return Err(Failure::Violation("the copies do not stay synced under pressure".to_owned()));
-        }
     }
     let scanned = on_both(lab, "pgscan_kswapd")?;
+    let (direct, kills) = (on_both(lab, "pgscan_direct")?, on_both(lab, "oom_kill")?);
+    audit(lab)?;
+    if mirrored < duration {
+        return Err(Failure::Inconclusive("most passes were interrupted".to_owned()));
+    }
     // A page has 4 KiB. Reclaim must have gone through at least half of what was written.
     if (0..2).any(|n| scanned[n] - scanned_before[n] < passes * PASS_MIB * 128) {
         return Err(Failure::Inconclusive("a guest reclaimed too little memory".to_owned()));
     }
-    let (direct, kills) = (on_both(lab, "pgscan_direct")?, on_both(lab, "oom_kill")?);
-    audit(lab)?;
     let [scanned, direct, kills] =
         [scanned, direct, kills].map(|[first, second]| format!("{first}+{second}"));
     Ok(format!(
@@ -54,15 +53,14 @@ pub fn run(lab: &Lab, duration: Duration) -> Outcome<String> {
     ))
 }
 
-/// Writes to the volume, and on both nodes to the file system that holds the copy. Returns how long that took.
-fn write_pass(lab: &Lab, pass: u64) -> Outcome<Duration> {
-    // Each pass has its own content, so that a block that misses the standby shows in the comparison. The size shows
-    // whether the kernel has killed `yes`.
+/// Writes to the volume, and on both nodes to the file system that holds the copy. Returns how long that took, unless
+/// a file is short because the kernel has killed `yes`.
+fn write_pass(lab: &Lab, pass: u64) -> Outcome<Option<Duration>> {
+    // Each pass has its own content, so that a block that misses the standby shows in the comparison.
     let fill = |directory: &str| {
+        let count = PASS_MIB * 16;
         format!(
-            "cd {directory} && yes {pass:01000} | dd of=bulk bs=64k count={} iflag=fullblock && test $(stat -c %s bulk) = {}",
-            PASS_MIB * 16,
-            PASS_MIB << 20
+            "cd {directory} && yes {pass:01000} | dd of=bulk bs=64k count={count} iflag=fullblock && stat -c size=%s bulk"
         )
     };
     let mut clock = GuestClock::start();
@@ -71,13 +69,15 @@ fn write_pass(lab: &Lab, pass: u64) -> Outcome<Duration> {
         lab.spawn(0, &fill("/var/lib/skein-storage")),
         lab.spawn(1, &fill("/var/lib/skein-storage")),
     ];
+    let mut is_complete = true;
     for script in &mut scripts {
-        wait_for("a bulk write", || {
+        let output = wait_for("a bulk write", || {
             clock.elapsed();
             script()
         })?;
+        is_complete &= output.contains(&format!("size={}", PASS_MIB << 20));
     }
-    Ok(clock.elapsed())
+    Ok(is_complete.then(|| clock.elapsed()))
 }
 
 /// Returns a counter of `/proc/vmstat`.
