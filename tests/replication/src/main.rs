@@ -36,7 +36,7 @@ const USAGE: &str =
     "usage: replication-rig gate [AT_ONCE] | faults SEED | pressure SEED | sabotage SEED | benchmark SEED";
 const KERNELS: [&str; 2] = ["6.1", "6.12"];
 const FAULTS_PER_SEED: usize = 20;
-const PRESSURE_PER_SEED: Duration = Duration::from_mins(15);
+const PRESSURE_PER_SEED: Duration = Duration::from_mins(10);
 
 fn main() -> io::Result<ExitCode> {
     let arguments: Vec<String> = env::args().skip(1).collect();

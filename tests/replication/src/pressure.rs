@@ -23,6 +23,7 @@ pub fn run(lab: &Lab, duration: Duration) -> Outcome<String> {
     );
     (0..2).try_for_each(|n| lab.run(n, &hog).map(drop))?;
     lab.shared.nodes.iter().for_each(|node| node.disk.lock().bytes_per_ms = DISK_BYTES_PER_MS);
+    flood(lab)?;
     let scanned_before = on_both(lab, "pgscan_kswapd")?;
     let (mut mirrored, mut passes, mut interrupted) = (Duration::ZERO, 0, 0);
     while mirrored < duration && interrupted <= passes + 2 {
@@ -53,14 +54,28 @@ pub fn run(lab: &Lab, duration: Duration) -> Outcome<String> {
     ))
 }
 
+/// Lets dirty pages fill all of the primary's memory, as they can just after a process has taken most of it: Linux
+/// lowers its limit for them only slowly. Writers may be killed, and the link may drop, but the writes must end.
+fn flood(lab: &Lab) -> Outcome {
+    let primary = lab.primary();
+    lab.run(primary, &format!("sysctl vm.dirty_bytes={}", PASS_MIB << 20))?;
+    let mut clock = GuestClock::start();
+    write_pass(lab, u64::MAX)?;
+    lab.run(primary, "sync && sysctl vm.dirty_ratio=20")?;
+    println!("the flood has drained after {:.0?}", clock.elapsed());
+    Ok(())
+}
+
 /// Writes to the volume, and on both nodes to the file system that holds the copy. Returns how long that took, unless
-/// a file is short because the kernel has killed `yes`.
+/// a file is short because the kernel has killed its writer.
 fn write_pass(lab: &Lab, pass: u64) -> Outcome<Option<Duration>> {
     // Each pass has its own content, so that a block that misses the standby shows in the comparison.
     let fill = |directory: &str| {
-        let count = PASS_MIB * 16;
+        let write = format!("yes {pass:01000} | dd of=bulk bs=64k count={} iflag=fullblock", PASS_MIB * 16);
+        // Only the OOM killer may end the write early.
         format!(
-            "cd {directory} && yes {pass:01000} | dd of=bulk bs=64k count={count} iflag=fullblock && stat -c size=%s bulk"
+            "cd {directory} && (echo 0 >/proc/self/oom_score_adj; {write}); code=$?; \
+             stat -c size=%s bulk && test $code = 0 -o $code = 137"
         )
     };
     let mut clock = GuestClock::start();

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/results.tsv");
-/// A digest of the helper's and the protocol's sources. A result says nothing about other sources.
+/// A digest of the sources of the helper, the protocol and the rig. A result says nothing about other sources.
 pub const ENGINE: &str = env!("ENGINE_DIGEST");
 pub const PASSED: &str = "passed";
 

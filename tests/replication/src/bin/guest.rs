@@ -101,6 +101,7 @@ fn supervise_writer() {
 /// journal. The others overwrite zeros in `log`, as a database does, which needs only a flush.
 fn write_ledger() -> io::Result<()> {
     fs::write("/sys/fs/cgroup/writers/cgroup.procs", "0")?;
+    fs::write("/proc/self/oom_score_adj", "0")?;
     std::env::set_current_dir(spec::mount_point("db"))?;
     // Fails if nothing is mounted.
     fs::metadata("lost+found")?;
