@@ -87,8 +87,10 @@ impl Qemu {
         let (Ok(true), Some(monitor)) = (reader.join(), self.process.stdin.as_mut()) else {
             return Err(Failure::Inconclusive("the guest did not boot".to_owned()));
         };
-        writeln!(monitor, "migrate \"exec:cat >memory && mv memory '{}'\"", memory.display())?;
-        wait_until("the saved memory", || memory.exists())
+        // `cat` also succeeds if QEMU is killed, so only the rig may publish the file, which other runs share.
+        writeln!(monitor, "migrate \"exec:cat >saving && mv saving saved\"")?;
+        wait_until("the saved memory", || Path::new("saved").exists())?;
+        Ok(fs::rename("saved", memory)?)
     }
 
     /// Sends `stop` or `cont`.
