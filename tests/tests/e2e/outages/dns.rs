@@ -43,27 +43,57 @@ END";
 const SET: &str = "skein cluster entry-point set rfc2136 shop.example --option server=10.0.0.9 --ttl 3";
 const RESOLVE: &str = "dig +short @127.0.0.1 shop.example";
 
-/// When each failed request was sent, and why it failed.
-type Failures = Arc<Mutex<Vec<(Instant, String)>>>;
+/// The client's requests.
+#[derive(Default)]
+struct Visits {
+    last_sent: Option<Instant>,
+    /// When each request without a result was sent.
+    pending: Vec<Instant>,
+    /// When each failed request was sent, and why it failed.
+    failures: Vec<(Instant, String)>,
+}
+
+type SharedVisits = Arc<Mutex<Visits>>;
 
 /// Keeps each answer for the TTL, and uses all of its addresses, because a client may choose any.
-async fn visit(name_server: &Machine, failures: &Failures) -> Result<()> {
+async fn visit(name_server: &Machine, visits: &SharedVisits) -> Result<()> {
     loop {
         let (expiry, answer) = (Instant::now() + TTL, name_server.run(RESOLVE).await?);
         ensure!(!answer.is_empty(), "the name has no address");
         while Instant::now() < expiry {
             for address in answer.lines() {
-                let (address, failures, sent) = (format!("{address}:80"), failures.clone(), Instant::now());
+                let (address, visits, sent) = (format!("{address}:80"), visits.clone(), Instant::now());
+                visits.lock().pending.push(sent);
+                visits.lock().last_sent = Some(sent);
                 tokio::spawn(async move {
                     let response = timeout(REQUEST_LIMIT, http::get(&address, "/")).await;
+                    let mut visits = visits.lock();
+                    visits.pending.retain(|other| *other != sent);
                     if !matches!(&response, Ok(Ok(_))) {
-                        failures.lock().push((sent, format!("{address}: {response:?}")));
+                        visits.failures.push((sent, format!("{address}: {response:?}")));
                     }
                 });
             }
             sleep(Duration::from_millis(100)).await; // polls: the site
         }
     }
+}
+
+/// Waits for the results of all requests that the client sends until `end`, and takes the failures so far.
+async fn failures_until(visits: &SharedVisits, end: Instant) -> Result<Vec<(Instant, String)>> {
+    wait::until("the client's requests have results", LIMIT, async || {
+        let Visits { last_sent, pending, failures } = &mut *visits.lock();
+        let is_complete = *last_sent > Some(end) && pending.iter().all(|sent| *sent > end);
+        wait::expect(is_complete, || format!("{} are pending", pending.len()))?;
+        Ok(std::mem::take(failures))
+    })
+    .await
+}
+
+async fn loses_nothing(visits: &SharedVisits, cause: &str, period: Duration) -> Result<()> {
+    let failures = failures_until(visits, Instant::now() + period).await?;
+    ensure!(failures.is_empty(), "{cause} lost requests: {failures:?}");
+    Ok(())
 }
 
 async fn resolves_to(name_server: &Machine, count: usize) -> Result<()> {
@@ -110,19 +140,20 @@ async fn configure(name_server: &Machine, server: &Machine) -> Result<()> {
         .map(drop)
 }
 
-async fn lose_each(name_server: &Machine, servers: &[Machine; 3], failures: &Failures) -> Result<()> {
+async fn lose_each(name_server: &Machine, servers: &[Machine; 3], visits: &SharedVisits) -> Result<()> {
     for (index, server) in servers.iter().enumerate() {
         let other = &servers[(index + 1) % 3];
         // The loss of the leader is the slowest case.
         let leader = if index == 1 { other } else { server };
         other.run(&format!("skein cluster transfer-leadership {}", leader.name())).await?;
-        sleep(RECOVERY).await; // polls: nothing; a new leader is careful at first
+        // A new leader gives the nodes time to connect, so it would notice the loss later.
+        loses_nothing(visits, "a change of the leader", RECOVERY).await?;
         let lost_at = Instant::now();
         server.power_off().await?;
         resolves_to(name_server, 2).await?;
         let withdrawal = lost_at.elapsed();
-        sleep(RECOVERY + TTL + REQUEST_LIMIT).await; // polls: nothing; late failures must show
-        let failed = std::mem::take(&mut *failures.lock());
+        // Beyond the limit for as long as the client keeps an answer, so that late failures show.
+        let failed = failures_until(visits, lost_at + RECOVERY + 2 * TTL).await?;
         let (sent, last) = failed.into_iter().max().context("the client did not notice the loss")?;
         let outage = sent.duration_since(lost_at);
         println!(
@@ -135,6 +166,7 @@ async fn lose_each(name_server: &Machine, servers: &[Machine; 3], failures: &Fai
         resolves_to(name_server, 3).await?;
         voters(other, 3).await?;
         nodes_ready(other, &["a", "b", "c"]).await?;
+        loses_nothing(visits, "a returning node", TTL).await?;
     }
     Ok(())
 }
@@ -146,9 +178,7 @@ async fn reboot_all(name_server: &Machine, servers: &[Machine; 3]) -> Result<()>
         server.boot().await
     };
     try_join_all(servers.iter().map(reboot)).await?;
-    resolves_to(name_server, 3).await?;
-    sleep(TTL + REQUEST_LIMIT).await; // polls: nothing; late failures must show
-    Ok(())
+    resolves_to(name_server, 3).await
 }
 
 pub async fn visitors_follow_the_nodes_through_losses_and_reboots() -> Result<()> {
@@ -156,16 +186,14 @@ pub async fn visitors_follow_the_nodes_through_losses_and_reboots() -> Result<()
     machines.prioritize()?;
     let (name_server, servers) = &start_site(&machines).await?;
     configure(name_server, &servers[0]).await?;
-    let failures = Failures::default();
+    let visits = SharedVisits::default();
     let story = async {
         reboot_all(name_server, servers).await?;
-        ensure!(failures.lock().is_empty(), "a rolling reboot lost requests: {:?}", failures.lock());
-        lose_each(name_server, servers, &failures).await?;
-        ensure!(failures.lock().is_empty(), "a returning node lost requests: {:?}", failures.lock());
-        Ok(())
+        loses_nothing(&visits, "a rolling reboot", 2 * TTL).await?;
+        lose_each(name_server, servers, &visits).await
     };
     tokio::select! {
-        result = visit(name_server, &failures) => result?,
+        result = visit(name_server, &visits) => result?,
         result = story => result?,
     }
     name_server.run("systemctl stop named-test").await?;
