@@ -141,15 +141,17 @@ async fn slow_consumer_is_disconnected_with_a_resume_revision() {
         cluster.services(0).watch_services(v1::WatchServicesRequest::default()).await.ok()
     })
     .await;
-    let (mut told, mut end) = (0, None);
-    while end.is_none() {
-        match next(&mut slow).await {
+    let mut told = 0;
+    let status = loop {
+        let response = within_timeout("news of a watch", slow.message()).await;
+        match response.map(|response| response.unwrap().message.unwrap()) {
             Ok(Message::Changes(changes)) => told = changes.revision,
+            // If the changes take five seconds, the last message that fits can be a bookmark.
+            Ok(Message::Bookmark(bookmark)) => told = bookmark.revision,
             Ok(_) => {}
-            Err(status) => end = Some(status),
+            Err(status) => break status,
         }
-    }
-    let status = end.unwrap();
+    };
     assert_eq!(reason(&status), (Code::Aborted, "SLOW_CONSUMER".to_owned()));
     assert!(told < last);
     let resume: u64 = metadata(&status, "resume_revision").parse().unwrap();
