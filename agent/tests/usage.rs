@@ -178,6 +178,18 @@ async fn service_is_sampled_at_its_own_interval() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_autoscaled_container_has_its_usage_before_the_next_round() {
+    let (mut bench, service) = (SamplerFixture::start(), ServiceId::from_random(1));
+    let settings = SamplingSettings { autoscaled: [service].into(), ..SamplingSettings::default() };
+    bench.monitoring.send_replace(Arc::new(settings));
+    bench.next().await;
+    let (container, began) = (assigned(bench.run(1).await, service), Instant::now());
+    bench.publish(&[container]);
+    assert_eq!(bench.next().await.instances.len(), 1);
+    assert!(began.elapsed() < INTERVAL / 2, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn host_is_still_sampled_while_the_engine_hangs() {
     let mut bench = SamplerFixture::start();
     let container = bench.run(1).await;

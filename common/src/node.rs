@@ -5,7 +5,7 @@
 
 pub mod maintenance;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -120,6 +120,9 @@ pub struct Node {
     pub withdrawn: Option<String>,
     #[serde(default, skip_serializing_if = "NodeMaintenance::is_unused")]
     pub maintenance: Box<NodeMaintenance>,
+    /// The device files of services that the last lookup has found only on other nodes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_devices: BTreeSet<String>,
     pub created_at: Timestamp,
     pub created_revision: Revision,
     pub modified_revision: Revision,
@@ -178,6 +181,13 @@ impl Node {
     #[must_use]
     pub fn suits(&self, spec: &ServiceSpec) -> bool {
         self.satisfies(&spec.placement.constraints) && self.untolerated_label(spec).is_none()
+    }
+
+    /// A device file of the service that the node is known to lack. Unlike a constraint, this neither stops an instance
+    /// nor releases its data.
+    #[must_use]
+    pub fn missing_device<'a>(&self, spec: &'a ServiceSpec) -> Option<&'a str> {
+        spec.host_devices().find(|path| self.missing_devices.contains(*path))
     }
 
     /// Whether the node meets all constraints.

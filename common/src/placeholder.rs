@@ -138,6 +138,16 @@ pub fn fill_volume_names(spec: &mut ServiceSpec, id: ServiceId) {
     }
 }
 
+/// Whether a placeholder gives each replica its own environment, host name or mounts by its number.
+#[must_use]
+pub fn uses_slot(container: &ContainerSpec) -> bool {
+    let sources = container.mounts.iter().map(|mount| &mount.source);
+    let texts = container.environment.values().chain(sources).chain([&container.hostname]);
+    texts
+        .flat_map(|text| names(text))
+        .any(|name| matches!(name, ".Task.Slot" | ".Instance.Slot" | ".Instance.Name"))
+}
+
 /// Checks how much the service's labels add to its containers. Stored specs are exempt.
 pub fn check_growth(spec: &ServiceSpec, found: &mut Violations) {
     let container = &spec.container;
@@ -250,6 +260,7 @@ mod tests {
             liveness: Liveness::Ready,
             liveness_at: Timestamp::default(),
             liveness_reason: String::new(),
+            missing_devices: [].into(),
             withdrawn: None,
             incarnation: 1,
             network: crate::routed::NodeNetwork::default(),

@@ -25,7 +25,7 @@ use rand::RngExt;
 use skein_agent_core::{
     balance::{
         AttemptResult, EndpointLease, EndpointLoad, EndpointRequest, EndpointSet, NoEndpoint, RequestPhase,
-        ResolvedEndpoint, RetryBudget,
+        ResolvedEndpoint, RetryBudget, SPREAD_PERIOD,
     },
     demand_jump::RequestWatch,
 };
@@ -34,7 +34,7 @@ use skein_common::{
     InstanceId,
     metric::load::{EjectionStatus, FrontLoad, InstanceLoad, RequestCounts},
     random::SplitMix64,
-    service::{ActiveCheck, BalancePolicy},
+    service::{ActiveCheck, BalancePolicy, BalancingAlgorithm},
 };
 use tokio::{sync::Notify, time};
 use tokio_util::sync::CancellationToken;
@@ -362,8 +362,12 @@ impl ServicePort {
         tried: &[InstanceId],
     ) -> Result<LeasedEndpoint, NoEndpoint> {
         let EndpointHint { key, previous } = hint;
-        let request =
-            EndpointRequest { now: self.now(), key, previous, tried, limit: state.policy.limits.in_flight };
+        let taken = Instant::now();
+        let now = taken.duration_since(self.began);
+        for ResolvedEndpoint { instance, address, .. } in state.set.eject_hung(now, state.policy.ejection) {
+            tracing::warn!(service = self.name, %instance, %address, "instance temporarily ejected from load balancing, because it leaves requests unanswered");
+        }
+        let request = EndpointRequest { now, key, previous, tried, limit: state.policy.limits.in_flight };
         let lease =
             DICE.with_borrow_mut(|random| state.set.choose(&state.policy.algorithm, &request, random))?;
         if tried.is_empty() {
@@ -373,7 +377,7 @@ impl ServicePort {
         let held = LeasedEndpoint {
             lease,
             state,
-            taken: Instant::now(),
+            taken,
             is_noted: false,
             phase: Cell::new(None),
             port: WakeWaiting(Arc::clone(self)),
@@ -519,6 +523,25 @@ impl LeasedEndpoint {
             && !self.port.0.state.load().set.members().is_empty()
     }
 
+    /// See [`EndpointSet::spread`]. A policy that ties clients to endpoints moves none of them.
+    pub(crate) fn spread(&self) -> Option<u64> {
+        let (state, now) = (self.port.0.state.load(), self.port.0.now());
+        let policy = &state.policy;
+        if policy.affinity.is_some() || matches!(policy.algorithm, BalancingAlgorithm::ConsistentHash { .. })
+        {
+            return None;
+        }
+        let request =
+            EndpointRequest { now, key: None, previous: None, tried: &[], limit: policy.limits.in_flight };
+        DICE.with_borrow_mut(|random| state.set.spread(&self.lease, &request, random))
+    }
+
+    /// Whether a new [`SPREAD_PERIOD`] has begun between these times.
+    pub(crate) fn has_period_changed(&self, before: Instant, now: Instant) -> bool {
+        let period = |at: Instant| at.duration_since(self.port.0.began).as_secs() / SPREAD_PERIOD.as_secs();
+        period(before) != period(now)
+    }
+
     /// How long the request has used the endpoint.
     pub(crate) fn elapsed(&self) -> Duration {
         self.taken.elapsed()
@@ -542,7 +565,8 @@ impl LeasedEndpoint {
             return;
         }
         self.enter(matches!(ending, AttemptResult::Answered(_)).then_some(RequestPhase::Streaming));
-        let (took, now, rule) = (self.taken.elapsed(), self.port.0.now(), self.state.policy.ejection);
+        let (ended, rule) = (Instant::now(), self.state.policy.ejection);
+        let (took, now) = (ended.duration_since(self.taken), ended.duration_since(self.port.0.began));
         if self.state.set.record_result(&self.lease, ending, took, now, rule) {
             let ResolvedEndpoint { instance, address, .. } = self.lease.endpoint;
             tracing::warn!(service = self.port.0.name, %instance, %address, "instance temporarily ejected from load balancing after repeated failures");

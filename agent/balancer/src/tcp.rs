@@ -1,8 +1,9 @@
 //! Forwards TCP connections (`tcp` mode) by copying bytes unchanged in both directions.
 //!
 //! Other endpoints are tried only until one accepts the connection. The client then stays with that endpoint until
-//! either side closes the connection. There is one exception: if the endpoint is removed and the client speaks
-//! HTTP/1.1, its next request goes to another endpoint, so a rollout does not drop requests on keep-alive connections.
+//! either side closes the connection. The exception is a client that speaks HTTP/1.1. Its next request goes to
+//! another endpoint if this one is removed, so that a rollout drops no request, or if this one has far more than its
+//! share of the connections, so that new replicas get work.
 //! An inactive connection is closed after the idle timeout, unless [`outlasts_timeout`]. On shutdown, a connection is
 //! passed to the next agent process; see `handover`.
 //!
@@ -23,6 +24,7 @@ use std::{
 };
 
 use skein_agent_core::balance::{AttemptResult, ResolvedEndpoint, http1::Http1Tracker, key};
+use skein_agent_network::ClientTag;
 use skein_common::service::{BalanceTimeouts, BalancingAlgorithm};
 use skein_os::open_files;
 use socket2::SockRef;
@@ -69,8 +71,8 @@ thread_local! {
 enum RelayOutcome {
     /// The client's connection has also closed.
     Ended,
-    /// The endpoint was removed and no request is open: the client's next request goes to another endpoint.
-    Released,
+    /// No request is open, and the client's next one goes to another endpoint: the one with this mark, if any.
+    Released(Option<u64>),
     /// The agent stops, and no response is outstanding.
     Suspended,
     /// One side has reset its connection.
@@ -92,6 +94,10 @@ struct TcpRelay<'a> {
     connected_in: Duration,
     /// When the last request began.
     began: Cell<Instant>,
+    /// When the last response began, or else the relay.
+    answered: Cell<Instant>,
+    /// Whether to compare the endpoint's share with the others' after this response.
+    is_spread_due: Cell<bool>,
     /// The connection was counted as its first request.
     is_counted: Cell<bool>,
     /// The client has sent something since the instance last did.
@@ -140,7 +146,7 @@ async fn serve_from(
     }
 }
 
-/// Forwards the connection to an endpoint, and between two requests to another one if the first was removed.
+/// Forwards the connection to an endpoint, and between two requests to another one if the first releases it.
 async fn forward_connection(
     mut inherited: Option<InheritedEndpoint>,
     client: &mut TcpStream,
@@ -149,6 +155,7 @@ async fn forward_connection(
     mut record: Option<&mut AccessLogRecord>,
     permit: &ConnectionPermit,
 ) -> Result<(), String> {
+    let mut moving = None;
     loop {
         let (relay, mut endpoint, unsent) = if let Some(inherited) = inherited.take() {
             let (held, endpoint, state) = *inherited;
@@ -156,7 +163,8 @@ async fn forward_connection(
         } else {
             successor::follow(port, permit, peer.ip());
             let (mut held, endpoint) =
-                match connect_to_any_endpoint(peer, destination, port, record.as_deref_mut()).await {
+                match connect_to_any_endpoint((peer, destination), port, moving, record.as_deref_mut()).await
+                {
                     Err(_) if successor::follow(port, permit, peer.ip()) => continue,
                     connected => connected?,
                 };
@@ -178,7 +186,7 @@ async fn forward_connection(
         .await?;
         match outcome {
             RelayOutcome::Ended | RelayOutcome::Suspended => return Ok(()),
-            RelayOutcome::Released => {}
+            RelayOutcome::Released(to) => moving = to.map(|to| [to, relay.held.mark()]),
             RelayOutcome::Reset(error) => {
                 drop(relay);
                 let sent = async { tokio::join!(until_sent(client), until_sent(&endpoint)) };
@@ -203,21 +211,28 @@ async fn forward_connection(
             // Nothing was sent yet, and the client may wait for the instance to speak first.
             continue;
         }
-        let mut first = [0];
-        let next = async {
-            tokio::select! {
-                biased;
-                next = client.peek(&mut first) => next,
-                () = permit.agent_stops() => Ok(0),
-            }
-        };
-        match time::timeout(idle, next).await {
-            Ok(Ok(1..)) => {}
-            Ok(Ok(0)) => return Ok(()),
-            Ok(Err(error)) => return Err(error.to_string()),
-            Err(_) => return Err(no_data(idle)),
+        if !has_next_request(client, permit, idle).await? {
+            return Ok(());
         }
     }
+}
+
+/// Waits while the connection has no endpoint.
+async fn has_next_request(
+    client: &TcpStream,
+    permit: &ConnectionPermit,
+    idle: Duration,
+) -> Result<bool, String> {
+    let mut first = [0];
+    let request = async {
+        tokio::select! {
+            biased;
+            peeked = client.peek(&mut first) => peeked,
+            () = permit.agent_stops() => Ok(0),
+        }
+    };
+    let peeked = time::timeout(idle, request).await.map_err(|_| no_data(idle))?;
+    peeked.map(|count| count > 0).map_err(|error| error.to_string())
 }
 
 /// Keeps the peer from mistaking a truncated stream for a complete one. This discards the unsent bytes.
@@ -255,6 +270,8 @@ impl<'a> TcpRelay<'a> {
             activity: ConnectionActivity::default(),
             held_up: Cell::new(0),
             began: Cell::new(Instant::now()),
+            answered: Cell::new(Instant::now()),
+            is_spread_due: Cell::new(false),
             is_counted: Cell::new(false),
             is_asking: Cell::new(false),
             hides_requests: Cell::new(None),
@@ -271,21 +288,7 @@ impl<'a> TcpRelay<'a> {
         (port, permit): (&ServicePort, &ConnectionPermit),
         idle: Duration,
     ) -> Result<RelayOutcome, String> {
-        let (from_client, to_client) = client.split();
-        let (from_endpoint, to_endpoint) = endpoint.split();
-        let asking =
-            copy_direction(from_client, to_endpoint, &mut unsent.to_endpoint, &self.held_up, |bytes| {
-                self.received(bytes);
-            });
-        let answering = async {
-            copy_direction(from_endpoint, to_client, &mut unsent.to_client, &self.held_up, |bytes| {
-                self.sent(bytes);
-            })
-            .await?;
-            self.count_open(AttemptResult::Broken);
-            Ok(())
-        };
-        let mut both = pin!(async { tokio::try_join!(asking, answering) });
+        let mut both = pin!(self.copy(client, endpoint, unsent));
         let departure = port.removal_token(&self.held);
         let (mut departure, mut is_watched) = (pin!(departure.cancelled()), false);
         let (mut agent_stops, mut quiet) = (pin!(permit.agent_stops()), pin!(self.until_quiet()));
@@ -304,11 +307,11 @@ impl<'a> TcpRelay<'a> {
             }
             // Checked before anything is read, so that no request goes to a removed endpoint.
             if is_released() {
-                return Poll::Ready(Ok(RelayOutcome::Released));
+                return Poll::Ready(Ok(RelayOutcome::Released(None)));
             }
             if let Poll::Ready(carried) = both.as_mut().poll(context) {
                 return Poll::Ready(match carried {
-                    Ok(_) => Ok(RelayOutcome::Ended),
+                    Ok(()) => Ok(RelayOutcome::Ended),
                     // Nothing is truncated between two requests.
                     Err(error)
                         if error.kind() == io::ErrorKind::ConnectionReset && !self.is_between_requests() =>
@@ -319,7 +322,10 @@ impl<'a> TcpRelay<'a> {
                 });
             }
             if is_released() {
-                return Poll::Ready(Ok(RelayOutcome::Released));
+                return Poll::Ready(Ok(RelayOutcome::Released(None)));
+            }
+            if let Some(mark) = self.less_crowded_endpoint().filter(|_| !permit.is_agent_stopping()) {
+                return Poll::Ready(Ok(RelayOutcome::Released(Some(mark))));
             }
             if !self.is_counted.get() && silence.as_mut().poll(context).is_ready() {
                 self.count_connection();
@@ -339,6 +345,42 @@ impl<'a> TcpRelay<'a> {
             still.as_mut().poll(context).map(|()| Err(no_data(idle)))
         })
         .await
+    }
+
+    /// Copies both directions until both have ended.
+    async fn copy(
+        &self,
+        client: &mut TcpStream,
+        endpoint: &mut TcpStream,
+        unsent: &mut UnsentBytes,
+    ) -> io::Result<()> {
+        let (from_client, to_client) = client.split();
+        let (from_endpoint, to_endpoint) = endpoint.split();
+        let asking = async {
+            copy_direction(from_client, to_endpoint, &mut unsent.to_endpoint, &self.held_up, |bytes| {
+                self.received(bytes);
+            })
+            .await?;
+            if self.requests.borrow().open() > 0 {
+                self.held.load().count_client_closed();
+            }
+            io::Result::Ok(())
+        };
+        let answering = async {
+            copy_direction(from_endpoint, to_client, &mut unsent.to_client, &self.held_up, |bytes| {
+                self.sent(bytes);
+            })
+            .await?;
+            self.count_open(AttemptResult::Broken);
+            Ok(())
+        };
+        tokio::try_join!(asking, answering).map(drop)
+    }
+
+    fn less_crowded_endpoint(&self) -> Option<u64> {
+        (self.is_spread_due.get() && self.is_between_requests()).then_some(())?;
+        self.is_spread_due.set(false);
+        if self.requests.borrow().has_login() { None } else { self.held.spread() }
     }
 
     async fn until_expired(&self, idle: Duration) {
@@ -416,7 +458,11 @@ impl<'a> TcpRelay<'a> {
             return;
         }
         requests.instance_sent(bytes, |status| {
-            self.held.load().count(AttemptResult::Answered(status), self.began.get().elapsed());
+            let now = Instant::now();
+            self.held.load().count(AttemptResult::Answered(status), now.duration_since(self.began.get()));
+            if self.held.has_period_changed(self.answered.replace(now), now) {
+                self.is_spread_due.set(true);
+            }
         });
         self.held.enter(requests.phase());
         if requests.is_opaque() {
@@ -447,11 +493,12 @@ impl Drop for TcpRelay<'_> {
     }
 }
 
-/// Connects to the first endpoint that accepts.
+/// Connects to the first endpoint that accepts. `moving`: the marks of the endpoint that the connection moves to, and of
+/// the one that it leaves.
 async fn connect_to_any_endpoint(
-    peer: SocketAddr,
-    destination: SocketAddr,
+    (peer, destination): (SocketAddr, SocketAddr),
     port: &Arc<ServicePort>,
+    moving: Option<[u64; 2]>,
     mut record: Option<&mut AccessLogRecord>,
 ) -> Result<(LeasedEndpoint, TcpStream), String> {
     let state = port.state();
@@ -466,9 +513,11 @@ async fn connect_to_any_endpoint(
     };
     let affinity = state.policy.affinity;
     let previous = affinity.and_then(|time| port.clients.previous_endpoint(peer.ip(), time, Instant::now()));
-    let hint = EndpointHint { key, previous };
     let mut tried = Vec::new();
     loop {
+        // A move must not cost a request, so a failed one uses no retry, and the connection returns.
+        let moved = moving.map(|[to, from]| if tried.is_empty() { to } else { from });
+        let hint = EndpointHint { key, previous: previous.or(moved) };
         let mut held = port.lease(hint, &tried).await.map_err(|error| match tried.is_empty() {
             true => error.to_string(),
             false => NOT_ACCEPTED.to_owned(),
@@ -478,25 +527,36 @@ async fn connect_to_any_endpoint(
             (record.retries, record.upstream) = (tried.len(), Some((instance, address)));
         }
         let limit = held.policy().timeouts.connect;
-        let connected = time::timeout(limit, connect(&held, peer, destination)).await;
+        // An instance accepts a PROXY header only from its proxy's address.
+        let client = held.client_tag(peer.ip()).filter(|_| !held.policy().send_proxy);
+        let connected = time::timeout(limit, connect(&held, client, peer, destination)).await;
+        // Only an instance that sees the client's address can refuse just this client.
+        let clients = client.map(|_| &held.load().clients);
         if let Ok(Ok(stream)) = connected {
+            clients.inspect(|clients| clients.record_accepted(peer.ip()));
             if let Some(time) = affinity {
                 port.clients.remember_endpoint(peer.ip(), held.mark(), time, Instant::now());
             }
             return Ok((held, stream));
         }
         let is_own = matches!(&connected, Ok(Err(error)) if open_files::are_exhausted(error));
-        held.record_result(if is_own { AttemptResult::Abandoned } else { AttemptResult::Unreachable });
+        let refusal =
+            || clients.map_or(AttemptResult::Unreachable, |clients| clients.record_refused(peer.ip()));
+        let result = if is_own { AttemptResult::Abandoned } else { refusal() };
+        held.record_result(result);
         tried.push(held.endpoint().instance);
-        if !port.may_retry(tried.len(), false) {
+        if !port.may_retry(tried.len() - usize::from(moving.is_some()), false) {
             return Err(NOT_ACCEPTED.to_owned());
         }
     }
 }
 
-async fn connect(held: &LeasedEndpoint, peer: SocketAddr, destination: SocketAddr) -> io::Result<TcpStream> {
-    // An instance accepts a PROXY header only from its proxy's address.
-    let client = held.client_tag(peer.ip()).filter(|_| !held.policy().send_proxy);
+async fn connect(
+    held: &LeasedEndpoint,
+    client: Option<ClientTag>,
+    peer: SocketAddr,
+    destination: SocketAddr,
+) -> io::Result<TcpStream> {
     let mut stream = dial_as(client, held.endpoint().address).await?;
     if held.policy().send_proxy {
         proxy_header::send(&mut stream, peer, destination).await?;

@@ -6,6 +6,7 @@
 //!
 //! See `agent/balancer` for sockets and HTTP. The leader determines the endpoints and their weights.
 
+mod active_connections;
 mod algorithms;
 mod connection_reuse;
 mod counters;
@@ -13,18 +14,24 @@ mod ejection;
 mod endpoint_failures;
 mod endpoint_load;
 mod endpoint_set;
+mod hangs;
 mod hash;
 pub mod http1;
 mod locality;
+mod refused_clients;
 mod retry_budget;
+mod silence;
+mod spread;
 
 pub use self::{
+    active_connections::SPREAD_PERIOD,
     algorithms::{EndpointRequest, NoEndpoint},
     connection_reuse::IdleLimit,
     counters::{AttemptResult, EndpointVerdict},
     endpoint_load::{EndpointLoad, RequestPhase},
     endpoint_set::{EndpointLease, EndpointSet, EndpointSetMember, ResolvedEndpoint},
     hash::key,
+    refused_clients::RefusedClients,
     retry_budget::RetryBudget,
 };
 

@@ -48,18 +48,22 @@ impl ServiceSpec {
         }
     }
 
-    /// Whether it receives requests, and two of its containers would not compete for data, an address or a device. Only
-    /// agents know the volumes that its image declares.
     #[must_use]
     pub fn is_stateless_server(&self) -> bool {
+        self.is_load_balanced() && self.is_stateless()
+    }
+
+    /// Whether two of its containers would not compete for data, an address or a device. Only agents know the volumes
+    /// that its image declares.
+    #[must_use]
+    pub fn is_stateless(&self) -> bool {
         let (container, options) = (&self.container, self.container.options());
-        self.is_load_balanced()
-            && !self.mode.is_job()
+        !self.mode.is_job()
             && !self.networking.uses_host()
             && !self.ports.iter().any(|port| matches!(port.publish, PortPublishing::Host { .. }))
             && options.network_of.is_empty()
             && options.processes_of.is_empty()
-            && container.host_access.as_ref().is_none_or(|access| access.devices.is_empty())
+            && self.host_devices().next().is_none()
             && !container.mounts.iter().any(|mount| self.keeps_writes_in(mount))
     }
 

@@ -100,7 +100,7 @@ impl ServiceSpec {
             Some(HomeTie::Host("network"))
         } else if container.extra_hosts.iter().any(|host| host.ends_with(":host-gateway")) {
             Some(HomeTie::Host("gateway"))
-        } else if container.host_access.as_ref().is_some_and(|access| !access.devices.is_empty()) {
+        } else if self.host_devices().next().is_some() {
             Some(HomeTie::Host("devices"))
         } else if self.docker_socket_mount().is_some_and(|at| self.protects(&container.mounts[at].target)) {
             Some(HomeTie::Host("Docker socket"))

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ServiceSpec;
 use crate::Violations;
 
 /// Maximum number of devices, and of security options.
@@ -38,6 +39,17 @@ impl HostDevice {
     #[must_use]
     pub fn are_permissions(text: &str) -> bool {
         (1..=3).contains(&text.len()) && text.chars().all(|letter| "rwm".contains(letter))
+    }
+}
+
+impl ServiceSpec {
+    /// The paths of the node's device files that its containers use.
+    pub fn host_devices(&self) -> impl Iterator<Item = &str> {
+        self.container
+            .host_access
+            .iter()
+            .flat_map(|access| &access.devices)
+            .map(|device| device.source.as_str())
     }
 }
 

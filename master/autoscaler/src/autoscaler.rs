@@ -16,7 +16,7 @@ use std::{
 };
 
 use skein_common::{
-    Revision, ServiceId, Timestamp,
+    InstanceId, Revision, ServiceId, Timestamp,
     service::{
         AutoscaleMetric, AutoscaleMode, AutoscalePolicy, Generation, MetricTarget, PortPublishing, PortSpec,
         ServiceSpec,
@@ -25,7 +25,9 @@ use skein_common::{
 use skein_master_state::{
     capability::Capability,
     command::AutoscaleStep,
-    scaling::scaling_decision::{Burst, DecisionRecord, ForeseenNeed, ProposalSource, ScalingReason},
+    scaling::scaling_decision::{
+        Burst, DecisionRecord, ForeseenNeed, ProposalSource, ScalingObstacle, ScalingReason,
+    },
     sleep,
     state::{ClusterState, Service},
 };
@@ -34,13 +36,14 @@ use super::{
     Decision, DecisionInput, PredictedDemand, RawRecommendation, ReplicaProposal, ScalingHistory,
     ServiceReading, Signals, decide,
     demand_history::DemandRecorder,
-    load_window::{LoadWindow, MeasuredDemand},
+    idle_replicas,
+    load_window::{LoadWindow, MeasuredDemand, SHORT},
     observations::Observations,
     proposal, quantity,
     scale_down::{self, ScaleDownDelays},
     service_forecast::ServiceForecast,
     unserved::{ServiceTraffic, UnservedDemand, UnservedProposal},
-    usage_window::{self, UsageWindow},
+    usage_window::{self, RequestEvidence, UsageWindow},
 };
 
 /// A metric that has been unavailable for this long is reported.
@@ -70,6 +73,8 @@ pub(super) struct TrackedService {
     generation: Option<Generation>,
     unserved: UnservedDemand,
     delays: ScaleDownDelays,
+    /// The replicas that got no work in the last pass.
+    idle: Vec<InstanceId>,
     pub(super) forecast: ServiceForecast,
 }
 
@@ -82,6 +87,8 @@ pub struct LatestDecision {
     pub start_up: Option<Duration>,
     /// Every balancer has reported its load.
     pub complete: bool,
+    /// The instances that get no work, if that is the decision's obstacle.
+    pub idle: Vec<InstanceId>,
 }
 
 impl Autoscaler {
@@ -121,8 +128,7 @@ impl Autoscaler {
         let autoscaled = |id| state.service(id).filter(|service| service.is_autoscaled());
         let wanted: BTreeSet<ServiceId> =
             state.services().filter(|service| service.is_autoscaled()).map(|service| service.id).collect();
-        let with_latencies = |id| wanted.contains(&id);
-        self.load.take(seen.now, seen.reports, state.nodes().map(AsRef::as_ref), with_latencies);
+        self.load.take(seen.now, seen.reports, state.nodes().map(AsRef::as_ref), |id| wanted.contains(&id));
         self.usage.forget_old(seen.now);
         self.services.retain(|id, _| wanted.contains(id));
         let services = wanted.iter().filter_map(|id| autoscaled(*id));
@@ -143,27 +149,11 @@ impl Autoscaler {
         watched.sync_from_state(service, current, now);
         watched.forecast.follow(&policy);
         let demand = load.of(service.id);
-        let instances = usage.instances(state, service, seen.usage, demand.is_rising(), now);
-        let mut signals = Signals::of(instances);
+        let (mut signals, unserved) = watched.measure(state, service, (load, usage), &policy, seen);
         // A node without a recent report may have received requests, and other clients may bypass the balancers.
         let may_be_asked =
             current > 0 && (stays_awake || !load.is_complete() && service.spec.is_load_balanced());
         signals.held = demand.wanted || may_be_asked;
-        if load.is_known() && has_balanced_port(state, service) {
-            for target in &policy.targets {
-                signals.shared.extend(shared(target, &demand, signals.ready));
-            }
-        }
-        let unserved = watched.unserved_demand(state, service, load, &demand, signals.ready, now);
-        signals.unserved = unserved.least;
-        if lacks_capacity_target(service) {
-            signals.awaited_milli = quantity::milli(demand.awaited);
-            signals.occupied = demand.occupied;
-            signals.awaited_limit = unserved.useful;
-        }
-        if watched.delays.waits_for_streams(now) {
-            signals.streaming = scale_down::needed_for_streams(state, service.id, load);
-        }
         if !signals.held && sleeps_without_requests(&service.spec) {
             signals.shared.extend(
                 policy.targets.iter().map(|target| (target.metric.clone(), ServiceReading::default())),
@@ -197,7 +187,9 @@ impl Autoscaler {
             decision = decide(&question);
         }
         let (min, is_idle) = (question.effective_min(), !demand.wanted && service.spec.is_load_balanced());
-        decision.obstacle = unserved.obstacle.or(watched.delays.record(&decision, min, is_idle));
+        let unspread = idle_replicas::are_in_vain(&watched.idle, &decision, min)
+            .then_some(ScalingObstacle::IdleReplicas);
+        decision.obstacle = unspread.or(unserved.obstacle).or(watched.delays.record(&decision, min, is_idle));
         watched.forecast.measure(&decision, signals.ready, now);
         let latest =
             watched.record_latest(&service.spec, decision, &signals, foreseen, load.is_complete(), now);
@@ -227,6 +219,15 @@ fn policy_now(service: &Service, stays_awake: bool, now: Timestamp) -> Option<Co
 fn sleeps_without_requests(spec: &ServiceSpec) -> bool {
     spec.autoscale.as_ref().is_some_and(|policy| policy.min == 0 && policy.uses_default_target())
         && spec.is_load_balanced()
+}
+
+/// The CPU usage of the measured instances, relative to its target.
+fn cpu_pressure(question: &DecisionInput<'_>) -> Option<f64> {
+    let targets = question.policy.targets.iter();
+    let targets =
+        targets.filter(|target| matches!(target.metric, AutoscaleMetric::Cpu | AutoscaleMetric::CpuCores));
+    let cpu = targets.map(|target| proposal::measured(question, target)).find(|one| one.replicas.is_ok())?;
+    Some(quantity::float(cpu.value_milli) / quantity::float(cpu.target_milli.max(1)))
 }
 
 fn has_default_target(service: &Service) -> bool {
@@ -303,6 +304,7 @@ impl TrackedService {
             generation: None,
             unserved: UnservedDemand::default(),
             delays: ScaleDownDelays::default(),
+            idle: Vec::new(),
             forecast: ServiceForecast::default(),
         }
     }
@@ -321,13 +323,50 @@ impl TrackedService {
         self.seen = Some(service.modified_revision);
     }
 
+    /// The signals that the balancers and the instances' usage give.
+    fn measure(
+        &mut self,
+        state: &ClusterState,
+        service: &Service,
+        (load, usage): (&LoadWindow, &mut UsageWindow),
+        policy: &AutoscalePolicy,
+        seen: &Observations<'_>,
+    ) -> (Signals, UnservedProposal) {
+        let (now, demand) = (seen.now, load.of(service.id));
+        // CPU usage stops at its limit, so it would call for a small step, and delay the one that the backlog needs.
+        let is_deferred = self.unserved.awaits_first_step(now);
+        let in_progress = if is_deferred { 0.0 } else { load.flow_since(service.id, now - SHORT).awaited };
+        let requests = RequestEvidence { are_rising: demand.is_rising(), in_progress };
+        let mut signals = Signals::of(usage.instances(state, service, seen.usage, requests, now));
+        if load.is_known() && has_balanced_port(state, service) {
+            for target in &policy.targets {
+                signals.shared.extend(shared(target, &demand, signals.ready));
+            }
+        }
+        let current = service.spec.replicas().unwrap_or_default();
+        let cpu = cpu_pressure(&DecisionInput::new(policy, current, &signals, &self.memory, now));
+        let unserved = self.unserved_demand(state, service, load, &demand, (signals.ready, cpu), now);
+        signals.unserved = unserved.least;
+        if lacks_capacity_target(service) {
+            signals.awaited_milli = quantity::milli(demand.awaited);
+            signals.occupied = demand.occupied;
+            signals.awaited_limit = unserved.useful;
+        }
+        if self.delays.waits_for_streams(now) {
+            signals.streaming = scale_down::needed_for_streams(state, service.id, load);
+        }
+        self.idle = idle_replicas::find(state, service, load, seen);
+        signals.useful = idle_replicas::useful_count(current, &self.idle);
+        (signals, unserved)
+    }
+
     fn unserved_demand(
         &mut self,
         state: &ClusterState,
         service: &Service,
         load: &LoadWindow,
         demand: &MeasuredDemand,
-        ready: u32,
+        (ready, cpu_pressure): (u32, Option<f64>),
         now: Timestamp,
     ) -> UnservedProposal {
         if self.generation.replace(service.generation) != Some(service.generation) {
@@ -338,11 +377,6 @@ impl TrackedService {
         if follows_schedule || has_capacity_target(service) {
             return UnservedProposal::default();
         }
-        let cpu = self.latest.iter().flat_map(|latest| &latest.record.proposals).find(|one| {
-            matches!(one.metric, AutoscaleMetric::Cpu | AutoscaleMetric::CpuCores)
-                && one.source == ProposalSource::Measured
-                && one.replicas.is_ok()
-        });
         self.unserved.propose(&ServiceTraffic {
             now,
             demand,
@@ -350,8 +384,7 @@ impl TrackedService {
             current: service.spec.replicas().unwrap_or_default(),
             ready,
             started: usage_window::started_replicas(state, service),
-            cpu_pressure: cpu
-                .map(|one| quantity::float(one.value_milli) / quantity::float(one.target_milli.max(1))),
+            cpu_pressure,
             shortens_queues: has_default_target(service),
         })
     }
@@ -382,7 +415,13 @@ impl TrackedService {
         record.broken = self.broken_since.is_some_and(|since| now.since(since) >= BROKEN_AFTER);
         let record = Arc::new(record);
         let start_up = self.forecast.start_up();
-        self.latest = Some(Arc::new(LatestDecision { record: record.clone(), foreseen, start_up, complete }));
+        let idle = if record.obstacle == Some(ScalingObstacle::IdleReplicas) {
+            self.idle.clone()
+        } else {
+            Vec::new()
+        };
+        self.latest =
+            Some(Arc::new(LatestDecision { record: record.clone(), foreseen, start_up, complete, idle }));
         (decision, record)
     }
 
@@ -392,7 +431,7 @@ impl TrackedService {
         state: &ClusterState,
         service: &Service,
         policy: &AutoscalePolicy,
-        (decision, record): (Decision, Arc<DecisionRecord>),
+        (decision, mut record): (Decision, Arc<DecisionRecord>),
         now: Timestamp,
     ) -> Option<AutoscaleStep> {
         let known = service.autoscale.as_deref();
@@ -402,6 +441,10 @@ impl TrackedService {
         let foreseen_known = known.and_then(|state| state.foreseen);
         let foreseen = self.foreseen_need(&decision, policy, foreseen_known, now);
         let was_broken = known.and_then(|state| state.last.as_ref()).is_some_and(|last| last.broken);
+        if record.obstacle == Some(ScalingObstacle::IdleReplicas) && !state.supports(Capability::IdleReplicas)
+        {
+            Arc::make_mut(&mut record).obstacle = None;
+        }
         let obstacle_known = known.and_then(|state| state.last.as_ref()?.obstacle);
         let changed = decision.replicas != decision.from
             || asleep != known.is_some_and(|state| state.asleep)

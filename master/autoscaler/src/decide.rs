@@ -10,6 +10,7 @@ use skein_master_state::scaling::scaling_decision::{ProposalSource, ScalingReaso
 use super::{
     decision::Decision,
     decision_input::DecisionInput,
+    idle_replicas::follows_connections,
     limits::ReplicaLimiter,
     proposal::{self, ReplicaProposal},
     quantity::{self, Tolerance},
@@ -53,6 +54,14 @@ pub fn decide(question: &DecisionInput<'_>) -> Decision {
             *wish = count;
             decision.proposals.push(kept);
         }
+    }
+    if let (CombinedProposal::For(wish), Some(useful)) =
+        (&mut asked, question.signals.useful.filter(|_| measured))
+    {
+        let others = decision.proposals.iter().filter(|one| !follows_connections(&one.metric));
+        let most = others.filter_map(|one| one.replicas.ok()).fold(useful, u32::max);
+        *wish = (*wish).min(most);
+        decision.proposals.iter_mut().for_each(|one| one.burst = one.burst.min(Some(most)));
     }
     let mut limits = ReplicaLimiter::new(question, &mut decision);
     match asked {

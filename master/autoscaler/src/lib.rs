@@ -11,6 +11,7 @@ mod decision;
 mod decision_input;
 mod demand_history;
 mod forecast;
+mod idle_replicas;
 mod limits;
 mod load_window;
 mod memory;

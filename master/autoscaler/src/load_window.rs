@@ -34,6 +34,9 @@ const OUTLIERS: u64 = 2;
 /// The 95th percentile ignores one in this many requests.
 const IGNORED_ONE_IN: u64 = 20;
 
+/// Three measures of an instance's work, in units that cannot be added: attempts, bytes and open connections.
+pub type InstanceTraffic = [u64; 3];
+
 /// The recent load of all services over all nodes.
 #[derive(Debug, Default)]
 pub struct LoadWindow {
@@ -41,6 +44,8 @@ pub struct LoadWindow {
     /// The sums over all nodes, as of the last pass.
     services: BTreeMap<ServiceId, (MeasuredDemand, LatencyHistogram)>,
     streaming: BTreeSet<InstanceId>,
+    /// See [`Self::traffic`].
+    traffic: BTreeMap<InstanceId, Option<InstanceTraffic>>,
     complete: bool,
 }
 
@@ -75,6 +80,8 @@ struct RequestTotals {
     awaited: f64,
     latencies: LatencyHistogram,
     outcomes: RequestOutcomes,
+    /// `None` = the instance was ejected, or left requests without a response.
+    traffic: Vec<(InstanceId, Option<InstanceTraffic>)>,
 }
 
 /// What has become of the requests in a window. Only those with a response have a latency.
@@ -173,13 +180,13 @@ impl RequestFlow {
 }
 
 impl LoadWindow {
-    /// Adds the reports since the last pass. `with_latencies` returns whether the latencies of a service are needed.
+    /// Adds the reports since the last pass. Only autoscaled services need latencies and the traffic of each instance.
     pub fn take<'a>(
         &mut self,
         now: Timestamp,
         reports: &[(NodeId, Arc<LoadReport>)],
         nodes: impl Iterator<Item = &'a Node>,
-        with_latencies: impl Fn(ServiceId) -> bool,
+        is_autoscaled: impl Fn(ServiceId) -> bool,
     ) {
         let known = self.nodes.len();
         for (node, report) in reports {
@@ -189,7 +196,7 @@ impl LoadWindow {
                 ticks: VecDeque::new(),
                 open: OpenWork::default(),
             };
-            self.nodes.entry(*node).or_insert_with(first).record(report, now, &with_latencies);
+            self.nodes.entry(*node).or_insert_with(first).record(report, now, &is_autoscaled);
         }
         // Clients that have moved to a new node must not also count in the history of their previous one.
         let window = if self.nodes.len() > known { SHORT } else { WINDOW };
@@ -202,6 +209,13 @@ impl LoadWindow {
         for node in self.nodes.values_mut() {
             node.ticks.retain(|tick| now.since(tick.at) <= if tick.at == node.at { WINDOW } else { window });
             node.add_to(&mut self.services, now);
+        }
+        self.traffic.clear();
+        let totals = self.nodes.values().flat_map(|node| &node.ticks).flat_map(|tick| tick.services.values());
+        for (instance, more) in totals.flat_map(|totals| &totals.traffic) {
+            let sum = self.traffic.entry(*instance).or_insert(Some([0; 3]));
+            *sum =
+                sum.zip(*more).map(|(sum, more)| [0, 1, 2].map(|unit| sum[unit].saturating_add(more[unit])));
         }
         let loads = self.nodes.values().flat_map(|node| &node.latest.ports).flat_map(|port| &port.instances);
         self.streaming = loads.filter(|load| load.streams > 0).map(|load| load.instance).collect();
@@ -260,6 +274,12 @@ impl LoadWindow {
         flow
     }
 
+    /// The sums that an instance of an autoscaled service has had in the window. `None` = it is
+    /// no measure of what clients would have sent, because the instance has failed.
+    pub fn traffic(&self, instance: InstanceId) -> Option<InstanceTraffic> {
+        self.traffic.get(&instance).copied().unwrap_or(Some([0; 3]))
+    }
+
     pub fn has_streams(&self, instance: InstanceId) -> bool {
         self.streaming.contains(&instance)
     }
@@ -280,7 +300,7 @@ impl NodeLoad {
         &mut self,
         report: &Arc<LoadReport>,
         now: Timestamp,
-        with_latencies: impl Fn(ServiceId) -> bool,
+        is_autoscaled: impl Fn(ServiceId) -> bool,
     ) {
         let previous = std::mem::replace(&mut self.latest, report.clone());
         self.at = now;
@@ -301,7 +321,7 @@ impl NodeLoad {
             tick.services.entry(port.service).or_default().add(
                 port,
                 report.interval,
-                with_latencies(port.service),
+                is_autoscaled(port.service),
             );
         }
     }
@@ -356,12 +376,12 @@ impl NodeLoad {
 }
 
 impl RequestTotals {
-    fn add(&mut self, port: &PortLoad, time: Duration, with_latencies: bool) {
+    fn add(&mut self, port: &PortLoad, time: Duration, is_autoscaled: bool) {
         let (asked, answered) = (self.asked, self.outcomes.answered);
         self.asked = self.asked.saturating_add(port.front.refused);
         self.outcomes.add(RequestOutcomes { timed_out: port.front.refused, ..RequestOutcomes::default() });
         for one in &port.instances {
-            let RequestCounts { tries, endings, latencies, .. } = &one.counts;
+            let RequestCounts { tries, endings, latencies, bytes_in, bytes_out, .. } = &one.counts;
             let seconds = |(bucket, count)| bucket_start(bucket + 1).as_secs_f64() * float(count);
             self.awaited += latencies.counts().map(seconds).sum::<f64>();
             self.outcomes.add(RequestOutcomes {
@@ -372,8 +392,11 @@ impl RequestTotals {
             });
             self.busy += f64::from(one.in_flight) * time.as_secs_f64();
             self.asked = self.asked.saturating_add(one.counts.tries.saturating_sub(one.counts.retries));
-            if with_latencies {
+            if is_autoscaled {
                 self.latencies.merge(latencies);
+                let has_failed = one.out.is_some() || (latencies.count() == 0 && endings.all() > 0);
+                let traffic = [*tries, bytes_in.saturating_add(*bytes_out), one.in_flight.into()];
+                self.traffic.push((one.instance, (!has_failed).then_some(traffic)));
             }
         }
         if port.protocol == Protocol::Tcp {

@@ -24,6 +24,8 @@ pub struct Signals {
     pub awaited_limit: Option<u32>,
     /// The fewest instances that serve all requests, if the service has recently failed to.
     pub unserved: u32,
+    /// More instances than this get no work, so neither usage nor traffic justifies them.
+    pub useful: Option<u32>,
     /// The instances that a scale-down keeps for their open streams.
     pub streaming: u32,
     /// Service-wide metrics.

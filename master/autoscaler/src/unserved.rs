@@ -9,7 +9,7 @@ use skein_common::Timestamp;
 use skein_master_state::scaling::scaling_decision::ScalingObstacle;
 
 use super::{
-    load_window::{MeasuredDemand, RequestFlow, WINDOW},
+    load_window::{MeasuredDemand, RequestFlow, SHORT, WINDOW},
     quantity::{ceil, float},
     shortage::{MARGIN, SLOW, Shortage, ShortageDetector},
 };
@@ -59,8 +59,9 @@ pub struct UnservedDemand {
     /// When an instance last began to serve. Earlier requests say nothing about the current capacity.
     joined_at: Timestamp,
     short_at: Timestamp,
-    /// The requests per second at which an instance reaches its CPU target, as measured without a shortage.
-    rate_at_cpu_target: Option<f64>,
+    /// The requests per second at which an instance reaches its CPU target, as measured without a shortage, and the
+    /// throughput at that time.
+    rate_at_cpu_target: Option<(f64, f64)>,
     /// The requests per second and instance with which the last shortage ended, and the count before it.
     relieved: Option<(f64, u32)>,
     /// The count before a shortage that has ended without the help of the added instances.
@@ -98,6 +99,13 @@ impl UnservedDemand {
             self.detector.own_latency.get_or_insert(demand.fast_latency.as_secs_f64());
         }
         let shortage = self.detector.classify(demand, &flow, ready);
+        // After a step, instances that are short of CPU and only just keep up would never clear the backlog.
+        let is_stuck = self.trial.is_some()
+            && seen.cpu_pressure.is_some_and(|pressure| pressure > 1.0)
+            && flow.length >= NEXT_STEP_AFTER
+            && flow.latency() >= SLOW
+            && flow.responses < flow.arrivals * MARGIN;
+        let shortage = if is_stuck { Some(Shortage::Backlog) } else { shortage };
         let shortage =
             shortage.filter(|kind| current > 0 && (seen.shortens_queues || *kind == Shortage::Backlog));
         match shortage {
@@ -123,6 +131,11 @@ impl UnservedDemand {
                 }
             }
         }
+    }
+
+    /// Whether the service has just fallen behind, and may be about to get a step for it.
+    pub fn awaits_first_step(&self, now: Timestamp) -> bool {
+        self.trial.is_none() && self.detector.has_just_fallen_behind(now)
     }
 
     /// What did not help one version of the service may help the next.
@@ -197,15 +210,18 @@ impl UnservedDemand {
     fn capacity(&self, flow: &RequestFlow, started: f64) -> Option<f64> {
         let current = Some(flow.responses).filter(|rate| flow.count(*rate) > FEW_RESPONSES);
         // A service that was almost idle has not shown what it can do.
-        let earlier =
-            Some(self.detector.earlier.throughput).filter(|rate| rate * 2.0 * LARGEST_STEP > flow.arrivals);
-        // If requests have become slower, this keeps only the first step small.
-        let earlier = earlier.filter(|rate| self.trial.is_none() || rate * MARGIN < flow.arrivals);
+        // If requests have become slower, its earlier throughput keeps only the first step small.
+        let is_evidence = |rate: f64| {
+            rate * 2.0 * LARGEST_STEP > flow.arrivals
+                && (self.trial.is_none() || rate * MARGIN < flow.arrivals)
+        };
+        let earlier = Some(self.detector.earlier.throughput).filter(|rate| is_evidence(*rate));
         // This applies only if the CPU is a bottleneck.
         let by_cpu = self
             .rate_at_cpu_target
-            .map(|each| each * started / UTILIZATION)
-            .filter(|rate| *rate < flow.arrivals && earlier.is_some());
+            .filter(|(_, throughput)| is_evidence(*throughput))
+            .map(|(each, _)| each * started / UTILIZATION)
+            .filter(|rate| *rate < flow.arrivals);
         [current, earlier, by_cpu].into_iter().flatten().reduce(f64::max).map(|rate| rate / started)
     }
 
@@ -214,7 +230,10 @@ impl UnservedDemand {
         let (throughput, is_calm) = (seen.demand.throughput, self.detector.is_calm(seen.now));
         if is_calm {
             let busy = seen.cpu_pressure.map(|pressure| pressure * f64::from(seen.ready));
-            self.rate_at_cpu_target = busy.map(|busy| throughput / busy).filter(|rate| rate.is_normal());
+            // The window of a new service includes the time before it had requests.
+            let served = throughput.max((seen.flow_since)(seen.now - SHORT).responses);
+            self.rate_at_cpu_target =
+                busy.map(|busy| (served / busy, served)).filter(|(rate, _)| rate.is_normal());
         }
         self.sufficient.take_if(|count| seen.current <= *count);
         let Some(trial) = self.trial.filter(|_| seen.now.since(self.short_at) > 2 * WINDOW) else { return };

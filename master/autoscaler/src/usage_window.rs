@@ -3,7 +3,8 @@
 //! Invariant: a sample is timestamped when the leader receives it, so node clocks have no effect. A sample that is not
 //! refreshed becomes unknown. A slot counts once, even while a replacement starts alongside its instance. Usage before
 //! an instance first became ready is startup cost rather than load, and is ignored. CPU usage after that
-//! counts once it has dropped to idle or to that of the other replicas, or the warm-up is over.
+//! counts once it has dropped to idle or to that of the other replicas, or the warm-up is over. Until then, it counts
+//! while the requests in progress explain it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,7 +20,10 @@ use skein_common::{
 };
 use skein_master_state::state::{ClusterState, Service};
 
-use super::{InstanceReading, InstanceSample, SampleState, quantity::float};
+use super::{
+    InstanceReading, InstanceSample, SampleState,
+    quantity::{float, milli},
+};
 
 /// Readings are averages over this time.
 const WINDOW: Duration = Duration::from_secs(15);
@@ -29,13 +33,21 @@ const SILENCE: Duration = Duration::from_secs(45);
 const TRANSIT: Duration = Duration::from_secs(7);
 /// A jump in CPU usage without more requests may be a periodic task, so it counts only after this long.
 const UNEXPLAINED_JUMP: Duration = Duration::from_secs(5);
-/// How long a server may keep compiling or filling caches after it listens. Real load on a new service waits as long.
+/// How long a server may keep compiling or filling caches after it listens. Load that the balancers do not see waits as long.
 pub(crate) const WARM_UP_WHILE_READY: Duration = Duration::from_secs(90);
 
 /// Recent samples by instance.
 #[derive(Debug, Default)]
 pub struct UsageWindow {
     samples: BTreeMap<InstanceId, RecentSamples>,
+}
+
+/// What the balancers know about the cause of a service's CPU usage.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RequestEvidence {
+    pub are_rising: bool,
+    /// The average number of requests that the instances work on. Each can keep one core busy.
+    pub in_progress: f64,
 }
 
 #[derive(Debug, Default)]
@@ -135,7 +147,7 @@ impl UsageWindow {
         state: &ClusterState,
         service: &Service,
         usage: &dyn Fn(&Instance) -> Option<InstanceUsage>,
-        has_more_requests: bool,
+        requests: RequestEvidence,
         now: Timestamp,
     ) -> Vec<InstanceSample> {
         let policy = service.spec.autoscale_policy();
@@ -143,7 +155,7 @@ impl UsageWindow {
         let measured: Vec<_> = metrics.filter(|metric| metric.is_usage()).collect();
         let jump_counts_after = match &policy {
             Some(policy) if policy.burst.threshold_percent == 0 => Duration::MAX,
-            _ if has_more_requests => Duration::ZERO,
+            _ if requests.are_rising => Duration::ZERO,
             _ => UNEXPLAINED_JUMP,
         };
         let mut samples = Vec::new();
@@ -160,6 +172,8 @@ impl UsageWindow {
         }
         samples.extend(best);
         let settled_cpu = self.settled_cpu(&samples, &service.spec, now);
+        let ready = samples.iter().filter(|one| one.is_ready()).count().max(1);
+        let explained_cpu = milli(requests.in_progress) / u64::try_from(ready).unwrap_or(u64::MAX);
         let memory_limit = service
             .spec
             .sizing
@@ -174,17 +188,17 @@ impl UsageWindow {
                     self.end_startup(instance, &service.spec, now);
                 }
             }
-            self.sample(instance, &service.spec, memory_limit, &measured, now)
+            self.sample(instance, &service.spec, (memory_limit, explained_cpu), &measured, now)
         };
         samples.into_iter().map(sample).collect()
     }
 
-    /// `memory_limit`: the limit that replaces the declared one.
+    /// `memory_limit`: the limit that replaces the declared one. `explained_cpu`: the most that its requests can use.
     fn sample(
         &self,
         instance: &Instance,
         spec: &ServiceSpec,
-        memory_limit: Option<u64>,
+        (memory_limit, explained_cpu): (Option<u64>, u64),
         measured: &[&AutoscaleMetric],
         now: Timestamp,
     ) -> InstanceSample {
@@ -227,10 +241,15 @@ impl UsageWindow {
                 AutoscaleMetric::CpuCores => mean / 10 * 10,
                 _ => mean.saturating_mul(1000),
             };
-            let is_startup =
-                **metric != AutoscaleMetric::Memory && recent.may_be_starting(instance, spec, now);
-            let window = if is_startup { last.seen.since(assigned(instance)) + TRANSIT } else { window };
-            ((*metric).clone(), InstanceReading { value_milli, at: Some(last.seen), window })
+            let (at, window) = match metric {
+                AutoscaleMetric::Memory => (Some(last.seen), window),
+                _ if explained_cpu > 0 && mean <= explained_cpu => (None, Duration::ZERO),
+                _ if recent.may_be_starting(instance, spec, now) => {
+                    (Some(last.seen), last.seen.since(assigned(instance)) + TRANSIT)
+                }
+                _ => (Some(last.seen), window),
+            };
+            ((*metric).clone(), InstanceReading { value_milli, at, window })
         };
         sample.readings = measured.iter().map(reading).collect();
         sample
@@ -463,8 +482,13 @@ mod tests {
                     let cpu_millis = if one.created_at < added_at { others } else { 400 };
                     Some(InstanceUsage { cpu_millis, ..InstanceUsage::idle(one.id, now) })
                 };
-                samples =
-                    window.instances(state, state.service(fixture.service).unwrap(), &usage, false, now);
+                samples = window.instances(
+                    state,
+                    state.service(fixture.service).unwrap(),
+                    &usage,
+                    RequestEvidence::default(),
+                    now,
+                );
             }
             assert_eq!(samples[2].class(&AutoscaleMetric::Cpu, PASS, PASS, fixture.cluster.now), expected);
         }

@@ -334,7 +334,10 @@ impl<'a> Replica<'a> {
             .nodes()
             .filter(|node| node.takes_instances())
             .filter(|node| node.suits(&self.service.spec) && !stale.contains(&node.id))
-            .partition(|node| specs().all(|spec| node.suits(spec)) && free(node).lacking(wanted).is_none());
+            .partition(|node| {
+                specs().all(|spec| node.suits(spec) && node.missing_device(spec).is_none())
+                    && free(node).lacking(wanted).is_none()
+            });
         let stored = project.iter().filter_map(|one| one.stored_at(now));
         let used = stored.chain(project.iter().filter_map(|one| one.placed_at(planned))).map(|pin| pin.node);
         if let Some(id) = home.into_iter().chain(used).find(|id| suitable.iter().any(|node| node.id == *id)) {

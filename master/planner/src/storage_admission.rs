@@ -6,6 +6,7 @@
 //! See `docs/design/data.md` for the rationale, and `grpc/request/storage.rs` in the `master` crate for the survey.
 
 mod changed_mounts;
+mod devices;
 mod empty_paths;
 mod first_use;
 mod home_paths;
@@ -76,6 +77,8 @@ pub struct AdmittedStorage {
     pub adopted: Vec<FoundData>,
     /// Likewise: the volumes whose paths at home start empty again.
     pub recreated: Vec<(NodeId, String)>,
+    /// Likewise: the device files that nodes lack, where that has changed.
+    pub devices: Vec<(NodeId, BTreeSet<String>)>,
     /// Each with the name of its service.
     pub warnings: Vec<(String, String)>,
 }
@@ -90,7 +93,7 @@ pub struct StorageAdmission<'a> {
     pub intent: &'a StorageIntent,
 }
 
-/// The names of the services that the command may start or change, and that have or had storage.
+/// The names of the services that the command may start or change, and that have or had storage or devices.
 #[must_use]
 pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<String> {
     let specs = match command {
@@ -115,6 +118,7 @@ pub fn affected_services(state: &ClusterState, command: &CommandKind) -> Vec<Str
     let has_storage = |spec: &ServiceSpec| {
         !spec.container.mounts.is_empty()
             || spec.placement.home.is_some()
+            || spec.host_devices().next().is_some()
             || state.volumes().data_by_name(&spec.name).next().is_some()
     };
     specs.iter().filter(|spec| has_storage(spec)).map(|spec| spec.name.clone()).collect()
@@ -252,7 +256,8 @@ impl<'a> StorageAdmission<'a> {
     /// The nodes whose reports are needed.
     #[must_use]
     pub fn nodes(self) -> BTreeSet<NodeId> {
-        self.home_queries().iter().map(|query| query.node).chain(self.nodes_for_volumes()).collect()
+        let homes = self.home_queries().into_iter().map(|query| query.node);
+        homes.chain(self.nodes_for_volumes()).chain(self.nodes_for_devices()).collect()
     }
 
     fn nodes_for_volumes(self) -> BTreeSet<NodeId> {
@@ -292,7 +297,7 @@ impl<'a> StorageAdmission<'a> {
     /// # Errors
     /// Why a service must not start, and what the user can do.
     pub fn decide(self, survey: &StorageSurvey) -> Result<AdmittedStorage, Rejection> {
-        let mut admitted = AdmittedStorage::default();
+        let mut admitted = AdmittedStorage { devices: self.missing_devices(survey), ..Default::default() };
         let mut harmless = Vec::new();
         for spec in self.new_specs() {
             for (text, is_harmless) in changed_mounts::find(self, &spec, survey) {

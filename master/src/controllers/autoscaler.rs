@@ -70,13 +70,17 @@ impl LeaderAutoscaling {
         Load { reports, external: self.external.lock().clone(), has_clock_jumped }
     }
 
-    /// Replaces the external metrics.
+    /// Replaces the external metrics. One that has risen triggers an immediate pass.
     pub fn set_external_metrics(
         &self,
         external: BTreeMap<ExternalMetricKey, u64>,
         failures: BTreeMap<ExternalMetricKey, MetricSourceError>,
     ) {
-        *self.external.lock() = external;
+        let mut known = self.external.lock();
+        if external.iter().any(|(key, value)| known.get(key).is_some_and(|before| value > before)) {
+            self.poked.notify_one();
+        }
+        *known = external;
         *self.failures.lock() = failures;
     }
 

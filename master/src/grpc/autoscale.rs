@@ -88,6 +88,14 @@ impl AutoscaleService for Api {
         let latest = leader.autoscaler.keeper().latest(service.id);
         let explained = scaling::explain(&service, latest.as_deref(), request.last_change);
         let mut explained = explained.map_err(CallError::from)?;
+        let idle = latest.iter().flat_map(|latest| &latest.idle).filter_map(|id| state.instance(*id));
+        let idle = Vec::from_iter(idle.map(|one| state.instance_name(one)));
+        if !idle.is_empty() && !request.last_change {
+            explained.sentences.push(format!(
+                "These instances get almost no work: {}. The service keeps at most two such instances.",
+                idle.join(", ")
+            ));
+        }
         if let Some(obstacle) = skein_master_state::sleep::obstacle(&state, &service) {
             explained.sentences.push(format!("The service does not scale to zero, because {obstacle}."));
         }

@@ -195,6 +195,10 @@ capabilities! {
         RemountedVolumes,
         /// A provider points DNS records or a floating address at the ready nodes.
         EntryPoint,
+        /// The state records which nodes lack the device files of services.
+        DeviceLookup,
+        /// A scaling decision records that replicas get no work.
+        IdleReplicas,
     }
 }
 

@@ -4,6 +4,8 @@
 //! responses. Replicas are small, so that the load needs half a core.
 
 mod hpa_model;
+mod pool;
+mod stuck;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,6 +13,7 @@ use anyhow::{Context as _, Result};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::pool::ConnectionPool;
 use super::{
     BenchSettings, process_usage,
     results::{BenchMeasurement, BenchTarget, MeasurementUnit, ResultTable},
@@ -26,6 +29,12 @@ const SERIAL: &str = "/serial?ms=200";
 const GAP: Duration = Duration::from_millis(48);
 /// The replicas that serve this load.
 const ENOUGH: usize = 5;
+/// The targets, in seconds beyond Docker's own start time, and as a multiple of [`ENOUGH`].
+const FIRST_WITHIN: f64 = 3.0;
+const FULL_WITHIN: f64 = 10.0;
+const MOST_TIMES: f64 = 1.6;
+const HUNG_OUT_WITHIN: f64 = 10.0;
+const POOL_SIZE: usize = 16;
 const MAX_REPLICAS: usize = 30;
 const CALM_FOR: Duration = Duration::from_secs(10);
 const LOAD_FOR: Duration = Duration::from_secs(30);
@@ -40,6 +49,8 @@ enum Onset {
     FromStart,
     /// A step, one second after which the leader is killed.
     LeaderChange,
+    /// A step from a client that keeps its connections.
+    PooledStep,
 }
 
 /// Times are since the start of the load.
@@ -58,12 +69,13 @@ pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
     let mut table = ResultTable::new("Reaction to load", "a model of the HPA");
     table.add_value("Docker starts one replica", MeasurementUnit::Seconds, one.as_secs_f64());
     table.add_value("Docker starts the missing replicas", MeasurementUnit::Seconds, all.as_secs_f64());
-    for (case, path, onset, (first, enough)) in [
-        ("CPU-bound step", CPU_BOUND, Onset::Step, (3.0, 10.0)),
-        ("I/O-bound step", SERIAL, Onset::Step, (3.0, 10.0)),
-        ("load from the start", CPU_BOUND, Onset::FromStart, (10.0, 15.0)),
-        // A new leader knows as little as that of a new service.
-        ("leader change", CPU_BOUND, Onset::LeaderChange, (10.0, 15.0)),
+    let (first, full) = (FIRST_WITHIN + one.as_secs_f64(), FULL_WITHIN + all.as_secs_f64());
+    for (case, path, onset) in [
+        ("CPU-bound step", CPU_BOUND, Onset::Step),
+        ("I/O-bound step", SERIAL, Onset::Step),
+        ("load from the start", CPU_BOUND, Onset::FromStart),
+        ("leader change", CPU_BOUND, Onset::LeaderChange),
+        ("connection pool", SERIAL, Onset::PooledStep),
     ] {
         let mut ours = Vec::new();
         for _ in 0..plan.rounds.div_ceil(5) {
@@ -72,11 +84,11 @@ pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
         }
         let theirs = hpa_model::reactions(path == CPU_BOUND, onset, one);
         let rows = [
-            ("first extra replica responds", MeasurementUnit::Seconds, Some(first + one.as_secs_f64())),
-            ("enough replicas respond", MeasurementUnit::Seconds, Some(enough + all.as_secs_f64())),
-            ("full service", MeasurementUnit::Seconds, None),
+            ("first extra replica responds", MeasurementUnit::Seconds, Some(first)),
+            ("enough replicas respond", MeasurementUnit::Seconds, Some(full)),
+            ("full service", MeasurementUnit::Seconds, Some(full)),
             ("failed requests", MeasurementUnit::Count, None),
-            ("most replicas", MeasurementUnit::Count, Some(2.0 * ENOUGH as f64)),
+            ("most replicas", MeasurementUnit::Count, Some(MOST_TIMES * ENOUGH as f64)),
         ];
         for (index, (what, unit, target)) in rows.into_iter().enumerate() {
             let [ours, theirs] = [&ours, &theirs].map(|rounds| {
@@ -87,6 +99,13 @@ pub async fn measure(plan: &BenchSettings) -> Result<Vec<ResultTable>> {
             table.add(format!("{case}: {what}"), ours, Some(theirs), target.map(BenchTarget::AtMost));
         }
     }
+    let [mut worker, mut hung] = [(); 2].map(|()| BenchMeasurement::new(MeasurementUnit::Seconds));
+    for _ in 0..plan.rounds.div_ceil(5) {
+        worker.add_time(Box::pin(stuck::finishing_worker(&cluster)).await?);
+        hung.add_time(Box::pin(stuck::hung_replica(&cluster)).await?);
+    }
+    table.add("queue of long jobs: a second worker runs", worker, None, Some(BenchTarget::AtMost(first)));
+    table.add("hung replica: last failed request", hung, None, Some(BenchTarget::AtMost(HUNG_OUT_WITHIN)));
     let mut idle =
         ResultTable::new(format!("{IDLE_SERVICES} idle autoscaled services"), "without autoscaling");
     let without = idle_cpu(&cluster, "").await?;
@@ -118,14 +137,15 @@ async fn react(cluster: &Deployment, path: &str, onset: Onset) -> Result<[f64; 5
         format!("services: {{ web: {{ {service} }} }}"),
         format!("{}:8080", cluster.agents[0].machine.address()),
     );
+    let pool = (onset == Onset::PooledStep).then(|| ConnectionPool::new(POOL_SIZE));
     if onset != Onset::FromStart {
         cluster.deploy("load", &file).await?;
-        send(&address, path, GAP * 10, CALM_FOR).await;
+        send(pool.as_ref(), &address, path, GAP * 10, CALM_FOR).await;
     }
     let leader = &cluster.masters[cluster.leader().await?];
     let event = async {
         match onset {
-            Onset::Step => Ok(()),
+            Onset::Step | Onset::PooledStep => Ok(()),
             Onset::FromStart => cluster.deploy("load", &file).await,
             Onset::LeaderChange => {
                 sleep(PROMPT).await; // polls: nothing, the leader dies before it has decided
@@ -133,7 +153,7 @@ async fn react(cluster: &Deployment, path: &str, onset: Onset) -> Result<[f64; 5
             }
         }
     };
-    let (exchanges, event) = tokio::join!(send(&address, path, GAP, LOAD_FOR), event);
+    let (exchanges, event) = tokio::join!(send(pool.as_ref(), &address, path, GAP, LOAD_FOR), event);
     event?;
     leader.start().await?;
     // Nothing is removed within the scale-down window, so the last count is the highest.
@@ -147,11 +167,20 @@ fn schedule(gap: Duration, length: Duration) -> impl Iterator<Item = Duration> {
     (0..u32::MAX).map(move |number| gap * number).take_while(move |at| *at < length)
 }
 
-async fn send(address: &str, path: &str, gap: Duration, length: Duration) -> Vec<Exchange> {
+async fn send(
+    pool: Option<&ConnectionPool>,
+    address: &str,
+    path: &str,
+    gap: Duration,
+    length: Duration,
+) -> Vec<Exchange> {
     let begin = Instant::now();
     let exchange = async |sent| {
         sleep_until(begin + sent).await; // polls: nothing, this is the request's time
-        let body = http::get(address, path).await.ok();
+        let body = match pool {
+            Some(pool) => pool.get(address, path).await.ok(),
+            None => http::get(address, path).await.ok(),
+        };
         let json = body.and_then(|body| serde_json::from_str::<serde_json::Value>(&body).ok());
         Exchange { sent, response: json.map(|json| (begin.elapsed(), json["hostname"].to_string())) }
     };

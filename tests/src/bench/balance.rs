@@ -149,8 +149,8 @@ impl<'a> BalancerResults<'a> {
     fn compare(&self, rival: &Self, table: &mut ResultTable) {
         use BenchTarget::{AtMost, AtMostTimesBeside, TimesBeside};
         let (rate, cpu, idle) = match (self.case, rival.product) {
-            (BalanceCase::Http, BalancerProduct::Haproxy) => (Some(0.9), Some(1.1), Some(4.0)),
-            (BalanceCase::Http, _) => (Some(0.85), None, None),
+            (BalanceCase::Http, BalancerProduct::Haproxy) => (Some(0.9), Some(0.9), Some(4.0)),
+            (BalanceCase::Http, _) => (Some(0.85), Some(1.0), None),
             (_, BalancerProduct::SkeinHidingClients) => (None, Some(1.05), None),
             (BalanceCase::Tcp, _) => (Some(0.9), Some(1.1), Some(20.0)),
             (_, BalancerProduct::Haproxy) => (None, Some(1.0), None),

@@ -137,7 +137,7 @@ async fn grow_and_shrink(
     Ok(())
 }
 
-/// Load that begins together with a service looks like the cost of its startup, for which the autoscaler adds nothing.
+/// Load that begins together with a service can look like the cost of its startup, for which the autoscaler adds nothing.
 async fn wait_for_end_of_startup(cluster: &Deployment) -> Result<()> {
     wait::until("the autoscaler counts the CPU usage", LIMIT, async || {
         let status = cluster.client.call(|channel| async move {

@@ -49,7 +49,8 @@ impl Drop for OpenSession<'_> {
             client: self.peer,
             instance: self.relay.held.endpoint().instance,
             endpoint: self.relay.held.endpoint().address,
-            is_opaque: !self.relay.is_idle(),
+            // The next process would not know that a connection with a login must not move.
+            is_opaque: !self.relay.is_idle() || self.relay.requests.borrow().has_login(),
             is_stream: self.relay.held.phase() == Some(RequestPhase::Streaming),
             is_asking: self.relay.is_waiting(),
             hides_requests: self.relay.hides_requests.get(),

@@ -4,11 +4,11 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use skein_common::{
     metric::load::{RequestCounts, ResultCounts},
-    service::{BalanceMode, BalancePolicy},
+    service::{BalanceMode, BalancePolicy, BalancingAlgorithm},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
+    net::{TcpListener, TcpSocket},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
@@ -38,6 +38,83 @@ async fn the_next_request_goes_to_another_instance_when_one_leaves() {
         assert_eq!(kept.get("web", "/who").await, (200, "2".to_owned()));
     }
     rig.stop().await;
+}
+
+#[tokio::test]
+async fn the_connections_of_a_pool_spread_to_a_new_instance_unless_they_have_affinity() {
+    let [one, two] = [TestEndpoint::start(1).await, TestEndpoint::start(2).await];
+    let sticky = BalancePolicy { affinity: Some(SOON * 100), ..tcp() };
+    let mut sites = Vec::new();
+    for policy in [sticky, tcp()] {
+        let (mut rig, mut pool) = (TestBalancer::start(policy, &[&one]).await, Vec::new());
+        for _ in 0..4 {
+            let mut client = KeepAliveClient::connect(rig.port).await;
+            assert_eq!(client.get("web", "/who").await, (200, "1".to_owned()));
+            pool.push(client);
+        }
+        rig.serve(&[&one, &two]).await;
+        sites.push((rig, pool));
+    }
+    let spreading = async {
+        loop {
+            let mut answers = String::new();
+            for client in sites.iter_mut().flat_map(|(_, pool)| pool) {
+                let (status, body) = client.get("web", "/who").await;
+                assert_eq!(status, 200);
+                answers.push_str(&body);
+            }
+            assert_eq!(&answers[..4], "1111");
+            if answers.matches('2').count() == 2 {
+                break;
+            }
+        }
+    };
+    timeout(SOON, spreading).await.unwrap();
+    for (rig, pool) in sites {
+        drop(pool);
+        rig.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_move_to_an_instance_that_refuses_it_costs_no_request_even_without_retries() {
+    // Bound, so that no other test gets the port, but not listening.
+    let (one, closed) = (TestEndpoint::start(1).await, TcpSocket::new_v4().unwrap());
+    closed.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let (mut rig, mut pool) =
+        (TestBalancer::start(BalancePolicy { retries: 0, ..tcp() }, &[&one]).await, Vec::new());
+    for _ in 0..4 {
+        let mut client = KeepAliveClient::connect(rig.port).await;
+        assert_eq!(client.get("web", "/who").await.0, 200);
+        pool.push(client);
+    }
+    rig.serve(&[&one, &TestEndpoint::at(2, closed.local_addr().unwrap())]).await;
+    let using = async {
+        while rig.handle.meter().read()[0].instances[1].counts.endings.unreachable == 0 {
+            for client in &mut pool {
+                assert_eq!(client.get("web", "/who").await, (200, "1".to_owned()));
+            }
+        }
+    };
+    timeout(SOON, using).await.unwrap();
+    drop(pool);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn an_instance_whose_clients_give_up_is_ejected_in_both_modes() {
+    let (silent, two) =
+        (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap(), TestEndpoint::start(2).await);
+    let one = TestEndpoint::at(1, silent.local_addr().unwrap());
+    let run = async |mode| {
+        let policy = BalancePolicy { mode, algorithm: BalancingAlgorithm::RoundRobin, ..tcp() };
+        let rig = TestBalancer::start(policy, &[&one, &two]).await;
+        while rig.handle.meter().read()[0].instances[0].out.is_none() {
+            let _ = timeout(Duration::from_millis(500), rig.get("/who")).await;
+        }
+        rig.stop().await;
+    };
+    timeout(2 * SOON, async { tokio::join!(run(BalanceMode::Tcp), run(BalanceMode::Http)) }).await.unwrap();
 }
 
 #[tokio::test]

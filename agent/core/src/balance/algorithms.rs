@@ -4,7 +4,10 @@
 //! the same request. Ejected endpoints are used only if no others are left. If none can be selected, the result
 //! distinguishes between having no endpoints and all of them being busy.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use skein_common::{
     InstanceId,
@@ -13,7 +16,7 @@ use skein_common::{
 };
 
 use super::{
-    endpoint_load::LeaseError,
+    endpoint_load::{EndpointLoad, LeaseError},
     endpoint_set::{EndpointLease, EndpointSet, EndpointSetMember},
 };
 
@@ -99,10 +102,25 @@ impl EndpointSet {
         if let Some(index) = self.previous(request) {
             return Some(index);
         }
-        let first = if self.prefers_near(request) { CandidateFilter::Near } else { CandidateFilter::Far };
-        self.pick_among(first, algorithm, request, random)
+        self.pick_among(self.preferred(request), algorithm, request, random)
             .or_else(|| self.pick_among(CandidateFilter::All, algorithm, request, random))
             .or_else(|| self.last_resort(request, random))
+    }
+
+    fn preferred(&self, request: &EndpointRequest<'_>) -> CandidateFilter {
+        if self.prefers_near(request) { CandidateFilter::Near } else { CandidateFilter::Far }
+    }
+
+    /// Draws an endpoint other than `own` that a new connection could go to.
+    pub(super) fn alternative(
+        &self,
+        own: &Arc<EndpointLoad>,
+        request: &EndpointRequest<'_>,
+        random: &mut SplitMix64,
+    ) -> Option<&EndpointSetMember> {
+        let among = if self.near.is_empty() { CandidateFilter::All } else { self.preferred(request) };
+        let drawn = (0..DRAWS).filter_map(|_| self.draw(among, request, random));
+        drawn.map(|index| &self.members[index]).find(|member| !Arc::ptr_eq(&member.load, own))
     }
 
     fn pick_among(

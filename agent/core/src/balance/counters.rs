@@ -35,6 +35,10 @@ pub enum AttemptResult {
     Connected,
     /// No connection could be opened.
     Unreachable,
+    /// The same, for the client that was refused before. The endpoint may have banned it.
+    RefusedAgain,
+    /// The same, although the endpoint has accepted another client since.
+    Banned,
     /// No response in time.
     Late,
     /// The connection closed before the response arrived.
@@ -49,11 +53,13 @@ impl AttemptResult {
     #[must_use]
     pub const fn outcome(self) -> EndpointVerdict {
         match self {
-            Self::Answered(502..=504) | Self::Unreachable | Self::Late | Self::Broken => {
-                EndpointVerdict::Failure
-            }
+            Self::Answered(502..=504)
+            | Self::Unreachable
+            | Self::RefusedAgain
+            | Self::Late
+            | Self::Broken => EndpointVerdict::Failure,
             Self::Answered(_) | Self::Reached | Self::Connected => EndpointVerdict::Success,
-            Self::Abandoned => EndpointVerdict::Unknown,
+            Self::Abandoned | Self::Banned => EndpointVerdict::Unknown,
         }
     }
 }
@@ -62,6 +68,7 @@ impl AttemptResult {
 #[derive(Debug, Default)]
 pub(super) struct EndpointCounters {
     tries: AtomicU64,
+    tries_at_response: AtomicU64,
     retries: AtomicU64,
     ok: AtomicU64,
     client_errors: AtomicU64,
@@ -70,6 +77,8 @@ pub(super) struct EndpointCounters {
     late: AtomicU64,
     broken: AtomicU64,
     abandoned: AtomicU64,
+    /// Not reported, because these requests have no result yet.
+    closed_early: AtomicU64,
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
     ejections: AtomicU64,
@@ -80,7 +89,34 @@ pub(super) struct EndpointCounters {
     told: Mutex<RequestCounts>,
 }
 
+/// The totals that show whether an endpoint makes progress.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct EndpointProgress {
+    pub(super) tries: u64,
+    pub(super) tries_since_response: u64,
+    pub(super) answered: u64,
+    /// By the client or by the balancer.
+    pub(super) given_up: u64,
+    pub(super) bytes_out: u64,
+}
+
 impl EndpointCounters {
+    pub(super) fn progress(&self) -> EndpointProgress {
+        let sum = |counters: &[&AtomicU64]| counters.iter().map(|counter| counter.load(Relaxed)).sum();
+        let tries = self.tries();
+        EndpointProgress {
+            tries,
+            tries_since_response: tries.saturating_sub(self.tries_at_response.load(Relaxed)),
+            answered: sum(&[&self.ok, &self.client_errors, &self.server_errors]),
+            given_up: sum(&[&self.abandoned, &self.late, &self.closed_early]),
+            bytes_out: self.bytes_out.load(Relaxed),
+        }
+    }
+
+    pub(super) fn client_closed(&self) {
+        self.closed_early.fetch_add(1, Relaxed);
+    }
+
     pub(super) fn tried(&self, again: bool) {
         self.tries.fetch_add(1, Relaxed);
         if again {
@@ -96,15 +132,16 @@ impl EndpointCounters {
         let counter = match ending {
             AttemptResult::Reached => return,
             AttemptResult::Answered(500..) => &self.server_errors,
-            AttemptResult::Answered(400..) => &self.client_errors,
+            AttemptResult::Answered(400..) | AttemptResult::Banned => &self.client_errors,
             AttemptResult::Answered(_) | AttemptResult::Connected => &self.ok,
-            AttemptResult::Unreachable => &self.unreachable,
+            AttemptResult::Unreachable | AttemptResult::RefusedAgain => &self.unreachable,
             AttemptResult::Late => &self.late,
             AttemptResult::Broken => &self.broken,
             AttemptResult::Abandoned => &self.abandoned,
         };
         counter.fetch_add(1, Relaxed);
         if matches!(ending, AttemptResult::Answered(_) | AttemptResult::Connected) {
+            self.tries_at_response.store(self.tries(), Relaxed);
             let buckets = self.latencies.get_or_init(|| (0..BUCKETS).map(|_| AtomicU64::new(0)).collect());
             buckets[bucket_of(took)].fetch_add(1, Relaxed);
             self.latency_sum_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Relaxed);

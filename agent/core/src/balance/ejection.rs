@@ -3,7 +3,7 @@
 //! An endpoint that breaks a connection or does not accept one receives no requests for a second. If it fails again
 //! after that, or reaches the policy's limit of consecutive failures, it is ejected for the duration set in the policy,
 //! and each further ejection lasts longer. An endpoint that fails the balancer's active health checks is ejected in the
-//! same way until it passes them again.
+//! same way until it passes them again. See `hangs` for an endpoint that does not respond at all.
 //!
 //! Invariant: at most half of a service's endpoints are ejected. If most of them fail, the cause is probably elsewhere.
 
@@ -30,23 +30,29 @@ impl EndpointSet {
         rule: EjectionPolicy,
     ) -> bool {
         let load = lease.load();
-        let reaction = load.record_result(ending, took, now, rule);
-        if reaction == EjectionAction::None {
-            return false;
+        match load.record_result(ending, took, now, rule) {
+            EjectionAction::None => false,
+            EjectionAction::Eject => self.eject(load, now, rule),
+            EjectionAction::Rest => {
+                self.exclude(load, now, || load.failures.start_cooldown(now));
+                false
+            }
         }
-        // Serialized, or two concurrent ejections could together exceed the limit.
-        let _turn = self.credit();
-        if load.failures.is_ejected(now) || !self.can_eject(load, now) {
-            return false;
-        }
-        let is_ejected = reaction == EjectionAction::Eject;
-        if is_ejected {
+    }
+
+    /// Returns whether this call ejected the endpoint.
+    pub(super) fn eject(&self, load: &Arc<EndpointLoad>, now: Duration, rule: EjectionPolicy) -> bool {
+        self.exclude(load, now, || {
             load.meter.ejected();
             load.failures.eject(now, rule);
-        } else {
-            load.failures.start_cooldown(now);
-        }
-        is_ejected
+        })
+    }
+
+    /// Calls `apply` and returns true, unless the endpoint is already ejected or too few others are left.
+    fn exclude(&self, load: &Arc<EndpointLoad>, now: Duration, apply: impl FnOnce()) -> bool {
+        // Serialized, or two concurrent ejections could together exceed the limit.
+        let _turn = self.credit();
+        (!load.failures.is_ejected(now) && self.can_eject(load, now)).then(apply).is_some()
     }
 
     /// Records the result of a health check. `rows`: how many consecutive failures eject an endpoint, and how many

@@ -66,7 +66,7 @@ impl EjectionState {
 
     pub(super) fn succeeded(&self) {
         // Read first: if every request wrote this word, all threads would wait for its cache line.
-        if self.in_row.load(Relaxed) > 0 {
+        if self.in_row.load(Relaxed) > 0 || self.rests_until_ms.load(Relaxed) > 0 {
             self.in_row.store(0, Relaxed);
             self.rests_until_ms.store(0, Relaxed);
         }
@@ -78,7 +78,11 @@ impl EjectionState {
         now: Duration,
         rule: EjectionPolicy,
     ) -> EjectionAction {
-        self.last_cause.store(cause_code(ending), Relaxed);
+        self.set_cause(ending);
+        if ending == AttemptResult::RefusedAgain {
+            // During an ejection, no other client could show that the endpoint works.
+            return if rule.failures == 0 { EjectionAction::None } else { EjectionAction::Rest };
+        }
         let row = self.in_row.fetch_add(1, Relaxed).saturating_add(1);
         let rested = self.rests_until_ms.load(Relaxed);
         let is_again = rested > 0 && rested <= millis(now);
@@ -89,6 +93,10 @@ impl EjectionState {
             AttemptResult::Unreachable | AttemptResult::Broken => EjectionAction::Rest,
             _ => EjectionAction::None,
         }
+    }
+
+    pub(super) fn set_cause(&self, ending: AttemptResult) {
+        self.last_cause.store(cause_code(ending), Relaxed);
     }
 
     pub(super) fn start_cooldown(&self, now: Duration) {
@@ -134,12 +142,13 @@ impl EjectionState {
 
 const fn cause_code(ending: AttemptResult) -> u8 {
     match ending {
-        AttemptResult::Unreachable => 1,
+        AttemptResult::Unreachable | AttemptResult::RefusedAgain => 1,
         AttemptResult::Late => 2,
         AttemptResult::Broken => 3,
         AttemptResult::Answered(_)
         | AttemptResult::Reached
         | AttemptResult::Connected
+        | AttemptResult::Banned
         | AttemptResult::Abandoned => 0,
     }
 }

@@ -11,14 +11,18 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use skein_common::{
     metric::load::{EjectionStatus, RequestCounts},
     service::EjectionPolicy,
 };
 
 use super::{
+    active_connections::ActiveConnections,
     counters::{AttemptResult, EndpointCounters, EndpointVerdict},
     endpoint_failures::{EjectionAction, EjectionState, millis},
+    refused_clients::RefusedClients,
+    silence::HangWatch,
 };
 
 /// The bit of [`EndpointLoad::leases`] that forbids new leases.
@@ -41,6 +45,10 @@ pub struct EndpointLoad {
     phases: [AtomicU32; 2],
     pub(super) meter: EndpointCounters,
     pub(super) failures: EjectionState,
+    pub(super) hang: Mutex<HangWatch>,
+    pub(super) active: ActiveConnections,
+    /// Used only if the endpoint sees the addresses of clients.
+    pub clients: RefusedClients,
     latency_us: AtomicU64,
     latency_at_ms: AtomicU64,
 }
@@ -148,10 +156,16 @@ impl EndpointLoad {
         self.meter.tried(false);
     }
 
-    /// Counts the result of a request on a connection that was recorded as [`AttemptResult::Reached`]. This does not affect
-    /// ejection.
+    /// Counts the result of a request on a connection that was recorded as [`AttemptResult::Reached`]. A failure
+    /// does not count toward an ejection, unless the endpoint hangs.
     pub fn count(&self, ending: AttemptResult, took: Duration) {
         self.meter.ended(ending, took);
+    }
+
+    /// Counts a request in `tcp` mode whose client has closed its side of the connection. The request stays open, because
+    /// the client may still read the response.
+    pub fn count_client_closed(&self) {
+        self.meter.client_closed();
     }
 
     /// Returns all counts.

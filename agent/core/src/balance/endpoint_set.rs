@@ -6,7 +6,10 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -55,7 +58,9 @@ pub struct EndpointSet {
     /// For smooth round robin: the credit of each member.
     credit: Mutex<Vec<i64>>,
     /// An endpoint with more requests in flight counts as hot; in thousandths.
-    pub(super) hot_above: std::sync::atomic::AtomicU32,
+    pub(super) hot_above: AtomicU32,
+    /// When the endpoints are next compared for hangs.
+    pub(super) compare_at_ms: AtomicU64,
 }
 
 /// One endpoint, used by one request.
@@ -98,6 +103,7 @@ impl EndpointSet {
             slow_start,
             ramp_until: newest.map_or(Duration::ZERO, |joined| joined.saturating_add(slow_start)),
             hot_above: self.hot_above.load(Relaxed).into(),
+            compare_at_ms: self.compare_at_ms.load(Relaxed).into(),
             members,
         };
         set.readmit_beyond_half(now);

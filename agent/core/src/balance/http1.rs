@@ -1,7 +1,7 @@
 //! Tracks HTTP/1.1 request boundaries on a connection in `tcp` mode, where the balancer forwards all bytes unchanged.
 //!
 //! The balancer uses this to count requests instead of connections, and to move a client to another instance between
-//! two requests when its instance is removed. Headers that do not affect message framing are ignored.
+//! two requests. Headers that affect neither message framing nor the state of the connection are ignored.
 //!
 //! Invariant: anything that is not clearly HTTP/1.1 makes the connection opaque until it closes, so a connection never
 //! counts as idle while a request is in flight. At most [`MAX_LINE`] bytes are buffered, and only for a line that
@@ -30,6 +30,8 @@ pub struct Http1Tracker {
     is_last: bool,
     /// A response with status 101 has made the connection opaque.
     is_upgraded: bool,
+    /// The instance may have tied a login to this connection.
+    has_login: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -130,6 +132,12 @@ impl Http1Tracker {
             .then_some(RequestPhase::Streaming)
     }
 
+    /// Whether the instance has offered NTLM or Negotiate, which authenticate the connection instead of each request.
+    #[must_use]
+    pub const fn has_login(&self) -> bool {
+        self.has_login
+    }
+
     /// Whether at least one request has started.
     #[must_use]
     pub fn is_http(&self) -> bool {
@@ -202,6 +210,7 @@ impl Http1Tracker {
             let Some(line) = next_line(unfinished, &mut bytes)? else { return Ok(()) };
             let line = without_end(line, message.part)?;
             if message.part != MessagePart::Start {
+                self.has_login |= offers_login(line);
                 if message.read(line)? {
                     self.is_last |= !message.stays_open();
                     message.begin_body(MessagePart::UntilClose)?;
@@ -319,10 +328,17 @@ impl MessageFraming {
     }
 }
 
-/// Skips headers that do not affect framing, which their first letters are enough to show.
+fn offers_login(header: &[u8]) -> bool {
+    let challenges =
+        value_of(header, b"www-authenticate:").or_else(|| value_of(header, b"proxy-authenticate:"));
+    let mut words = challenges.unwrap_or_default().split(|byte| b", ".contains(byte));
+    words.any(|word| word.eq_ignore_ascii_case(b"ntlm") || word.eq_ignore_ascii_case(b"negotiate"))
+}
+
+/// Skips the headers that are of no interest, which their first letters are enough to show.
 fn skip_headers(bytes: &mut &[u8]) {
     while let [first, second, third, ..] = **bytes
-        && !matches!([first | 0x20, second | 0x20, third | 0x20], [b'c', b'o', b'n'] | [b't', b'r', b'a'])
+        && !matches!(&[first | 0x20, second | 0x20, third | 0x20], b"con" | b"tra" | b"www" | b"pro")
         && !matches!(first, b'\r' | b'\n')
         && let Some(end) = line_end(bytes)
     {

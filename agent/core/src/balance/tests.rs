@@ -1,5 +1,6 @@
 //! Tests of the algorithms: traffic shares, remapping, unavailable endpoints and tail latency.
 
+mod comparisons;
 mod uneven;
 
 use std::time::Duration;

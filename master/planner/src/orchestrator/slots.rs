@@ -1,7 +1,7 @@
 //! Tracks the slots of one service: which instance holds each slot, and which slots are missing or surplus.
 //!
-//! A replicated service holds one slot per replica, using the lowest free numbers unless another has its data. A global
-//! service has one slot per eligible node. An instance that exited in a way that its restart condition allows keeps its
+//! A replicated service holds one slot per replica, using the lowest free numbers unless another has its data or a
+//! worker is still finishing in one. A global service has one slot per eligible node. An instance that exited in a way that its restart condition allows keeps its
 //! slot (completed). A failed instance is replaced by a successor.
 //!
 //! Invariant: a slot has at most one holder. An instance on a node that is down does not hold a slot, except in a
@@ -15,7 +15,8 @@ use std::{
 use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness, Node},
-    service::{Generation, RestartCondition, ServiceMode, ServiceSpec},
+    placeholder,
+    service::{DEFAULT_STOP_GRACE, Generation, RestartCondition, ServiceMode, ServiceSpec},
 };
 use skein_master_state::state::Service;
 
@@ -200,9 +201,30 @@ impl<'a> ServiceSlots<'a> {
         // In a slot with a lower number, the replacement would not wait for the lost instance.
         let awaited = self.records.iter().filter(|one| draft.is_awaited(one)).map(|one| one.slot);
         resumed.extend(awaited.filter(|slot| !self.is_held(*slot)));
-        let others =
-            (1..=u32::MAX).map(Slot::Number).filter(|slot| !self.is_held(*slot) && !resumed.contains(slot));
+        let is_free = |slot: &Slot| {
+            !self.is_held(*slot) && !resumed.contains(slot) && !self.is_finishing_long_work(draft, *slot)
+        };
+        let others = (1..=u32::MAX).map(Slot::Number).filter(is_free);
         resumed.iter().copied().chain(others).take(count).collect()
+    }
+
+    /// Whether a scale-down has left a worker in the slot that a new replica need not wait for. A short wait is better
+    /// than a gap in the numbers, so this requires a long grace period. It also requires autoscaling, which leaves gaps
+    /// anyway: an image can use `SKEIN_SLOT` to divide its work among a fixed number of replicas.
+    fn is_finishing_long_work(&self, draft: &PlanDraft<'_>, slot: Slot) -> bool {
+        let (state, spec) = (draft.state, &self.service.spec);
+        let is_finishing = |one: &InstanceWithNode<'_>| {
+            one.desired == DesiredState::Remove
+                && one.occupies().is_some()
+                && !draft.is_instance_lost(one)
+                && state.spec_of(one).is_some_and(|own| {
+                    own.container.stop_grace > DEFAULT_STOP_GRACE && has_interchangeable_replicas(own)
+                })
+        };
+        self.records(slot).iter().any(is_finishing)
+            && spec.autoscale.is_some()
+            && has_interchangeable_replicas(spec)
+            && state.volumes().data_records(self.service, slot).is_empty()
     }
 
     /// The free slots with data or a container of their own that no scale-down has freed. A lower slot may have older
@@ -412,6 +434,13 @@ impl<'a> SlotHolder<'a> {
             Self::Free | Self::Failed(_) | Self::Created => false,
         }
     }
+}
+
+/// Whether a replica with any number can do the work of another one, also while that is still running.
+fn has_interchangeable_replicas(spec: &ServiceSpec) -> bool {
+    spec.is_stateless()
+        && spec.known_labels().container_name().is_none()
+        && !placeholder::uses_slot(&spec.container)
 }
 
 fn abandon_on_down_node(draft: &mut PlanDraft<'_>, instance: &InstanceWithNode<'_>) {

@@ -7,12 +7,13 @@ use skein_common::{
     instance::{DesiredState, Instance, InstancePhase, Slot},
     node::{Availability, Liveness},
     placement::constraint::Constraint,
-    service::{Generation, RestartCondition, ServiceSpec, UpdateOrder},
+    service::{AutoscalePolicy, Generation, RestartCondition, ServiceSpec, UpdateOrder},
 };
 use skein_master_state::{CommandKind, command::DesiredChange, invariant};
 
 use super::*;
 use crate::{
+    data_placement::tests::project,
     scheduler::BACKOFF_TRUST,
     testing::{Cluster, GIB, Planning, global, node, replicated, reserving, spec, with_image},
 };
@@ -121,6 +122,37 @@ fn scale_down_keeps_running_instances() {
     cluster.scale(service, 3);
     cluster.settle();
     assert_eq!(slots(&cluster), [Slot::Number(1), Slot::Number(2), Slot::Number(3)]);
+}
+
+#[test]
+fn a_finishing_worker_blocks_a_new_one_only_if_they_share_data_or_an_identity() {
+    type Change = fn(&mut ServiceSpec);
+    let cases: [(&str, Change, bool); 5] = [
+        ("scaled by hand", |spec| spec.autoscale = None, true),
+        ("interchangeable", |_| {}, false),
+        ("stops quickly", |spec| spec.container.stop_grace = Duration::from_secs(10), true),
+        ("numbered", |spec| spec.container.hostname = "shard-{{.Task.Slot}}".to_owned(), true),
+        ("with data", |spec| spec.container.mounts = project("worker", &["spool"]).container.mounts, true),
+    ];
+    for (case, change, waits) in cases {
+        let (mut cluster, mut worker) = (Cluster::new(1), replicated("worker", 2));
+        worker.container.stop_grace = Duration::from_hours(1);
+        worker.autoscale = Some(Box::new(AutoscalePolicy::new(4)));
+        change(&mut worker);
+        let service = cluster.create(worker);
+        cluster.settle();
+        for replicas in [1, 2] {
+            cluster.scale(service, replicas);
+            cluster.plan_out();
+        }
+        let added = cluster.live(service).remove(1);
+        assert_eq!(
+            (added.slot, added.node.is_none()),
+            (Slot::Number(if waits { 2 } else { 3 }), waits),
+            "{case}"
+        );
+        assert_eq!(settled(&mut cluster, service).len(), 2, "{case}");
+    }
 }
 
 #[test]

@@ -39,6 +39,7 @@ pub(super) enum FilterReason {
     NotAway(String),
     Constraint(String),
     Exclusive(String),
+    MissingDevice(String),
     /// Its local volumes are on the node with this name.
     AwayFromData(String),
     /// The node has a stale copy of its local volumes.
@@ -59,6 +60,7 @@ pub(super) fn static_filters(room: &NodeCapacity<'_>, need: &NodeRequirements<'_
         .or_else(|| availability(room))
         .or_else(|| exclusive(room, need))
         .or_else(|| constraints(room, need))
+        .or_else(|| devices(room, need))
         .or_else(|| (need.routed && !room.routes).then_some(FilterReason::NoNetwork))
 }
 
@@ -116,6 +118,11 @@ fn constraints(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<F
     Some(FilterReason::Constraint(failing.map(ToString::to_string).unwrap_or_default()))
 }
 
+fn devices(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
+    let missing = need.devices.iter().find(|path| room.node.missing_devices.contains(**path))?;
+    Some(FilterReason::MissingDevice((*missing).to_owned()))
+}
+
 fn resources(room: &NodeCapacity<'_>, need: &NodeRequirements<'_>) -> Option<FilterReason> {
     room.free().lacking(need.reservation).map(FilterReason::Insufficient)
 }
@@ -170,6 +177,7 @@ impl fmt::Display for FilterReason {
             Self::NotAway(service) => write!(f, "too close to {service} (anti_affinity)"),
             Self::Constraint(text) => write!(f, "not {text}"),
             Self::Exclusive(value) => write!(f, "exclusive to {value}"),
+            Self::MissingDevice(path) => write!(f, "without {path} (deploy again if it has been added)"),
             Self::AwayFromData(holder) => write!(f, "without its local volumes, which are on {holder}"),
             Self::FormerCopy => f.write_str("with a stale copy of its volumes"),
             Self::OtherSlot => f.write_str("with its own instance"),

@@ -14,6 +14,8 @@ use super::{
 pub(super) struct NodeRequirements<'a> {
     pub(super) reservation: Resources,
     pub(super) constraints: &'a [Constraint],
+    /// Set only if the group has a choice of nodes; see `Scheduler::required_devices`.
+    pub(super) devices: Vec<&'a str>,
     pub(super) ports: &'a [PortSpec],
     pub(super) policy: &'a PlacementPolicy,
     pub(super) asks: Vec<DeviceDemand>,
@@ -28,6 +30,7 @@ impl<'a> NodeRequirements<'a> {
         Self {
             reservation: spec.resources.reservation,
             constraints: &spec.placement.constraints,
+            devices: Vec::new(),
             ports: &spec.ports,
             routed: spec.networking.routed,
             policy: &spec.placement,
@@ -42,6 +45,10 @@ impl<'a> NodeRequirements<'a> {
         let mut key = String::from(if self.routed { "routed\n" } else { "" });
         for constraint in self.constraints {
             key.push_str(&constraint.to_string());
+            key.push('\n');
+        }
+        for device in &self.devices {
+            key.push_str(device);
             key.push('\n');
         }
         for toleration in &self.policy.tolerations {

@@ -92,7 +92,11 @@ impl ClassCosts {
 
 impl<'a> Scheduler<'a> {
     pub(super) fn work(&mut self, group: &PlacementGroup<'a>) -> GroupContext<'a> {
-        let need = NodeRequirements::of(group.spec, self.strategy, &mut self.fleet.names);
+        let devices = self.required_devices(group);
+        let need = NodeRequirements {
+            devices,
+            ..NodeRequirements::of(group.spec, self.strategy, &mut self.fleet.names)
+        };
         let presence = ServiceLocations { state: self.state, placed: &self.placed };
         let own = self.state.instances_of(group.service).filter_map(|instance| instance.occupies());
         let known: Vec<_> = own.filter_map(|node| self.fleet.position(node)).collect();
@@ -137,6 +141,18 @@ impl<'a> Scheduler<'a> {
             warm,
             failures,
         }
+    }
+
+    /// The record of a missing device can be outdated. If data or constraints leave no other node, only a start can tell.
+    fn required_devices(&self, group: &PlacementGroup<'a>) -> Vec<&'a str> {
+        let spec = group.spec;
+        let has_choice = || {
+            group.items.iter().all(|item| item.pinned.is_none())
+                && self.state.nodes().any(|node| node.suits(spec) && node.missing_device(spec).is_none())
+        };
+        Some(Vec::from_iter(spec.host_devices()))
+            .filter(|all| !all.is_empty() && has_choice())
+            .unwrap_or_default()
     }
 
     fn leaving(&self, group: &PlacementGroup<'a>) -> BTreeMap<usize, u32> {

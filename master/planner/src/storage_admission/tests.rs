@@ -1,5 +1,6 @@
 //! Deployments against nodes that already have volumes, and against services that already have data.
 
+mod devices;
 mod homes;
 mod mode_changes;
 mod projects;
@@ -79,16 +80,19 @@ impl SurveyedCluster {
         for node in self.reachable.iter().filter(|node| admission.nodes().contains(&self.cluster.node(node)))
         {
             let homes = admission.home_queries().into_iter().map(|query| query.source);
-            for source in admission.surveyed().into_iter().map(|one| one.source).chain(homes) {
+            for source in
+                admission.surveyed().into_iter().map(|one| one.source).chain(homes).chain(admission.devices())
+            {
                 let report = self.disks.get(&(*node, source.clone())).cloned().unwrap_or_default();
                 survey.entry(self.cluster.node(node)).or_default().insert(source, report);
             }
         }
-        let AdmittedStorage { adopted, recreated, warnings } =
+        let AdmittedStorage { adopted, recreated, devices, warnings } =
             admission.decide(&survey).map_err(|error| error.to_string())?;
         self.warnings = warnings.into_iter().map(|(_, text)| text).collect();
         self.cluster.accept(CommandKind::Data(DataCommand::Adopt(adopted)));
         self.cluster.accept(CommandKind::Data(DataCommand::Recreate(recreated)));
+        self.cluster.accept(CommandKind::Data(DataCommand::MissingDevices(devices)));
         self.cluster.accept(command);
         self.cluster.settle();
         Ok(())

@@ -53,10 +53,11 @@ impl Api {
         let admitted = admission.decide(&self.survey(admission).await?)?;
         let adopted = (!admitted.adopted.is_empty()).then_some(DataCommand::Adopt(admitted.adopted));
         let recreated = (!admitted.recreated.is_empty()).then_some(DataCommand::Recreate(admitted.recreated));
+        let devices = (!admitted.devices.is_empty()).then_some(DataCommand::MissingDevices(admitted.devices));
         let findings = if write.validate_only {
             Vec::new()
         } else {
-            Vec::from_iter(adopted.into_iter().chain(recreated))
+            Vec::from_iter(adopted.into_iter().chain(recreated).chain(devices))
         };
         for finding in findings {
             let kind = CommandKind::Data(finding);
@@ -76,6 +77,9 @@ impl Api {
             let (project, service) = original.unwrap_or_default();
             v1::StorageQuery { source, project, service, target: String::new() }
         }));
+        queries.extend(
+            admission.devices().into_iter().map(|source| v1::StorageQuery { source, ..Default::default() }),
+        );
         let request = Request::new(v1::SurveyStorageRequest { queries, node_ids });
         // The master makes this call on its own behalf, because a deployer may not read everything on a node.
         let response =

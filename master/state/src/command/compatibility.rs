@@ -26,6 +26,7 @@ use crate::{
     access::AccessCommand,
     feature_level::FeatureLevel,
     maintenance::MaintenanceCommand,
+    scaling::scaling_decision::ScalingObstacle,
     storage::{
         data_locations::DataCommand,
         volume_tasks::{VolumeEffect, VolumeUpdate, VolumeWork},
@@ -233,6 +234,7 @@ fn level_of_kind(kind: &CommandKind) -> FeatureLevel {
         }
         CommandKind::VolumeTask(update) => level_of_volume_update(update),
         CommandKind::Data(DataCommand::Recreate(_)) => FeatureLevel::SIXTH,
+        CommandKind::Data(DataCommand::MissingDevices(_)) => FeatureLevel::SEVENTH,
         CommandKind::Image(crate::workloads::images::ImageCommand::Remember { .. }) => FeatureLevel::FIFTH,
         CommandKind::SetOwner { kind: _, name: _, stacks: _ } | CommandKind::Image(_) => FeatureLevel::THIRD,
         CommandKind::WithdrawNode { id: _, cause: _ }
@@ -362,6 +364,9 @@ fn level_of_deployment(deploy: &crate::workloads::deployments::DeployStack) -> F
 
 fn level_of_decisions(decisions: &[AutoscaleStep]) -> FeatureLevel {
     let mut records = decisions.iter().map(|one| &one.record);
+    if records.clone().any(|one| one.obstacle == Some(ScalingObstacle::IdleReplicas)) {
+        return FeatureLevel::SEVENTH;
+    }
     if records
         .any(|one| one.obstacle.is_some() || one.limits.iter().any(|limit| limit.kind.needs_sixth_level()))
     {

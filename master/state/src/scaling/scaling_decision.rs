@@ -37,6 +37,7 @@ pub enum ScalingObstacle {
     NotReady,
     NoGain,
     IdleMemory,
+    IdleReplicas,
 }
 
 /// The number of instances that one metric, or its forecast, proposes.
@@ -208,11 +209,21 @@ impl fmt::Display for ScalingLimitRecord {
 
 impl fmt::Display for ScalingObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {Self::NotReady => "requests are unserved, but new instances do not become ready: see `skein service ps`",
-Self::NoGain => "requests are slow or unserved, but more instances did not help: check `skein logs`, and what the \
-                 service depends on, such as its database",
-Self::IdleMemory => "only the memory target keeps the service above its minimum: if idle instances use this much memory, \
-                 raise x-skein.autoscale.targets.memory, or choose another target",
-})
+        f.write_str(match self {
+            Self::NotReady => "requests are unserved, but new instances do not become ready: see `skein service ps`",
+            Self::NoGain => {
+                "requests are slow or unserved, but more instances did not help: check `skein logs`, and what the \
+                 service depends on, such as its database"
+            }
+            Self::IdleMemory => {
+                "only the memory target keeps the service above its minimum: if idle instances use this much memory, \
+                 raise x-skein.autoscale.targets.memory, or choose another target"
+            }
+            Self::IdleReplicas => {
+                "some instances get no work, because clients stay with the others: for HTTP and gRPC, set \
+                 x-skein.balance.mode to http, without affinity or consistent_hash; otherwise, let the clients open \
+                 more connections"
+            }
+        })
     }
 }

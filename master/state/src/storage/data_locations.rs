@@ -2,6 +2,8 @@
 //!
 //! See `storage_admission` and `volume_move` in `master/planner`, which decide on them.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use skein_common::{
     NodeId, Revision, ServiceId, Timestamp,
@@ -61,6 +63,8 @@ pub enum DataCommand {
     Move(VolumeMove),
     /// Paths at a home have vanished, and start empty with the user's consent. Their backups must not be superseded.
     Recreate(Vec<(NodeId, String)>),
+    /// Replaces the device files that these nodes are known to lack.
+    MissingDevices(Vec<(NodeId, BTreeSet<String>)>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -183,7 +183,8 @@ pub fn policy() -> AutoscalePolicy {
 }
 
 fn autoscaled_service_spec() -> ServiceSpec {
-    let container = ContainerSpec { stop_grace: Duration::from_secs(3), ..ContainerSpec::new("plain:1") };
+    // With this grace period, a new replica takes another slot than one that is still stopping.
+    let container = ContainerSpec { stop_grace: Duration::from_secs(11), ..ContainerSpec::new("plain:1") };
     let mut spec = ServiceSpec::new(NAME, container);
     spec.mode = ServiceMode::Replicated { replicas: 2 };
     spec.resources.reservation.cpu_millis = 50;

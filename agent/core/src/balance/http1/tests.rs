@@ -269,3 +269,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_a_login_of_the_connection_is_noted() {
+    for (header, expected) in [
+        ("WWW-Authenticate: NTLM TlRMTVNT", true),
+        ("www-authenticate: Basic realm=x, Negotiate", true),
+        ("Proxy-Authenticate: negotiate", true),
+        ("WWW-Authenticate: Bearer", false),
+        ("X-Scheme: NTLM", false),
+    ] {
+        let mut tracker = Http1Tracker::default();
+        tracker.client_sent(b"GET / HTTP/1.1\r\n\r\n");
+        let response = format!("HTTP/1.1 401 No\r\n{header}\r\ncontent-length: 0\r\n\r\n");
+        tracker.instance_sent(response.as_bytes(), |_| {});
+        assert_eq!((tracker.is_idle(), tracker.has_login()), (true, expected), "{header}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use skein_common::{
     InstanceId,
-    instance::InstancePhase,
+    instance::{InstancePhase, Slot},
     service::{RateAmount, RatePolicy},
 };
 use skein_master_state::scaling::scaling_decision::ScalingObstacle;
@@ -29,6 +29,8 @@ struct Servers {
     open: Vec<(Timestamp, Option<Timestamp>)>,
     becomes_ready: bool,
     usage: fn(InstanceUsage) -> Option<InstanceUsage>,
+    /// The CPU usage of the first replica, if that gets all the work.
+    busy_cpu: Option<u64>,
     streaming: Vec<InstanceId>,
 }
 
@@ -43,6 +45,7 @@ impl Servers {
             open: Vec::new(),
             becomes_ready: true,
             usage: Some,
+            busy_cpu: None,
             streaming: Vec::new(),
         }
     }
@@ -62,10 +65,18 @@ impl Servers {
             };
             report.ports[0].instances = self.streaming.iter().map(stream).collect();
             report.ports[0].instances.push(self.serve(clients));
+            // The model does not track which replica serves a request.
+            let live = self.world.cluster.live(self.world.service);
+            let traffic = RequestCounts { bytes_in: 1_000, ..RequestCounts::default() };
+            let working = live.iter().filter(|_| self.busy_cpu.is_none());
+            report.ports[0].instances.extend(working.map(|one| InstanceLoad::new(one.id, traffic.clone())));
             let world = &mut self.world;
             let reports =
                 [(world.nodes[0], Arc::new(report)), (world.nodes[1], Arc::new(world.report(TICK)))];
-            let usage = |one: &Instance| (self.usage)(InstanceUsage::idle(one.id, world.cluster.now));
+            let usage = |one: &Instance| {
+                let cpu_millis = self.busy_cpu.filter(|_| one.slot == Slot::Number(1)).unwrap_or_default();
+                (self.usage)(InstanceUsage { cpu_millis, ..InstanceUsage::idle(one.id, world.cluster.now) })
+            };
             let decisions = world
                 .keeper
                 .pass(&world.cluster.state, &Observations { usage: &usage, ..world.seen(&reports) });
@@ -252,9 +263,9 @@ fn explicit_rates_and_windows_also_limit_growth_for_unserved_requests() {
 }
 
 #[test]
-fn a_cpu_jump_counts_immediately_with_more_requests_and_never_during_startup() {
+fn a_cpu_jump_counts_immediately_with_more_requests_and_during_startup_only_if_they_explain_it() {
     for (age, rate, seconds, grows) in
-        [(60, 40, 1, true), (60, 4, 4, false), (60, 4, 6, true), (0, 40, 60, false)]
+        [(60, 40, 1, true), (60, 4, 4, false), (60, 4, 6, true), (0, 20, 60, false), (0, 40, 6, true)]
     {
         let mut servers = Servers::new(defaults(), 50, |_| usize::MAX);
         servers.run(PerSecond(4), age);
@@ -280,6 +291,36 @@ fn a_scale_down_spares_streams_for_an_hour() {
         servers.run(PerSecond(4), 3_600);
         assert_eq!(live(&servers.world), servers.streaming);
         assert_eq!(servers.run(PerSecond(4), 700), [1, 4, 2, 1]);
+    }
+}
+
+#[test]
+fn replicas_that_get_no_work_are_reported_and_only_two_of_them_stay() {
+    let mut servers = Servers::new(defaults(), 50, |_| usize::MAX);
+    servers.run(PerSecond(20), 60);
+    servers.busy_cpu = Some(4_000);
+    let counts = servers.run(PerSecond(20), 1_000);
+    assert_eq!((counts.iter().max(), counts.last()), (Some(&8), Some(&3)));
+    servers.assert_reported_once(ScalingObstacle::IdleReplicas);
+    let live = servers.world.cluster.live(servers.world.service);
+    assert_eq!(servers.world.keeper.latest(servers.world.service).unwrap().idle, [live[1].id, live[2].id]);
+}
+
+#[test]
+fn one_download_does_not_make_the_replicas_with_small_requests_idle() {
+    let mut world = AutoscalerFixture::new(policy(1, 9), 5).at_newest_level();
+    for _ in 0..60 {
+        world.cluster.pass(PASS);
+        let (mut report, live) = (world.report(PASS), world.cluster.live(world.service));
+        report.ports[0].instances = Vec::from_iter(live.iter().map(|one| {
+            let bytes_out = if one.slot == Slot::Number(1) { 1_000_000 } else { 1_000 };
+            InstanceLoad::new(one.id, RequestCounts { tries: 50, bytes_out, ..RequestCounts::default() })
+        }));
+        let reports = [(world.nodes[0], Arc::new(report)), (world.nodes[1], Arc::new(world.report(PASS)))];
+        let usage = |one: &Instance| Some(InstanceUsage::idle(one.id, world.cluster.now));
+        let steps =
+            world.keeper.pass(&world.cluster.state, &Observations { usage: &usage, ..world.seen(&reports) });
+        assert_eq!(Vec::from_iter(steps.into_iter().map(|step| step.text)), [""; 0]);
     }
 }
 

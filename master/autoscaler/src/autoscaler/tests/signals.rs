@@ -267,7 +267,7 @@ fn a_memory_target_follows_a_raised_limit() {
         state,
         state.service(world.service).unwrap(),
         &busy,
-        false,
+        RequestEvidence::default(),
         world.cluster.now,
     );
     assert_eq!(samples[0].reserved.get(&AutoscaleMetric::Memory), Some(&(limit.bytes * 1_000)));

@@ -6,6 +6,7 @@ use skein_common::{
     NodeId, Revision,
     event::{EventReason, EventSeverity},
     instance::{DesiredState, Instance, Slot},
+    node::Node,
     service::Generation,
 };
 
@@ -24,6 +25,12 @@ pub(in crate::apply) fn apply(step: &mut ApplyContext<'_>, command: &DataCommand
             for (node, volume) in volumes {
                 step.state.diverge_volumes(*node, |name| name == volume);
                 step.state.release_path(volume);
+            }
+        }
+        DataCommand::MissingDevices(nodes) => {
+            for (id, missing) in nodes {
+                let Some(before) = step.state.node(*id) else { continue };
+                step.put_node(Node { missing_devices: missing.clone(), ..Node::clone(before) });
             }
         }
         DataCommand::Move(change) => {
