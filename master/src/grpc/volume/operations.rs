@@ -260,7 +260,8 @@ fn describe_step(
         backup_created_at: step.backup().and_then(|backup| backup.created_at).map(timestamp_to_wire),
         node: step.node.map(|node| planner.state.node_name(node)).unwrap_or_default(),
         task_id: step.task.map(|id| id.to_string()).unwrap_or_default(),
-        progress: step.task.and_then(|id| volumes.progress(id)),
+        // The leader forgets the call only after its result has been committed.
+        progress: task.and_then(|task| volumes.progress(task.id)),
         notes: step.notes.clone(),
     }
 }

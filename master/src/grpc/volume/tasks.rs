@@ -68,7 +68,7 @@ fn status(volumes: &LeaderVolumes, planner: &VolumePlanner, task: &VolumeTask) -
         created_at: Some(timestamp_to_wire(task.created_at)),
         deadline: task.is_active().then_some(time),
         finished_at: (!task.is_active()).then_some(time),
-        progress: volumes.progress(task.id),
+        progress: volumes.progress(task.id).filter(|_| task.is_active()),
         message: current_call::hide_names(message),
     }
 }
