@@ -1,4 +1,4 @@
-//! Tells an endpoint that refuses one client, as fail2ban does, from one that accepts nobody.
+//! Distinguishes a per-client ban, as by fail2ban, from an endpoint that refuses all connections.
 //!
 //! Invariant: a client's first refusal counts against the endpoint. Further ones never eject it, and are no failures
 //! once it has accepted another client.
